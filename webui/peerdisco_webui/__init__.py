@@ -1,9 +1,11 @@
-"""The REST interface and the pages that any node serves.
+"""The web UI and the HTTP server that every node runs.
 
-`make_app` in `app.py` builds both on the Protocols of `ports.py`, which a node implements. This
-package knows nothing of gossip, storage or jobs, and imports only the common package, where the
-messages are. The names below are imported lazily, so that the earlier names of those modules do not
-load a web server.
+`make_app` in `app.py` builds the application from the REST routes and from the Protocols of
+`ports.py`, which a node implements. This package knows nothing of gossip, storage or jobs. It
+imports only the common package, which defines the REST messages.
+
+The public names are imported lazily. The message modules can still be imported under their old
+names in this package, and doing so must not load a web server.
 """
 
 from __future__ import annotations
@@ -43,6 +45,7 @@ _REST = (
     *("activity", "cache", "deployments", "errors", "exports", "job_details", "jobs", "messages"),
     *("raft", "settings", "space", "tasks", "tokens", "upkeep"),
 )
+"""The modules that have moved from `peerdisco_webui.rest` to `peerdisco_common.rest`."""
 keep_importable(
     __name__,
     {
@@ -56,7 +59,7 @@ keep_importable(
 )
 
 _MODULES = {"make_app": "app", "serving": "app", "Logins": "logins"}
-"""The module of each public name that is not in `http.security`."""
+"""Maps each public name to the module that defines it, unless that is `http.security`."""
 
 if not TYPE_CHECKING:  # so that a type checker finds wrong names
 

@@ -1,7 +1,8 @@
-"""The application: one route table, one middleware that refuses by default, one listener.
+"""Builds a node's aiohttp application, and serves it on a port.
 
-`make_app` composes the application; `serving` binds it, and refuses an address where anyone on the
-network could use it without a token.
+The application has one route table, and one middleware that refuses requests by default. `make_app`
+builds the application. `serving` binds it to an address, unless anyone on the network could then
+use it without a token.
 """
 
 from __future__ import annotations
@@ -50,14 +51,17 @@ from peerdisco_webui.pages.frame import Frame
 from peerdisco_webui.ports import Views
 
 CLUSTER_HEADER = "X-Peerdisco-Cluster"
-"""Names the cluster in authorized responses, so that clients detect a node of another one."""
+"""The response header that names the cluster, so that clients notice if they reach the wrong one.
+
+Only authorized responses have this header.
+"""
 READ_AHEAD_BYTES = 512 << 10
-"""The read buffer of an upload; a smaller one would pause the socket all the time."""
+"""The size of an upload's read buffer. A smaller buffer would pause the socket too often."""
 
 IDLE_S = 75.0
 """A connection without a complete request is closed after this time."""
 STOP_TIMEOUT_S = 1.0
-"""How long running requests may take to end when the listener closes: long polls are cut off."""
+"""How long running requests may continue after the listener closes. Long polls are cut off."""
 
 Service = Callable[[web.Application], AsyncIterator[None]]
 
@@ -81,22 +85,22 @@ def make_app(
     """Build the aiohttp application with the REST API and the pages of one node.
 
     Args:
-        views: What the pages show.
-        api: The routes of REST.
+        views: Supplies the data that the pages show.
+        api: The routes of the REST API.
         services: Background work that runs while the application serves.
         wall_time: Returns the seconds since the epoch.
         hosts: Names, besides loopback, by which clients reach the node; the collection may grow.
         authorize: Determines a caller's access; the default is for loopback only.
-        logins: Issues login links; without it browsers need a token, like programs.
-        serves: Selects the paths to serve.
+        logins: Issues login links. If it is None, browsers must send a token, as programs do.
+        serves: Returns True for the paths to serve. Other routes are left out.
     """
     pages = Pages(views, wall_time)
-    every = (
+    all_routes = (
         *pages.routes,
         *api,
         *(login_routes(logins, pages.frame) if logins else ()),
     )
-    table = tuple(route for route in every if serves(route.path))
+    table = tuple(route for route in all_routes if serves(route.path))
     guard = Guard(hosts, authorize, MemberOrigins(views.cluster.members))
     access = {(route.method, route.path): route.access for route in table}
     app = web.Application(middlewares=[_gatekeeper(views, guard, access, pages.frame)])
@@ -110,14 +114,14 @@ def make_app(
     app.cleanup_ctx.append(pages.readings.serve)
     app.on_response_prepare.extend((_isolate, _close_after_last))
     for route in table:
-        heads = (hdrs.METH_HEAD,) if route.method == hdrs.METH_GET else ()
-        for method in (route.method, *heads):
+        head_methods = (hdrs.METH_HEAD,) if route.method == hdrs.METH_GET else ()
+        for method in (route.method, *head_methods):
             app.router.add_route(method, route.path, route.handler, expect_handler=_defer_continue)
     return app
 
 
 def login_routes(logins: Logins, frame: Frame) -> tuple[Route, ...]:
-    """The routes for logging in with a browser."""
+    """Return the routes of the login page and of the request that creates a browser session."""
     return (
         Route("GET", "/login", frame.login, Access.PUBLIC),
         Route("POST", "/api/v1/login", logins.redeem, Access.PUBLIC),
@@ -133,10 +137,11 @@ async def serving(
     context: ssl.SSLContext | None = None,
     trusted: bool = False,
 ) -> AsyncIterator[tuple[str, int]]:
-    """Listen while the block runs; yields the address that was bound.
+    """Serve the application while the block runs, and yield the bound host and port.
 
-    Raises InsecureListener before anything is bound, unless the operator has `trusted` all who can
-    connect, and OSError when the port is taken.
+    Raises InsecureListener, before binding, if the address is open to the network without TLS and
+    tokens. `trusted` skips this check, for operators who trust everyone who can connect. Raises
+    OSError if the port is in use.
     """
     if not trusted:
         check_exposure(host, tls=context is not None, authorize=app[GUARD].authorize)
@@ -162,14 +167,20 @@ async def _isolate(_: web.Request, response: web.StreamResponse) -> None:
 
 
 async def _close_after_last(request: web.Request, response: web.StreamResponse) -> None:
-    """Close the connection after the response; Disco always did, and some clients wait for it."""
+    """Close the connection after a response that is marked as its last, or on a Disco route.
+
+    Disco always closed the connection, and some of its clients wait for that.
+    """
     if request.get(IS_LAST) or is_discos(request.path):
         response.headers[hdrs.CONNECTION] = "close"
         response.force_close()
 
 
 async def _defer_continue(_: web.Request) -> None:
-    """Defer `100 Continue` until the body is read; aiohttp would send it at once."""
+    """Do nothing, so that `100 Continue` is sent only when a handler reads the body.
+
+    aiohttp's default handler for `Expect` would send it before the request is authorized.
+    """
 
 
 def _gatekeeper(
@@ -204,7 +215,7 @@ def _gatekeeper(
 
 
 def _needed(request: web.Request, access: dict[tuple[str, str], Access]) -> Access | None:
-    """The access that the matched route requires; None if no route matched."""
+    """Return the access level that the request's route requires, or None if no route matched."""
     resource = request.match_info.route.resource
     if resource is None:
         return None
@@ -213,6 +224,7 @@ def _needed(request: web.Request, access: dict[tuple[str, str], Access]) -> Acce
 
 
 def _translate(error: web.HTTPException) -> ApiError:
+    """Convert an HTTP exception that aiohttp raised into an ApiError with the same status."""
     if error.status == 404:
         return NotFound("page not found")
     translated = ApiError(error.reason)
@@ -221,6 +233,7 @@ def _translate(error: web.HTTPException) -> ApiError:
 
 
 def _as_api_error(request: web.Request, error: Exception) -> ApiError:
+    """Convert any exception into an ApiError. Unexpected exceptions are logged and become a 500."""
     if isinstance(error, ApiError):
         return error
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -236,7 +249,7 @@ def _as_api_error(request: web.Request, error: Exception) -> ApiError:
 async def _error_response(
     request: web.Request, error: ApiError, guard: Guard, frame: Frame
 ) -> web.Response:
-    """Render an error as a page for browsers, text for Disco's clients, else problem+json."""
+    """Render an error as HTML for browsers, text for Disco's clients, or else problem+json."""
     if is_discos(request.path):
         return disco_error_response(error)
     is_page = not request.path.startswith("/api/") or request.path.endswith("/download")

@@ -25,20 +25,21 @@ _IMPORT = re.compile(r'^(import\b[^";]*"\./[\w.-]+\.js)"', re.MULTILINE)
 
 @dataclass(frozen=True, slots=True)
 class StaticFile:
-    """A file that pages refer to."""
+    """The content and the media type of a script, style sheet or other static file."""
 
     content: bytes
     content_type: str
 
 
 class Assets:
-    """The templates and static files of the pages."""
+    """Loads the web UI's static files and renders its templates."""
 
     @cached_property
     def static(self) -> dict[str, StaticFile]:
-        """Static files by name.
+        """The static files, by file name.
 
-        Imports in scripts get the revision too, since a browser runs a module once per URL.
+        The revision is appended to the `import` URLs in scripts. A browser runs a module once per
+        URL, so a script that was imported both with and without the revision would run twice.
         """
         revised = rf'\1?{self.revision}"'
         return {
@@ -72,6 +73,7 @@ class Assets:
 
 
 def _texts(folder: str) -> dict[str, str]:
+    """Read the files in a folder of this package, and return their text by file name."""
     root = resources.files("peerdisco_webui") / folder
     files = sorted(root.iterdir(), key=lambda file: file.name)
     return {file.name: file.read_text(encoding="utf-8") for file in files if file.is_file()}

@@ -1,4 +1,7 @@
-"""The charts of a `History`, as paths and words for `templates/cluster_parts.html`. Pure."""
+"""Turns a cluster's or a node's `History` into SVG paths and labels for charts. Pure.
+
+`templates/cluster_parts.html` draws the result.
+"""
 
 from __future__ import annotations
 
@@ -10,16 +13,20 @@ from peerdisco_common.rest.activity import History, Point
 from peerdisco_common.units import size
 
 HEIGHT = 100
-"""The height of a chart; its width is the number of steps."""
+"""The height of a chart in SVG units. The width is the number of time steps."""
 WINDOWS_MIN = (10, 60)
-"""The time spans of charts, in minutes. The default is the shortest with all points."""
+"""The time spans that charts can show, in minutes.
+
+The default is the shortest that fits the data.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """One curve of a chart; `line` and `area` are SVG paths with gaps at steps without a point.
+    """One curve of a chart.
 
-    `latest` is the current value as text, or empty if the last point is old.
+    `line` and `area` are SVG paths, which have gaps at the time steps without data. `latest` is the
+    formatted current value, or empty if the last data point is old.
     """
 
     label: str
@@ -33,7 +40,7 @@ class Curve:
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """Curves on one scale, from 0 to `top`."""
+    """A chart whose curves share one vertical scale, from 0 to `top`."""
 
     title: str
     top: str
@@ -44,7 +51,14 @@ class Chart:
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """How to draw a chart: the field, label and kind of each curve, and its lowest `top`."""
+    """The specification of one chart.
+
+    Attributes:
+        curves: For each curve, the field of `Point` that it shows, its label and its kind.
+        words: Formats a value for display.
+        least: The minimum for the top of the vertical scale.
+        factor: Multiplies the values, for example to turn a rate per second into one per minute.
+    """
 
     title: str
     curves: tuple[tuple[str, str, str], ...]
@@ -54,7 +68,7 @@ class _Plan:
 
 
 def amount(value: float) -> str:
-    """A number with as many digits as matter: `0.04`, `2.5`, `1,200`."""
+    """Format a number with only as many decimals as are useful: `0.04`, `2.5`, `1,200`."""
     if value >= 9.95:
         return f"{value:,.0f}"
     return f"{round(value, 2 if value < 0.1 else 1):g}"
@@ -90,11 +104,14 @@ _PLANS = (
 
 
 def charts(history: History, minutes: int = 0) -> tuple[Chart, ...]:
-    """The five charts of the last minutes of a history; none if these have no points."""
+    """Build the five charts for the last `minutes` of a history, or none if there is no data.
+
+    If `minutes` is 0, the shortest time span that includes all data points is used.
+    """
     if history.points and not minutes:
         age_min = (history.until - history.points[0].at + history.step_s) / 60
-        minutes = next((one for one in WINDOWS_MIN if one >= age_min), WINDOWS_MIN[-1])
-    points = [one for one in history.points if one.at > history.until - minutes * 60]
+        minutes = next((window for window in WINDOWS_MIN if window >= age_min), WINDOWS_MIN[-1])
+    points = [point for point in history.points if point.at > history.until - minutes * 60]
     if not points:
         return ()
     steps = round(minutes * 60 / history.step_s)
@@ -105,7 +122,9 @@ def charts(history: History, minutes: int = 0) -> tuple[Chart, ...]:
 def _chart(
     plan: _Plan, points: Sequence[Point], ends: Sequence[int], steps: int, minutes: int
 ) -> Chart:
-    series = [[getattr(one, name) * plan.factor for one in points] for name, _, _ in plan.curves]
+    series = [
+        [getattr(point, name) * plan.factor for point in points] for name, _, _ in plan.curves
+    ]
     highest = max(plan.least, *map(max, series))
     top = highest if plan.curves[-1][2] == "limit" else _round_up(highest)
     curves = []
@@ -120,7 +139,11 @@ def _chart(
 
 
 def _paths(ends: Sequence[int], heights: Sequence[int]) -> tuple[str, str]:
-    """Build the SVG paths of a curve's line and area. Each value is drawn flat over its step."""
+    """Build the SVG paths of a curve's line and area. Each value is drawn flat over its time step.
+
+    `ends` holds the x coordinate at which each step ends, and `heights` holds its y coordinate.
+    """
+    # Each run of consecutive steps is one subpath: its starting x and y, and its path commands.
     runs: list[tuple[int, int, list[str]]] = []
     for index, (end, y) in enumerate(zip(ends, heights, strict=True)):
         if index == 0 or end != ends[index - 1] + 1:
@@ -135,5 +158,6 @@ def _paths(ends: Sequence[int], heights: Sequence[int]) -> tuple[str, str]:
 
 
 def _round_up(value: float) -> float:
+    """Round a positive value up to a round number for the top of a chart's scale."""
     unit = 10.0 ** math.floor(math.log10(value))
     return next(unit * digit for digit in (1, 2, 3, 4, 5, 6, 8, 10, 20) if unit * digit >= value)

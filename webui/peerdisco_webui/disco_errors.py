@@ -1,7 +1,7 @@
-"""Errors in Disco's format: a status code and a line of text.
+"""Formats errors as Disco did, with a status code and a line of text.
 
-Errors that Disco had keep its text, since programs show and compare it; others have the status and
-the message of `peerdisco_common.rest.errors`.
+Errors that also existed in Disco keep Disco's wording, because programs display and compare it.
+Other errors use the status and the message from `peerdisco_common.rest.errors`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from peerdisco_webui.http.wire import CHALLENGES
 
 
 class Refused(ApiError):
-    """An error with Disco's status and text."""
+    """An error that is sent with exactly the status code and the text that Disco used."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -32,7 +32,7 @@ class Refused(ApiError):
 
 
 def disco_error_response(error: ApiError) -> web.Response:
-    """An error as a response for Disco's clients, which retry after a 503 and nothing else."""
+    """Convert an error into a plain-text response for Disco's clients, which retry only a 503."""
     status, text, headers = error.status, error.detail, {"Cache-Control": "no-store"}
     if isinstance(error, TagTokenNeeded):
         text = "Incorrect or missing token."

@@ -26,7 +26,10 @@ _IN_POLICY = re.compile(r"https?://[A-Za-z0-9.-]+:\d+")
 
 
 class Offer(NamedTuple):
-    """A node that a page offers in place of its own; `probe` is empty if it cannot be checked."""
+    """Another node that the browser can switch to if the node that serves its page fails.
+
+    `probe` is the URL of the node's health check, or empty if the page cannot call it.
+    """
 
     name: str
     origin: str
@@ -34,36 +37,46 @@ class Offer(NamedTuple):
 
 
 def offers(request: web.Request, members: Sequence[MemberView]) -> list[Offer]:
-    """The living nodes that the browser can reach, permanent ones first."""
+    """Return up to OFFERS_MAX other live nodes that the browser can reach, ephemeral nodes last."""
     me = next((member for member in members if member.me), None)
     if me is None:
         return []
-    alive = [one for one in members if one.state is MemberState.ALIVE and one.http != me.http]
+    alive = [
+        member for member in members if member.state is MemberState.ALIVE and member.http != me.http
+    ]
     alive.sort(key=lambda one: one.ephemeral)
     return list(islice(_reachable(me, alive, is_here=_is_on_this_machine(request)), OFFERS_MAX))
 
 
 def _reachable(me: MemberView, others: Sequence[MemberView], *, is_here: bool) -> Iterator[Offer]:
+    """Yield an offer for each of `others` that the browser can reach.
+
+    A loopback URL works only if the browser runs on this machine (`is_here`), and the other node
+    does too.
+    """
     machine = host_of(f"//{me.address}")
     for other in others:
         if not _ORIGIN.fullmatch(other.url):
             continue
         if is_loopback(host_of(other.url)):
-            theirs = host_of(f"//{other.address}")
-            if not (is_here and (theirs == machine or is_loopback(theirs))):
+            other_machine = host_of(f"//{other.address}")
+            if not (is_here and (other_machine == machine or is_loopback(other_machine))):
                 continue
         can_probe = other.version == me.version and _IN_POLICY.fullmatch(other.url)
         yield Offer(other.name, other.url, other.url + PROBE_PATH if can_probe else "")
 
 
 def _is_on_this_machine(request: web.Request) -> bool:
-    """Whether the browser is local. One that names another port uses a tunnel or a proxy."""
+    """Return True if the browser runs on this machine.
+
+    If the Host header names a port that we do not listen on, the browser uses a tunnel or a proxy.
+    """
     bound = request.get_extra_info("sockname") or ("", 0)
     return is_loopback(host_of(f"//{request.host}")) and request.host.endswith(f":{bound[1]}")
 
 
 class MemberOrigins:
-    """Tells whether an origin is that of a member's pages, also of a dead one."""
+    """Checks whether an HTTP origin belongs to the web UI of a cluster member, alive or dead."""
 
     def __init__(self, members: Callable[[], Sequence[MemberView]]) -> None:
         self._members = members
@@ -73,7 +86,9 @@ class MemberOrigins:
     def __call__(self, origin: str) -> bool:
         now = asyncio.get_running_loop().time()
         if now >= self._until:
-            self._origins = frozenset(one.url.lower() for one in self._members() if one.url)
+            self._origins = frozenset(
+                member.url.lower() for member in self._members() if member.url
+            )
             self._until = now + ORIGINS_FRESH_S
         return not self._origins.isdisjoint(
             (origin, origin.replace("//localhost:", "//127.0.0.1:"))

@@ -1,6 +1,6 @@
-"""The levels of a job's events, and the search among them. Pure.
+"""Classifies a job's events by severity, and filters them. Pure.
 
-Events are Disco's lines of text, whose first word says how severe they are.
+As in Disco, an event is a line of text whose first word indicates its severity.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ LEVELS = {
     "printed": ("printed",),
     "info": ("info",),
 }
-"""The levels of events that each value of the `level` filter selects."""
+"""Maps each value of the `level` filter to the event levels that it selects."""
 
 PRINTED = "MSG:"
 """The prefix of the events that hold a task's printed output."""
@@ -32,7 +32,7 @@ _WORDS = {
 
 
 def level_of(event: EventView) -> str:
-    """`error`, `warning`, `info`, or `printed` for the output of a task."""
+    """Return an event's level: `error`, `warning`, `info`, or `printed` for a task's output."""
     return _WORDS.get(event.text.partition(":")[0], "info")
 
 
@@ -46,7 +46,10 @@ class EventFilter:
 
     @classmethod
     def of(cls, query: Mapping[str, str]) -> EventFilter:
-        """Build the filter from a request's query. Raises BadRequest."""
+        """Build the filter from a request's query parameters.
+
+        Raises BadRequest for an unknown level.
+        """
         level = query.get("level", "")
         if level and level not in LEVELS:
             raise BadRequest(f"invalid level {level[:40]!r}: use one of {', '.join(LEVELS)}")

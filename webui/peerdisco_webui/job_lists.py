@@ -1,10 +1,11 @@
-"""Lists of jobs for the pages, which load quickly even when most nodes are down.
+"""Loads lists of jobs for the web UI, without stalling when most nodes are down.
 
-Nodes of earlier releases list their jobs without stages. `StageLoader` adds them for the progress
-bars: once for an ended job, which never changes, and for every page for a running one.
+Nodes of earlier releases list their jobs without stages. `StageLoader` fetches the stages, which
+the progress bars need: once for a finished job, which never changes, and on every request for a
+running job.
 
 Listing jobs waits for nodes that do not respond, so `NewestJobs` does it in the background for the
-front page. A list that arrives too late for one page is shown by the next.
+front page. A list that arrives too late for one request is shown by the next request.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from peerdisco_webui.ports import Jobs
 
 SHOWN_MAX = 12
 NEWEST_TIMEOUT_S = 0.15
-"""How long the front page waits before it shows the previous list."""
+"""How long the front page waits for a new list of jobs before it shows the previous list."""
 OUTDATED_S = 3.0
-"""The age from which the front page marks its list of jobs as outdated."""
+"""The front page marks its list of jobs as outdated once the list is older than this."""
 
 CACHED_MAX = 1000
 CONCURRENT_MAX = 8
@@ -36,16 +37,16 @@ STAGES_TIMEOUT_S = 1.0
 
 
 class StageLoader:
-    """Adds the stages to the jobs of a list, a few at a time; ended jobs are cached."""
+    """Fetches the stages of jobs that were listed without them, and caches finished jobs."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._ended: BoundedDict[tuple[str, float], JobSummary] = BoundedDict(CACHED_MAX)
-        """By name and time of submission, since a purged name may be used again."""
+        """Finished jobs by name and submission time, since a purged job's name may be reused."""
         self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
-        """Return the jobs in order, with their stages added unless these arrive too late."""
+        """Return the jobs in the same order, adding the stages that can be fetched in time."""
         filled = list(jobs)
 
         async def fill(place: int, job: JobSummary) -> None:
@@ -67,11 +68,11 @@ class StageLoader:
                 status = await self._jobs.status(job.name)
         except (ApiError, OSError):
             return job
-        # The status of a large job is megabytes of results, which no list shows.
-        full = msgspec.convert(status, JobSummary, from_attributes=True)
-        if full.state.is_final:
-            self._ended[job.name, full.submitted_at] = full
-        return full
+        # A large job's status includes megabytes of results, which no list shows, so drop them.
+        summary = msgspec.convert(status, JobSummary, from_attributes=True)
+        if summary.state.is_final:
+            self._ended[job.name, summary.submitted_at] = summary
+        return summary
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +90,7 @@ class Newest:
 
 
 class NewestJobs:
-    """Fetches the newest jobs; concurrent pages share one request."""
+    """Fetches the newest jobs in the background. Concurrent page loads share one request."""
 
     def __init__(self, jobs: Jobs, progress: StageLoader) -> None:
         self._jobs = jobs

@@ -1,9 +1,10 @@
-"""Browser logins: a single-use link, which a browser exchanges for a session.
+"""Browser logins, in which a browser exchanges a single-use link for a session cookie.
 
-The link's token is after `#`, where neither logs nor other sites see it; `static/login.js`
-takes it from there. The session is a token like those of programs, in a cookie; so a browser
-can also log in with a token.
-A link works only at the node that made it, so single use needs no coordination.
+The link's token follows the `#`, so that neither logs nor other sites see it. `static/login.js`
+reads it from there. The cookie holds an ordinary cluster token, so a browser can also log in with
+any such token.
+
+A link works only on the node that created it, so enforcing single use needs no coordination.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from peerdisco_webui.http.security import session_cookie, token_of
 
 LINK_LIFE_S = 600.0
 LINKS_MAX = 1000
-"""Maximum of remembered links, used ones included; the oldest are dropped first."""
+"""The maximum number of login links that a node stores, used or not. The oldest are dropped."""
 SESSION_LIFE_S = 12 * 3600.0
 _TOKEN_BYTES = 18
 
@@ -34,11 +35,12 @@ class _Link:
 
 
 class Logins:
-    """The login links of this node, and their handlers.
+    """Creates this node's login links, and exchanges them for session cookies.
 
     Args:
-        address: The node's URL for browsers, with a trailing slash.
-        confirm: Returns a valid token in the form for a cookie, else "", or raises why not.
+        address: Returns the node's URL for browsers, with a trailing slash.
+        confirm: Checks a token, and returns it in the form that the cookie stores. For an invalid
+            token, it returns "" or raises an error that gives the reason.
         entropy: Returns the given number of random bytes.
         now: A monotonic clock, in seconds.
     """
@@ -57,13 +59,13 @@ class Logins:
         self._links: BoundedDict[str, _Link] = BoundedDict(LINKS_MAX)
 
     def link(self, session: str, life_s: float) -> str:
-        """Make a single-use link that yields `session`, a token valid for `life_s` seconds."""
+        """Return a single-use login URL for `session`, a token valid for `life_s` seconds."""
         token = base64.urlsafe_b64encode(self._entropy(_TOKEN_BYTES)).decode()
         self._links[token] = _Link(self._now(), session, life_s)
         return f"{self._address()}login#{token}"
 
     async def redeem(self, request: web.Request) -> web.Response:
-        """Exchange the request's token, of a login link or of the cluster, for a cookie."""
+        """Exchange the request's login-link token or cluster token for a session cookie."""
         token = token_of(request)
         link = self._links.get(token)
         session = await self._confirm(link.session if link else token)
@@ -81,6 +83,7 @@ class Logins:
         return response
 
     def _use(self, link: _Link | None, *, is_valid: bool) -> None:
+        """Mark a link as used. Raises Forbidden if it is unknown, already used or expired."""
         if link is None:
             reason = (
                 "or token is unknown: it has expired or was created on another node, or this node "

@@ -1,4 +1,4 @@
-"""The tiles of the cluster page: their order, a word for any trouble, and the slots. Pure."""
+"""Builds the tiles that show each node's problems and slots on the cluster page. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from urllib.parse import quote
 from peerdisco_common.rest.messages import MemberState, MemberView
 
 WIDTH = 120
-"""The width of the picture of a node's slots."""
+"""The width of the drawing of a node's slots, in SVG units."""
 SQUARES_MAX = 16
 """A node with more slots than this shows one bar instead of a square for each slot."""
 LABEL_MAX = 12
@@ -20,7 +20,7 @@ CACHED_MAX = 1024
 
 
 class Trouble(NamedTuple):
-    """What is wrong with a node; the lowest rank is shown first."""
+    """A node's problem, as its tile shows it. Tiles with a lower `rank` are shown first."""
 
     rank: int
     kind: str
@@ -54,7 +54,10 @@ class Tile(NamedTuple):
 
 
 def tiles(members: Iterable[MemberView]) -> list[Tile]:
-    """The members' tiles: nodes in trouble first, then by name, `node9` before `node10`."""
+    """Build the members' tiles, sorted by the severity of their problems and then by name.
+
+    Numbers in names are compared by value, so `node9` comes before `node10`.
+    """
     return sorted(map(tile, members), key=lambda one: (one.trouble.rank, _natural(one.member.name)))
 
 
@@ -77,6 +80,7 @@ def label(name: str) -> str:
 
 @lru_cache(CACHED_MAX)
 def _natural(name: str) -> str:
+    """Return a sort key in which the numbers in a name compare by value."""
     return re.sub(r"[0-9]+", lambda digits: digits[0].zfill(12), name)
 
 

@@ -1,4 +1,4 @@
-"""The plan of a query as the rows of a tree, in the order in which the data flows. Pure.
+"""Lays out a query plan as the rows of a tree, in the order in which the data flows. Pure.
 
 The main input of a join continues the current line. Its other input is indented, directly above
 the join. A chain of many joins therefore stays narrow.
@@ -14,10 +14,10 @@ from peerdisco_common.rest.job_details import PlanStepView
 
 @dataclass(frozen=True, slots=True)
 class TreeRow:
-    """One row of the drawn tree.
+    """One row of a query plan's tree, which shows one step.
 
     Attributes:
-        depth: The number of lines that pass this row on its left.
+        depth: The indentation, which is the number of vertical lines to the left of this row.
         same_as: If the step was drawn before, the number of that row, counted from 1.
         ends_branch: Whether the step's rows flow into the line on its left.
     """
@@ -29,9 +29,10 @@ class TreeRow:
 
 
 def draw_tree(steps: Sequence[PlanStepView]) -> list[TreeRow]:
-    """Arrange the steps of a plan, whose last step produces the result."""
+    """Return a plan's steps as tree rows, each below its inputs. The last step is the root."""
     rows: list[TreeRow] = []
     drawn: dict[int, int] = {}
+    # An iterative post-order walk: a step is pushed a second time, to be drawn after its inputs.
     pending = [(len(steps) - 1, 0, False, False)] if steps else []
     while pending:
         index, depth, ends_branch, has_inputs_drawn = pending.pop()

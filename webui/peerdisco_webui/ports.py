@@ -1,8 +1,8 @@
-"""The interface that the pages need from a node.
+"""The Protocols through which the web UI gets its data from a node.
 
-A node passes in one value of each Protocol. Everything that can fail raises an `ApiError`, or
-OSError for a transient failure. `status` and `members` are local snapshots and send no message;
-everything else may call other nodes and has its own timeout.
+A node provides one implementation of each Protocol. A method that fails raises an `ApiError`, or
+OSError if the failure is transient. `Cluster.status` and `Cluster.members` return local snapshots
+and send no messages. Any other method may call other nodes, and has its own timeout.
 """
 
 from __future__ import annotations
@@ -40,42 +40,45 @@ from peerdisco_common.rest.upkeep import (
 
 
 class Cluster(Protocol):
-    """The node itself and its view of the others."""
+    """Provides this node's status and its view of the other cluster members."""
 
     def status(self) -> ClusterFacts:
-        """What this node knows, without asking others."""
+        """Return what this node knows about the cluster, without asking other nodes."""
 
     def members(self) -> Sequence[MemberView]:
-        """All members and all nodes that store data, this one included, in a stable order."""
+        """Return all members and storage nodes, including this node, in a stable order."""
 
     async def refresh(self) -> None:
-        """Ask the members how busy they are, for the next `members`."""
+        """Fetch the members' current load, which later calls of `members` then include."""
 
 
 class Activity(Protocol):
-    """The current and past activity of nodes. Calls wait at most `wait_s` for other nodes."""
+    """Reports the current and past activity of nodes. Calls wait up to `wait_s` for other nodes."""
 
     def find(self, name: str) -> MemberView:
-        """A member by its id or name; raises NotFound."""
+        """Return the member with this ID or name. Raises NotFound if there is none."""
 
     def events(self, node: str = "") -> Sequence[ClusterEvent]:
-        """What has happened to the cluster, or to the node with this id; newest first."""
+        """Return the events of the cluster, or of the node with the given ID, newest first."""
 
     async def node(self, member: MemberView, wait_s: float) -> NodeView:
-        """What a member does now."""
+        """Return a member's current activity."""
 
     async def log(self, member: MemberView, wait_s: float) -> NodeLog | str:
-        """A member's latest log lines, or why there are none."""
+        """Return a member's latest log lines, or a string that explains why they are missing."""
 
     async def history(self, node: str, wait_s: float) -> History:
-        """The last hour of the node with this id, or of all; the same object until it changes."""
+        """Return the last hour's metrics of the node with this ID, or of the cluster for "".
+
+        The same object is returned until the metrics change, so callers can cache by identity.
+        """
 
     async def agreement(self, wait_s: float) -> Agreement:
-        """Whether a few other nodes see the cluster as this one does."""
+        """Report whether a few other nodes have the same view of the cluster as this node."""
 
 
 class Jobs(Protocol):
-    """All jobs of the cluster. Unknown names raise NotFound."""
+    """Provides access to all jobs of the cluster. An unknown job name raises NotFound."""
 
     async def list(
         self,
@@ -90,82 +93,92 @@ class Jobs(Protocol):
         with_stages: bool = ...,
         is_periodic: bool = ...,
     ) -> JobPage:
-        """Jobs as `GET /api/v1/jobs` selects them, newest first, after the job `after`."""
+        """List the jobs that follow the job `after`, newest first.
+
+        The filters have the same meaning as in `GET /api/v1/jobs`.
+        """
 
     async def status(self, name: str) -> JobView:
-        """The current status of the job."""
+        """Return the current status of a job."""
 
     async def can_resume(self, job: JobView) -> bool:
-        """Whether a program of this release could take over any of a job's finished tasks."""
+        """Return True if a program of this release could reuse any of the job's finished tasks."""
 
     async def events(self, name: str, *, after: int, limit: int) -> Sequence[EventView]:
-        """The events of a job with a number above `after`, oldest first."""
+        """Return up to `limit` of a job's events with numbers above `after`, oldest first."""
 
 
 class JobDetails(Protocol):
-    """The errors, inputs and options of jobs."""
+    """Provides the errors, inputs and options of jobs."""
 
     async def errors(self, job: JobView) -> ErrorGroups:
-        """A job's errors, grouped by traceback."""
+        """Return a job's errors, grouped by traceback."""
 
     async def description(self, job: JobView, *, first: int, limit: int) -> JobDescription:
-        """A job's options, and its inputs from number `first` on."""
+        """Return a job's options, and up to `limit` of its inputs, starting at index `first`."""
 
 
 class BadRecords(Protocol):
-    """The records that jobs have skipped."""
+    """Provides the bad records that jobs have skipped."""
 
     async def first(self, name: str, limit: int) -> BadRecordList:
-        """The first bad records of a job."""
+        """Return the first `limit` bad records that a job has skipped."""
 
 
 class Tasks(Protocol):
-    """The tasks of all jobs. Unknown names raise NotFound."""
+    """Provides access to the tasks of all jobs. An unknown job name raises NotFound."""
 
     async def tasks(self, name: str, stage: int, *, only: str, first: int, limit: int) -> TaskList:
-        """The tasks of a stage that `only` selects, starting at index `first`."""
+        """List a stage's tasks that match the filter `only`, starting at index `first`."""
 
     async def stacks(self, name: str, stage: int, task: int) -> StackList:
-        """Where each running attempt of a task is now."""
+        """Return the current stack trace of each running attempt of a task."""
 
     async def timeline(self, name: str) -> JobTimeline:
-        """An overview of all attempts of a job."""
+        """Return when and on which node the attempts of a job's tasks ran."""
 
 
 class Exports(Protocol):
-    """Previews of results and files, and the files and copies of tags."""
+    """Provides previews of results and files, and lists the files and replicas of tags."""
 
     async def results_preview(self, job: JobView, *, wait_s: float = ...) -> Preview:
-        """The first rows of a ready job's results."""
+        """Return the first rows of the results of a job that has succeeded."""
 
     async def file_preview(self, tag: str, file: str = ..., *, wait_s: float = ...) -> Preview:
-        """The beginning of a file, or of a whole tag."""
+        """Return the beginning of one file in a tag, or of the whole tag if no file is given."""
 
     async def files(self, tag: str, *, first: int, limit: int) -> FilePage:
-        """Files of a tag, from number `first` on."""
+        """List up to `limit` files of a tag, starting at index `first`."""
 
     async def copies(self, tag: str) -> TagCopies:
-        """How many copies the newest blobs of a tag have now."""
+        """Count the current replicas of a tag's newest blobs."""
 
 
 class Tags(Protocol):
-    """Tags list blobs, other tags and URLs. Unknown names raise NotFound."""
+    """Reads tags, which are named lists of blobs, tags and URLs.
+
+    An unknown name raises NotFound.
+    """
 
     async def tag(self, name: str, *, stale_ok: bool, brief: bool = False) -> TagView:
-        """The tag; Unavailable without a majority, unless a stale one is acceptable.
+        """Return a tag. Raises Unavailable if no majority of its replicas responds.
 
-        With `brief` a long tag is returned without its URLs, as quickly as a short one.
+        With `stale_ok`, a possibly outdated version is returned instead. With `brief`, a long tag
+        is returned without its URLs, which is as fast as reading a short tag.
         """
 
     async def list(self, prefix: str, *, after: str, limit: int, deleted: bool = False) -> TagPage:
         """List the tag names with a prefix, in order, starting after the name `after`."""
 
     async def history(self, name: str, *, before: int = 0) -> TagHistory:
-        """The last changes of a tag, even a deleted one; with `before`, older kept versions."""
+        """Return the latest changes of a tag, even if the tag was deleted.
+
+        With `before`, return the retained versions that are older than that version.
+        """
 
 
 class Space(Protocol):
-    """The sizes of tags, and the retention of jobs."""
+    """Reports the sizes of tags, and how long finished jobs are kept."""
 
     async def tree(
         self,
@@ -179,54 +192,54 @@ class Space(Protocol):
         refresh: bool = False,
         fresh_factor: float = 1.0,
     ) -> TreePage:
-        """The tags and folders directly below a prefix, as of the latest count."""
+        """List the tags and folders directly below a prefix, with sizes from the latest count."""
 
     async def retention(self) -> RetentionView:
-        """When ended jobs are purged, and what the latest sweep did."""
+        """Return the policy for purging finished jobs, and the outcome of the latest purge."""
 
 
 class Storage(Protocol):
-    """The storage of the whole cluster."""
+    """Reports on the storage of the whole cluster."""
 
     async def plan(self, change: LayoutRequest) -> LayoutPlan:
-        """What a change of the layout would move."""
+        """Report how much data a change of the storage layout would move, without applying it."""
 
     async def holdings(self) -> StorageView:
-        """What each node holds; every node counts its blobs for this."""
+        """Report how much data each node stores. This makes every node count its blobs."""
 
     async def collection(self) -> CollectionView:
-        """The newest garbage collection and its progress."""
+        """Return the progress of the latest garbage collection."""
 
     async def scrubs(self) -> ScrubView:
-        """The progress of the scrub on each node."""
+        """Return each node's progress in verifying the checksums of its blobs."""
 
     async def quotas(self, *, count: bool = True) -> QuotaList:
-        """All quotas; with `count` also what is used of them, which reads their tags."""
+        """List all quotas. With `count`, also compute their usage, which reads their tags."""
 
 
 class Deployments(Protocol):
-    """The machines that this node installs."""
+    """Reports on this node's installations of peerdisco on other machines."""
 
     def deployments(self) -> DeploymentList:
-        """Whether and where this node deploys, and its latest deployments."""
+        """Report whether and where this node can deploy new nodes, and its latest deployments."""
 
 
 class Settings(Protocol):
-    """What this node was started with."""
+    """Provides the options and settings that this node was started with."""
 
     def list(self) -> SettingList:
-        """All options and settings."""
+        """Return all of this node's options and settings."""
 
 
 class Tokens(Protocol):
-    """The tokens of the cluster."""
+    """Provides the cluster's access tokens."""
 
     async def tokens(self) -> TokenPage:
-        """The valid tokens, without their secrets."""
+        """List the valid tokens, without their secrets."""
 
 
 class Schedules(Protocol):
-    """Programs that the cluster starts by itself."""
+    """Provides the schedules, which start programs automatically at set times."""
 
     async def list(self) -> SchedulePage:
         """Return all schedules."""
@@ -236,7 +249,7 @@ class Schedules(Protocol):
 
 
 class Runs(Protocol):
-    """Whole programs that run as jobs."""
+    """Provides the details and the output of runs, which are whole programs that run as jobs."""
 
     async def details(self, name: str) -> RunView:
         """Return the jobs, the number of attempts and the exit status of a run."""
@@ -290,15 +303,15 @@ class Views(Protocol):
 
     @property
     def space(self) -> Space:
-        """The tree of tags."""
+        """The sizes of tags, and the retention of jobs."""
 
     @property
     def storage(self) -> Storage:
-        """The layout and its upkeep."""
+        """The storage layout, garbage collection, scrubs and quotas."""
 
     @property
     def deployments(self) -> Deployments:
-        """The machines that this node installs."""
+        """This node's installations of peerdisco on other machines."""
 
     @property
     def settings(self) -> Settings:

@@ -1,4 +1,4 @@
-"""Progress bars, symbols and short phrases about jobs, for the templates."""
+"""Jinja filters that format jobs, stages and tasks as progress bars, symbols and short phrases."""
 
 from __future__ import annotations
 
@@ -32,6 +32,7 @@ from peerdisco_common.units import UNKNOWN, brief_span, size, span
 
 BAR_WIDTH = 1000
 PIECE_MIN = 8
+"""The minimum width of a segment of a progress bar, which keeps small counts visible."""
 HUES = 6
 """The number of stage colours, `--stage-0` and so on in `static/stages.css`."""
 
@@ -55,7 +56,7 @@ _SYMBOLS = {
 
 
 def clock(at: float, now: float) -> str:
-    """The time of day, UTC, to a tenth of a second, with the date unless it is today's."""
+    """Format a timestamp as UTC time to a tenth of a second, with the date unless it is today."""
     if at <= 0:
         return UNKNOWN
     then = dt.datetime.fromtimestamp(at, dt.UTC)
@@ -64,18 +65,20 @@ def clock(at: float, now: float) -> str:
 
 
 def symbol(state: MemberState | JobState | TaskState | AttemptState) -> str:
-    """A symbol for a state, so that colour is never the only cue."""
+    """Return the symbol for a state, so that the state is never shown by colour alone."""
     return _SYMBOLS[state]
 
 
 def current_stage(stages: Sequence[StageView]) -> StageView | None:
-    """The first stage with tasks to do, or else the last one that has any."""
+    """Return the first stage with unfinished tasks, or else the last stage that has tasks."""
     begun = [stage for stage in stages if stage.total]
-    return next((one for one in begun if one.done < one.total), begun[-1] if begun else None)
+    return next(
+        (stage for stage in begun if stage.done < stage.total), begun[-1] if begun else None
+    )
 
 
 def lasted(job: JobSummary, now: float) -> str:
-    """How long a job ran, or has been running."""
+    """Format how long a job ran, or how long it has been running so far."""
     if job.submitted_at <= 0:
         return UNKNOWN
     return brief_span((job.finished_at or now) - job.submitted_at)
@@ -84,7 +87,8 @@ def lasted(job: JobSummary, now: float) -> str:
 def time_left(job: JobSummary, now: float) -> str:
     """Format a job's remaining time as `about 3 min left`; empty without a current estimate.
 
-    If other stages follow, whose time is unknown, the stage is named: `in map`.
+    The estimate covers only the current stage. If other stages follow, the text names the stage, as
+    in `about 3 min left in map`.
     """
     undone = (stage for stage in job.stages if stage.done < stage.total or stage.ends_at)
     stage = next(undone, None)
@@ -103,13 +107,13 @@ def _roughly(seconds: float) -> str:
 
 
 def hue(stage: int) -> int:
-    """The number of a stage's colour."""
+    """Return the index of the colour in which a stage is drawn."""
     return stage % HUES
 
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """One coloured piece of a bar, in units of BAR_WIDTH."""
+    """One coloured segment of a progress bar, whose total width is BAR_WIDTH."""
 
     kind: str
     x: int
@@ -117,7 +121,7 @@ class Piece:
 
 
 def bar(stage: StageView) -> list[Piece]:
-    """The tasks of a stage as pieces of a bar; pending ones leave it empty."""
+    """Split a stage's progress bar into segments by task state. Pending tasks leave it empty."""
     counts = {
         "reused": stage.reused,
         "done": stage.done - stage.reused - stage.skipped,
@@ -130,14 +134,17 @@ def bar(stage: StageView) -> list[Piece]:
 
 
 def item_bar(job: JobSummary) -> list[Piece]:
-    """Split a job's progress bar into returned items and failed ones, failed tasks included."""
+    """Split a job's progress bar into returned and failed items. Failed tasks count as failed."""
     failed = failed_items(job) + sum(stage.failed_tasks for stage in job.stages)
     returned = job.items_done - failed_items(job)
     return _pieces({"done": returned, "failed": failed, "": job.items - returned - failed})
 
 
 def _pieces(counts: dict[str, int]) -> list[Piece]:
-    """Lay out counts as pieces of a bar, each wide enough to see, at the cost of the largest."""
+    """Turn counts into bar segments. Small segments are widened at the expense of the largest.
+
+    The count with the key "" takes up space but is not drawn.
+    """
     counts = {kind: count for kind, count in counts.items() if count > 0}
     total = sum(counts.values())
     widths = {kind: max(BAR_WIDTH * count // total, PIECE_MIN) for kind, count in counts.items()}
@@ -148,7 +155,7 @@ def _pieces(counts: dict[str, int]) -> list[Piece]:
 
 
 def tally(stage: StageView) -> str:
-    """Progress as text: `7 of 16 tasks done, 4 running, 1 failed attempt`."""
+    """Format a stage's progress, as in `7 of 16 tasks done, 4 running, 1 failed attempt`."""
     if stage.total == 0:
         return "no tasks"
     tasks = f"{many(stage.total)} task{'s' * (stage.total != 1)}"
@@ -165,7 +172,7 @@ def tally(stage: StageView) -> str:
 
 
 def place(error: ErrorView) -> str:
-    """Where a task failed: `map task 17 on grace at record 48213`, as far as it is known.
+    """Format the known location of an error, as in `map task 17 on grace at record 48213`.
 
     Records are shown counting from 1, as editors count lines.
     """
@@ -182,19 +189,21 @@ def place(error: ErrorView) -> str:
 
 
 def task_state(task: TaskView, job: JobSummary) -> str:
-    """The word that pages show for a task's state."""
+    """Return the label for a task's state, such as `reused`, `failed` or `unfinished`."""
     if task.state is TaskState.DONE:
         if task.made_by:
             return "reused"
-        ends = {attempt.state for attempt in task.history}
-        has_failed = AttemptState.FAILED in ends and AttemptState.DONE not in ends  # a skipped task
+        attempt_states = {attempt.state for attempt in task.history}
+        has_failed = (
+            AttemptState.FAILED in attempt_states and AttemptState.DONE not in attempt_states
+        )  # a skipped task
         return "failed" if has_failed else "done"
-    is_left = job.state.is_final and task.state is not TaskState.FAILED
-    return "unfinished" if is_left else task.state.value
+    is_unfinished = job.state.is_final and task.state is not TaskState.FAILED
+    return "unfinished" if is_unfinished else task.state.value
 
 
 def percent(part: int, whole: int) -> int:
-    """A share in whole percent, 0 when nothing is known."""
+    """Return `part` as a whole percentage of `whole`, from 0 to 100, or 0 if `whole` is unknown."""
     return max(0, min(100, round(100 * part / whole))) if whole > 0 else 0
 
 

@@ -1,6 +1,8 @@
-"""What pages read from other nodes: shared by all tabs, and read less often if it takes long.
+"""A cache for the data that pages read from other nodes, shared by all browser tabs.
 
-Nothing is read unless a page asks. A page waits briefly, and else shows the previous reading.
+Nothing is read unless a page asks for it. The page waits briefly for a new value, and otherwise
+shows the previous one. The longer a read takes, the less often it is repeated. For example, a read
+that takes 50 ms is reused by automatic refreshes for 200 times as long, or 10 seconds.
 """
 
 from __future__ import annotations
@@ -23,15 +25,22 @@ T = TypeVar("T")
 KEPT_MAX = 64
 WAIT_S = 0.2
 POLLED_REST, ASKED_REST = 200, 20
-"""A reading stays fresh for these multiples of its duration: for refreshes, and for counts."""
+"""A value stays fresh for these multiples of the time that it took to read.
+
+The first applies to automatic refreshes, and the second to counts on a newly opened page.
+"""
 REST_S_MAX, COUNT_REST_S_MAX = 15.0, 3600.0
+"""The longest time for which an ordinary value, and a count, stay fresh."""
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Reading(Generic[T]):
-    """The outcome of reading from other nodes: a value or an error; neither before the first."""
+    """The value or the error from a read of other nodes.
+
+    Both are None until the first read ends.
+    """
 
     value: T | None = None
     error: ApiError | None = None
@@ -53,7 +62,7 @@ class Readings:
         self._spawn: Spawn | None = None
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """Read in the background while the application serves."""
+        """Allow reads to run in the background for as long as the application serves."""
         async with background() as self._spawn:
             yield
 
@@ -72,10 +81,13 @@ class Readings:
         Args:
             key: Identifies the reading in the cache.
             read: Reads the value, with a timeout of its own.
-            is_polled: Whether an open tab is refreshing. Otherwise a new reading begins at once.
-            is_count: Whether reading gets slower with more data; even a new page then reuses it.
+            is_polled: Whether this is an automatic refresh of an open page. Otherwise, a new read
+                starts at once.
+            is_count: Whether the read gets slower as the data grows. If so, even a newly opened
+                page reuses a recent value.
             wait_s: The longest wait for a running read; None waits for its end.
-            lasts_s: Returns how long a value stays fresh, in place of the rule by duration.
+            lasts_s: Returns how long a value stays fresh. By default, this depends on how long the
+                read took.
         """
         assert self._spawn is not None, "requests come while the application serves"
         slot = self._slots.use(key) or self._slots.setdefault(key, _Slot())
@@ -83,9 +95,9 @@ class Readings:
             # A read that is already running may predate a change: let it end, then start another.
             await asyncio.wait([slot.running], timeout=wait_s)
         latest = slot.latest
-        share = POLLED_REST if is_polled else ASKED_REST * is_count
+        rest_factor = POLLED_REST if is_polled else ASKED_REST * is_count
         longest_s = COUNT_REST_S_MAX if is_count and latest.error is None else REST_S_MAX
-        rest_s = min(share * latest.took_s, longest_s)
+        rest_s = min(rest_factor * latest.took_s, longest_s)
         if lasts_s is not None:
             rest_s = 0.0 if latest.value is None else lasts_s(latest.value)
         due = latest.began + latest.took_s + rest_s
@@ -97,6 +109,7 @@ class Readings:
 
 
 async def _renew(slot: _Slot, read: Callable[[], Awaitable[object]]) -> None:
+    """Call `read`, and store its value or its error in the cache entry."""
     now = asyncio.get_running_loop().time
     began, value, problem = now(), None, None
     try:

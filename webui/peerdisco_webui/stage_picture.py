@@ -1,4 +1,4 @@
-"""The stages of a job as boxes, with what flows between them. Pure."""
+"""Builds the diagram of a job, with a box for each stage and arrows for the data flow. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Flow:
 
 @dataclass(frozen=True, slots=True)
 class Box:
-    """A stage, and the arrow that leaves it.
+    """The box for one stage in a job's diagram, with the arrow for its output.
 
     Attributes:
         number: The stage's number; None for a stage that samples keys, which has no page.
@@ -36,32 +36,41 @@ class Box:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """The arrow into the first box, and the boxes."""
+    """The diagram of a job: the arrow for its input, and a box for each stage."""
 
     input: Flow
     boxes: tuple[Box, ...]
 
 
 def picture_of(job: JobView, plan: Sequence[TreeRow] = ()) -> Picture | None:
-    """The picture of a job's stages; None while it has none. A query also has a `plan`."""
+    """Build the diagram of a job's stages, or return None if the job has no stages yet.
+
+    `plan` is the query plan, if the job is a query.
+    """
     if not job.stages:
         return None
-    boxes = [Box(one, None, _state(job, one), Flow("", ())) for one in job.sampling]
+    boxes = [
+        Box(sampling_stage, None, _state(job, sampling_stage), Flow("", ()))
+        for sampling_stage in job.sampling
+    ]
     for number, stage in enumerate(job.stages):
         label = "Results" if number == len(job.stages) - 1 else ""
         output = Flow(label, _amounts(job, stage.records_out, stage.bytes_out, "value"))
         boxes.append(Box(stage, number, _state(job, stage), output))
     first = job.stages[0]
-    read = _amounts(job, first.records_in, first.bytes_in, "item")
+    input_amounts = _amounts(job, first.records_in, first.bytes_in, "item")
     if plan:  # Any stage may read sources, and the stages of the strategies not chosen are empty.
         sources = (row.step for row in plan if not (row.step.inputs or row.same_as))
-        read = _amounts(job, sum(step.rows or 0 for step in sources), 0, "item")
+        input_amounts = _amounts(job, sum(step.rows or 0 for step in sources), 0, "item")
         boxes = [box for box in boxes if box.stage.total or box.state != "done"]
-    return Picture(Flow("Input", read), tuple(boxes))
+    return Picture(Flow("Input", input_amounts), tuple(boxes))
 
 
 def _amounts(job: JobView, records: int, size_bytes: int, of_items: str) -> tuple[str, ...]:
-    """Format records and bytes. Zeros are omitted, since some workers do not count them."""
+    """Format counts of records and bytes, omitting zeros since some workers do not count them.
+
+    `of_items` replaces the word "record" for a job that maps a function over items.
+    """
     unit = of_items if job.items else "record"
     lines = [f"{many(records)} {unit}{'s' * (records != 1)}"] if records else []
     return (*lines, size(size_bytes)) if size_bytes else tuple(lines)

@@ -1,7 +1,10 @@
-"""One level of the tree of tags, as a page shows it.
+"""Lists one level of the tag hierarchy, in which `:` separates folders, for the web UI.
 
-Sizes come from a count that reads every tag, and so may be old or missing. Listing names is cheap,
-so the names correct the count.
+Sizes come from a count that reads every tag, so they may be outdated or missing. Listing names is
+cheap, so a fresh listing is used to add new rows to the count and to remove deleted ones.
+
+For example, below the prefix `logs:`, the tags `logs:a`, `logs:2026:01` and `logs:2026:02` form two
+rows: the tag `logs:a` and the folder `logs:2026:`.
 """
 
 from __future__ import annotations
@@ -22,11 +25,13 @@ CALLS_MAX = 4
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """All tags and folders of a level, up to the name `end`; LAST if no more follow.
+    """The names of the tags and folders at one level of the tag hierarchy.
+
+    The listing is complete up to the name `end`, which is LAST if no more names follow.
 
     Attributes:
         missing: How many partitions did not respond, so that names may be missing.
-        only: The name of the single tag in each folder that has only one.
+        only: Maps each folder that contains a single tag to the name of that tag.
     """
 
     names: Sequence[str] = ()
@@ -36,7 +41,11 @@ class Names:
 
 
 async def list_level(tags: Tags, prefix: str, after: str) -> Names:
-    """List about a page of rows, skipping within large folders: each call asks all nodes."""
+    """List about one page of the tags and folders below a prefix, starting after `after`.
+
+    Each request asks all nodes, so the rest of a large folder is skipped instead of being listed.
+    """
+    # Maps each row to its only tag, or to "" if it has, or may have, several tags.
     names: dict[str, str] = {}
     end, missing = after, 0
     for _ in range(CALLS_MAX):
@@ -54,22 +63,27 @@ async def list_level(tags: Tags, prefix: str, after: str) -> Names:
 
 
 def row_name(prefix: str, tag: str) -> str:
-    """Return the row that shows a tag below a prefix: the tag itself, or its folder."""
+    """Return the name of the row that shows a tag below a prefix: the tag, or its folder."""
     return tag[: tag.find(SEPARATOR, len(prefix)) + 1] or tag
 
 
 def is_folder(prefix: str, name: str) -> bool:
-    """Whether a row below the prefix is a folder."""
+    """Return True if the row with this name, below the prefix, is a folder."""
     return name.endswith(SEPARATOR) and name != prefix
 
 
 def corrected(tree: TreePage, listed: Names, listed_age_s: float, after: str) -> dict[str, bool]:
-    """Map row names to whether they exist, by the listing and the changes since the count."""
+    """Map row names to whether they exist now, by merging a listing with the recent changes.
+
+    The newest information wins. The changes that are older than the listing are applied first, then
+    the listing, and then the newer changes.
+    """
     prefix = tree.prefix
 
     def changes(*, are_newer: bool) -> Iterable[tuple[str, bool]]:
         for change in tree.changed:
             name = row_name(prefix, change.name)
+            # Deleting one tag does not show that its folder is gone.
             is_known = change.exists or not is_folder(prefix, name)
             if is_known and (change.age_s < listed_age_s) == are_newer:
                 yield name, change.exists
@@ -84,7 +98,10 @@ def corrected(tree: TreePage, listed: Names, listed_age_s: float, after: str) ->
 def by_name(
     tree: TreePage, exists: dict[str, bool], after: str, listed_to: str
 ) -> tuple[list[TreeRow], str]:
-    """Return a page of rows sorted by name, and the `after` of the next page, or ""."""
+    """Return a page of rows sorted by name, and the name after which the next page starts.
+
+    That name is "" on the last page.
+    """
     counted_to = "" if tree.age_s is None else tree.rows[-1].name if tree.next >= 0 else LAST
     end = max(counted_to, listed_to)
     rows = {name: uncounted(tree.prefix, name) for name in exists}
@@ -100,6 +117,6 @@ def uncounted(prefix: str, name: str) -> TreeRow:
 
 
 def trail(name: str) -> list[tuple[str, str]]:
-    """The folders that lead to a tag or prefix: each one's prefix and its last part."""
+    """Return the breadcrumbs for a tag or prefix, as pairs of a folder's prefix and its label."""
     ends = [at + 1 for at, letter in enumerate(name[:-1]) if letter == SEPARATOR]
     return [(name[:end], name[start:end]) for start, end in zip([0, *ends], ends, strict=False)]

@@ -1,4 +1,4 @@
-"""The timeline of a job's attempts, node by node, from the views of the REST API. Pure."""
+"""Builds the timeline of a job's task attempts on each node, from REST API responses. Pure."""
 
 from __future__ import annotations
 
@@ -68,11 +68,13 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
         legend={look: words for look, words in LEGEND.items() if look in shown},
         signs={look: words for look, words in SIGNS.items() if look in signs},
         phases=tuple(
-            (_at(max(one.started_at - start, 0.0)), one.name)
-            for one in times.stages
-            if one.tasks or one is times.stages[-1]
+            (_at(max(stage.started_at - start, 0.0)), stage.name)
+            for stage in times.stages
+            if stage.tasks or stage is times.stages[-1]
         ),
-        hues=tuple((hue(number), one.name) for number, one in enumerate(times.stages) if one.tasks),
+        hues=tuple(
+            (hue(number), stage.name) for number, stage in enumerate(times.stages) if stage.tasks
+        ),
         parts=PHASES if any(span.timing for span in times.spans) else (),
     )
 
@@ -82,7 +84,10 @@ def _at(seconds: float) -> float:
 
 
 def _phases(span: SpanView, length_s: float) -> tuple[tuple[int, ...], str]:
-    """A bar's parts and their figures. Unless it is done, they cover only what was reported."""
+    """Return the percentage of a span spent in each phase, and a tooltip with the timings.
+
+    Unless the attempt has succeeded, the phases cover only the time that was reported so far.
+    """
     if (timing := span.timing) is None:
         return (), ""
     phases = timing.phases
@@ -94,7 +99,7 @@ def _phases(span: SpanView, length_s: float) -> tuple[tuple[int, ...], str]:
 
 
 def _label(span: SpanView) -> str:
-    """What a bar stands for: `map 3`, or `map 3 and 45 more, 2 failed: ValueError: ...`."""
+    """Return a bar's label, such as `map 3` or `map 3 and 45 more, 2 failed: ValueError: ...`."""
     words = f"{span.stage} {span.task}"
     if span.attempts > 1:
         words += f" and {span.attempts - 1} more"
@@ -106,11 +111,11 @@ def _label(span: SpanView) -> str:
 
 def _marks(span: SpanView, began: float, ended: float) -> list[Mark]:
     name = f"{span.stage} {span.task}" if span.attempts == 1 else f"{span.attempts} attempts"
-    found = []
+    marks = []
     if span.retry:
-        found.append(Mark(began, Look.WARNING, f"retry of {name}"))
+        marks.append(Mark(began, Look.WARNING, f"retry of {name}"))
     if span.backup:
-        found.append(Mark(began, Look.QUIET, f"backup of {name}"))
+        marks.append(Mark(began, Look.QUIET, f"backup of {name}"))
     if span.failed:
-        found.append(Mark(ended, Look.FAILED, _label(span)))
-    return found
+        marks.append(Mark(ended, Look.FAILED, _label(span)))
+    return marks

@@ -1,7 +1,8 @@
-"""What a timeline shows: a row for each node, bars for intervals, marks for events.
+"""The data of a timeline, with a row for each node, bars for intervals and marks for events.
 
-`static/timeline.js` draws it, in any page: put the JSON of a `Timeline` into a `<time-line>`
-element, within `<script type="application/json">`. Times are seconds from the beginning.
+`static/timeline.js` draws it. To add a timeline to any page, put the JSON of a `Timeline` into a
+`<script type="application/json">` inside a `<time-line>` element. All times are in seconds from the
+start of the timeline.
 """
 
 from __future__ import annotations
@@ -12,7 +13,10 @@ import msgspec
 
 
 class Look(enum.StrEnum):
-    """How something is drawn: each has a colour and a shape or pattern of its own."""
+    """The style of a bar or mark in a timeline.
+
+    Each style has its own colour and shape or pattern.
+    """
 
     GOOD = "good"
     ACTIVE = "active"
@@ -24,12 +28,12 @@ class Look(enum.StrEnum):
 
 
 class Bar(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """An interval, such as an attempt; overlapping bars are drawn below each other.
+    """An interval in a timeline, such as a task attempt. Overlapping bars are stacked.
 
     Attributes:
         hue: The number of a colour in `static/stages.css` that overrides the colour of `look`.
         parts: The percentage of the bar for each of the timeline's `parts`.
-        details: A further line of its tooltip.
+        details: An additional line for the bar's tooltip.
     """
 
     start: float
@@ -42,7 +46,7 @@ class Bar(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True):
-    """An event: a failure, a retry, a new coordinator.
+    """A point event in a timeline, such as a failure, a retry or a change of coordinator.
 
     Attributes:
         key: Identifies the mark in the element's `choose` event and method.
@@ -55,7 +59,7 @@ class Mark(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Link(msgspec.Struct, frozen=True, array_like=True):
-    """A message from one row to another, by their indexes; shown on demand."""
+    """A message between two rows of a timeline, given by their indexes. It is shown on demand."""
 
     at: float
     source: int
@@ -76,10 +80,10 @@ class Timeline(msgspec.Struct, frozen=True):
 
     Attributes:
         end: Length in seconds.
-        legend: What the looks of the bars mean here.
-        signs: What the looks of the marks mean here.
-        phases: Moments that concern all rows, with a label.
-        hues: What the colours of bars mean here.
+        legend: The caption for each style of bar.
+        signs: The caption for each style of mark.
+        phases: The times and labels of events that concern all rows.
+        hues: The index and the caption of each bar colour.
         parts: The names of the parts of bars; `static/timeline.js` has a pattern for each.
     """
 
@@ -98,7 +102,7 @@ class Timeline(msgspec.Struct, frozen=True):
 
 
 class Encoded(str):
-    """The result of `Timeline.encode`, for templates, which escape everything else."""
+    """The JSON from `Timeline.encode`, marked as safe so that templates do not escape it."""
 
     __slots__ = ()
 

@@ -1,1 +1,4 @@
-"""The HTTP layer that REST and the pages share: connections, guards, bodies, conditions."""
+"""The HTTP layer that the REST API and the web UI share.
+
+It handles connections, access checks, request bodies and conditional requests.
+"""

@@ -1,6 +1,6 @@
-"""Conditions and ranges of requests (RFC 9110, sections 13 and 14), as tags and blobs need them.
+"""Conditional requests and range requests for tags and blobs (RFC 9110, sections 13 and 14).
 
-A tag's ETag is its version in quotes, a blob's is its id: both are strong.
+A tag's ETag is its version in quotes, and a blob's ETag is its ID. Both are strong ETags.
 """
 
 from __future__ import annotations
@@ -17,46 +17,53 @@ _ETAG = re.compile(r'(W/)?"([\x21\x23-\x7e\x80-\xff]*)"')
 _LIST = re.compile(rf"\s*(?:{_ETAG.pattern}\s*(?:,\s*|$))*")
 _RANGE = re.compile(r"bytes=\s*(?:(\d{1,18})-(\d{0,18})|-(\d{1,18}))\s*", re.ASCII | re.IGNORECASE)
 TAGS_MAX = 100
+"""The maximum number of ETags in one header."""
 
 
 def not_modified(headers: Mapping[str, str], current: str) -> bool:
-    """Whether `If-None-Match` matches the current ETag, by weak comparison."""
-    wanted = headers.get("If-None-Match")
-    if wanted is None:
+    """Return True if the `If-None-Match` header matches the current ETag, by weak comparison."""
+    condition = headers.get("If-None-Match")
+    if condition is None:
         return False
-    return wanted.strip() == ANY or current in [tag for _, tag in _etags(wanted)]
+    return condition.strip() == ANY or current in [tag for _, tag in _etags(condition)]
 
 
 def check_match(headers: Mapping[str, str], current: str) -> None:
-    """Raises PreconditionFailed when `If-Match` names other versions only. Compares strongly."""
-    wanted = headers.get("If-Match")
-    if wanted is None or wanted.strip() == ANY:
+    """Raise PreconditionFailed if `If-Match` does not list the current ETag as a strong ETag.
+
+    A missing header and `*` always match.
+    """
+    condition = headers.get("If-Match")
+    if condition is None or condition.strip() == ANY:
         return
-    if current not in [tag for weak, tag in _etags(wanted) if not weak]:
+    if current not in [tag for weak, tag in _etags(condition) if not weak]:
         raise PreconditionFailed(f'the precondition failed: the current ETag is "{current}"')
 
 
 def range_holds(headers: Mapping[str, str], current: str) -> bool:
-    """Whether a `Range` applies: `If-Range` may restrict it to another version."""
-    wanted = headers.get("If-Range")
-    return wanted is None or wanted.strip() == f'"{current}"'
+    """Return True if the `Range` header applies, because `If-Range` is absent or matches."""
+    condition = headers.get("If-Range")
+    return condition is None or condition.strip() == f'"{current}"'
 
 
 def byte_range(header: str, size: int) -> tuple[int, int] | None:
-    """The range of a `Range` header as (start, end), end exclusive; None for all.
+    """Parse a `Range` header into (start, end), with the end excluded, for a body of `size` bytes.
 
-    Several ranges may be ignored, and units other than bytes must be (section 14.2). Raises
-    BadRequest and RangeNotSatisfiable.
+    Return None if the whole body should be sent. That includes requests for several ranges, which a
+    server may ignore, and for units other than bytes, which it must ignore (RFC 9110, section
+    14.2). Raises BadRequest for a malformed range, and RangeNotSatisfiable for a range outside the
+    body.
     """
     if "," in header or not header.lower().startswith("bytes="):
         return None
-    found = _RANGE.fullmatch(header)
-    if found is None or (found[2] and int(found[2]) < int(found[1])):
+    # Groups 1 and 2 are the ends of `first-last`, and group 3 is the length in `-suffix`.
+    match = _RANGE.fullmatch(header)
+    if match is None or (match[2] and int(match[2]) < int(match[1])):
         raise BadRequest("unsupported Range header: use `bytes=first-last`")
-    if found[3] is None:
-        start, stop = int(found[1]), min(int(found[2]) + 1, size) if found[2] else size
-    elif size or not int(found[3]):
-        start, stop = max(0, size - int(found[3])), size
+    if match[3] is None:
+        start, stop = int(match[1]), min(int(match[2]) + 1, size) if match[2] else size
+    elif size or not int(match[3]):
+        start, stop = max(0, size - int(match[3])), size
     else:
         return None  # a suffix of an empty body is the whole body
     if start >= stop:
@@ -67,20 +74,24 @@ def byte_range(header: str, size: int) -> tuple[int, int] | None:
 def bytes_response(
     request: web.Request, data: bytes | bytearray, content_type: str
 ) -> web.Response:
-    """Respond with the data, or with the requested range. Raises as `byte_range` does."""
-    wanted = byte_range(request.headers.get(hdrs.RANGE, ""), len(data))
-    if wanted is None:
+    """Respond with the data, or with the part that the request's `Range` header selects.
+
+    Raises BadRequest or RangeNotSatisfiable for an invalid range.
+    """
+    requested_range = byte_range(request.headers.get(hdrs.RANGE, ""), len(data))
+    if requested_range is None:
         return web.Response(body=bytes(data), content_type=content_type)
-    start, stop = wanted
-    place = {hdrs.CONTENT_RANGE: f"bytes {start}-{stop - 1}/{len(data)}"}
+    start, stop = requested_range
+    range_header = {hdrs.CONTENT_RANGE: f"bytes {start}-{stop - 1}/{len(data)}"}
     part = bytes(data[start:stop])
-    return web.Response(status=206, body=part, headers=place, content_type=content_type)
+    return web.Response(status=206, body=part, headers=range_header, content_type=content_type)
 
 
 def expected_version(headers: Mapping[str, str]) -> int | None:
-    """The tag version that a write expects: from `If-Match`; 0 from `If-None-Match: *`.
+    """Return the tag version that a conditional write expects, or None if there is no condition.
 
-    None means no condition. Raises BadRequest for conditions that tag writes do not support.
+    The version comes from `If-Match`. `If-None-Match: *` yields 0, which means that the tag must
+    not exist. Raises BadRequest for conditions that tag writes do not support.
     """
     match, none_match = headers.get("If-Match"), headers.get("If-None-Match")
     if match is None and none_match is None:
@@ -100,7 +111,7 @@ def _etags(header: str) -> list[tuple[str, str]]:
     """Parse a list of ETags into pairs of the weak marker (`W/` or empty) and the tag."""
     if _LIST.fullmatch(header) is None:
         raise BadRequest(f"invalid list of ETags: {header[:80]!r}")
-    found = _ETAG.findall(header)
-    if len(found) > TAGS_MAX:
+    etags = _ETAG.findall(header)
+    if len(etags) > TAGS_MAX:
         raise BadRequest(f"too many ETags: at most {TAGS_MAX} are allowed")
-    return found
+    return etags

@@ -1,7 +1,8 @@
 """Limits unauthenticated connections: if there are too many, the oldest are closed.
 
-A connection occupies a descriptor as soon as it is accepted, long before TLS and HTTP authenticate
-it. So it counts from then on, until a request on it has been authorized.
+A connection occupies a file descriptor as soon as it is accepted, long before TLS and HTTP
+authenticate it. It therefore counts towards the limit from then until one of its requests is
+authorized.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ UNAUTHENTICATED_PER_ADDRESS_MAX = 50
 """The limit on unauthenticated connections per client address; loopback is exempt."""
 HANDSHAKE_TIMEOUT_S = 30.0
 LOG_INTERVAL_S = 60.0
-"""Closed connections are logged at most once in this time."""
+"""The minimum time between two log lines about closed connections."""
 BACKLOG = 128
 
 log = logging.getLogger(__name__)
 
 
 class UnauthenticatedConnections:
-    """Unauthenticated connections of a port, oldest first."""
+    """Tracks the unauthenticated connections of one port, and closes the oldest beyond a limit."""
 
     def __init__(self) -> None:
         self._waiting: dict[object, asyncio.Transport] = {}
@@ -52,7 +53,7 @@ class UnauthenticatedConnections:
         self._handshakes.create_task(handshake)
 
     def add(self, transport: asyncio.Transport) -> None:
-        """Count a connection, and close the one that has waited longest if there are too many."""
+        """Track a new connection. If that exceeds a limit, close the oldest unauthenticated one."""
         host = _host(transport)
         self._waiting[_ends(transport)] = transport
         if not _is_local(host):
@@ -60,16 +61,19 @@ class UnauthenticatedConnections:
         self._enforce_limit(UNAUTHENTICATED_MAX, None)
 
     def authorized(self, request: web.Request) -> None:
-        """A request on this connection was authorized: stop counting it."""
+        """Stop counting a request's connection towards the limits, because it was authorized."""
         if self._waiting and request.transport is not None:
             self._waiting.pop(_ends(request.transport), None)
 
     def _enforce_limit(self, maximum: int, host: str | None) -> None:
+        """Close the oldest connections from `host`, or from any host if None, beyond `maximum`."""
         if len(self._waiting) <= maximum:
             return
-        for ends in [ends for ends, one in self._waiting.items() if one.is_closing()]:
+        for ends in [ends for ends, transport in self._waiting.items() if transport.is_closing()]:
             del self._waiting[ends]
-        matching = [ends for ends, one in self._waiting.items() if host in (None, _host(one))]
+        matching = [
+            ends for ends, transport in self._waiting.items() if host in (None, _host(transport))
+        ]
         for ends in matching[: max(0, len(matching) - maximum)]:
             self._waiting.pop(ends).abort()
             self._dropped += 1
@@ -87,19 +91,19 @@ UNAUTHENTICATED = web.AppKey("unauthenticated", UnauthenticatedConnections)
 
 
 class RelayedConnections:
-    """Serves plain connections from a process that does the TLS of clients."""
+    """Serves unencrypted connections that another process relays after terminating TLS."""
 
     def __init__(self) -> None:
         self.runner: web.AppRunner | None = None
-        """Is set while the application serves."""
+        """The application's runner, which is set when the application starts to serve."""
 
     async def serve(self, plain: socket.socket, client: asyncio.BaseTransport) -> None:
-        """Serve a socket; its requests have the addresses and the scheme of the client's own."""
+        """Serve a relayed socket, whose requests get the addresses and the scheme of `client`."""
         assert self.runner is not None
-        known = {
+        extra_info = {
             name: client.get_extra_info(name) for name in ("peername", "sockname", "sslcontext")
         }
-        acceptor = _Acceptor(self.runner, self.runner.app[UNAUTHENTICATED], None, known)
+        acceptor = _Acceptor(self.runner, self.runner.app[UNAUTHENTICATED], None, extra_info)
         await asyncio.get_running_loop().connect_accepted_socket(lambda: acceptor, plain)
 
 
@@ -131,14 +135,16 @@ async def listening(
     port: int,
     context: ssl.SSLContext | None,
 ) -> AsyncIterator[tuple[str, int]]:
-    """Serve a port with a runner that is set up; yields the address that was bound."""
+    """Accept connections on a port for an initialized runner, and yield the bound host and port."""
 
     def acceptor() -> _Acceptor:
         return _Acceptor(runner, unauthenticated, context)
 
-    # asyncio takes "::" for IPv6 alone, and None for both.
-    where = None if host == "::" else host
-    server = await asyncio.get_running_loop().create_server(acceptor, where, port, backlog=BACKLOG)
+    # asyncio binds "::" to IPv6 only, but None to both IPv4 and IPv6.
+    bind_host = None if host == "::" else host
+    server = await asyncio.get_running_loop().create_server(
+        acceptor, bind_host, port, backlog=BACKLOG
+    )
     try:
         bound = server.sockets[0].getsockname()
         yield bound[0], bound[1]
@@ -158,7 +164,7 @@ async def _close(server: asyncio.Server) -> None:
 
 
 class _Acceptor(asyncio.Protocol):
-    """Holds a connection until aiohttp can take it: at once, or after the TLS handshake."""
+    """Holds a new connection during its TLS handshake, if any, and then passes it to aiohttp."""
 
     def __init__(
         self,
@@ -175,7 +181,7 @@ class _Acceptor(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         plain = cast("asyncio.Transport", transport)
-        if self._extra_info:  # asyncio takes it only for transports that are not its own
+        if self._extra_info:  # asyncio has no public way to set this on its own transports
             plain._extra.update(self._extra_info)  # type: ignore[attr-defined]  # noqa: SLF001
         self._unauthenticated.add(plain)
         if self._context is None:
@@ -196,7 +202,8 @@ class _Acceptor(asyncio.Protocol):
         except Exception as error:  # a client may send anything instead of TLS
             log.debug(f"handshake_failed peer={_host(plain)} error={error!r}")
             plain.abort()
-            # Frames and error form a cycle, which holds 256 KiB until garbage is collected.
+            # The frames and the error form a cycle, which would hold 256 KiB until the next garbage
+            # collection.
             traceback.clear_frames(error.__traceback__)
             return
         if secure is not None and not secure.is_closing():

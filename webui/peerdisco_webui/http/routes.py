@@ -1,4 +1,4 @@
-"""An entry of the route table. Nothing outside that table can be reached."""
+"""Defines `Route`, an entry of the route table. Clients can reach only what that table lists."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One method of one path.
+    """The handler and the required access level for one HTTP method and path.
 
     Attributes:
         method: The HTTP method; GET also serves HEAD.

@@ -60,7 +60,7 @@ _PROGRAM = re.compile(
 
 
 class Access(enum.IntEnum):
-    """What a caller may do; each level includes those below it."""
+    """A caller's access level. Each level includes the permissions of the levels below it."""
 
     PUBLIC = 0
     READ = 1
@@ -73,18 +73,19 @@ TOKEN_NAME: web.RequestKey[str] = web.RequestKey("token_name", str)
 
 
 class InsecureListener(Exception):
-    """The API would be open to the network. Nothing was started."""
+    """Raised instead of starting a listener that would leave the API open to the network."""
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Determines a request's access; PUBLIC without valid credentials.
+    """Determines the access level of a request, which is PUBLIC without valid credentials.
 
     Attributes:
-        verify: The access that a token grants; PUBLIC if it is not a token of this cluster.
-        trusts: Whether a connection has full access without a token.
+        verify: Returns the access that a token grants, or PUBLIC for a token of another cluster or
+            an invalid one.
+        trusts: Returns True if a request's connection has full access without a token.
         confirm: Awaited before `verify`; raises for a token that was, or may have been, revoked.
-        name_of: The name of a valid token, after `confirm`; else empty.
+        name_of: Returns the name of a valid, confirmed token, and "" for any other token.
     """
 
     verify: Callable[[str], Access]
@@ -104,7 +105,7 @@ def by_token(verify: Callable[[str], Access]) -> Policy:
 
 
 def any_client(_: web.Request) -> bool:
-    """Trusts every connection; for loopback only."""
+    """Trust every connection. Use this only for a listener on a loopback address."""
     return True
 
 
@@ -113,11 +114,11 @@ public_policy = Policy(lambda _: Access.PUBLIC, any_client)
 
 
 class OwnUser:
-    """Recognises local connections of the node's own user. Each is looked up only once.
+    """Recognizes local connections from the user that runs the node, and caches the answers.
 
     Args:
-        is_own: Whether a connection belongs to that user, given the addresses of its client and its
-            server.
+        is_own: Returns True if a connection belongs to that user, given the addresses of its client
+            and its server.
     """
 
     def __init__(self, is_own: Callable[[tuple[str, int], tuple[str, int]], bool]) -> None:
@@ -150,13 +151,13 @@ def token_of(request: web.Request) -> str:
 
 
 def session_cookie(request: web.Request) -> str:
-    """The name of the session cookie. It contains the port, since browsers ignore ports."""
+    """Return the session cookie's name, which includes the port because cookies ignore ports."""
     port = request.host.rpartition(":")[2]
     return f"peerdisco-{port}" if port.isdecimal() else "peerdisco"
 
 
 def check_exposure(host: str, *, tls: bool, authorize: Policy) -> None:
-    """Raises InsecureListener for a listener that any client on the network could use or read."""
+    """Raise InsecureListener if a listener on a non-loopback host lacks TLS or tokens."""
     if is_loopback(host):
         return
     if not tls:
@@ -166,7 +167,7 @@ def check_exposure(host: str, *, tls: bool, authorize: Policy) -> None:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach a listener on that host."""
+    """Return True if the host is a loopback address, which only this machine can reach."""
     if host in LOOPBACK_HOSTS:
         return True
     try:
@@ -176,7 +177,7 @@ def is_loopback(host: str) -> bool:
 
 
 def is_discos(path: str) -> bool:
-    """Whether a path belongs to Disco's REST."""
+    """Return True if a URL path belongs to the Disco-compatible REST API."""
     return _DISCO_PATH.match(path) is not None
 
 
@@ -187,7 +188,7 @@ class Guard:
         hosts: Names and addresses, besides loopback, by which clients reach this node; the
             collection may grow.
         authorize: Determines a caller's access.
-        is_member: Whether an origin is that of the pages of a node of this cluster.
+        is_member: Returns True if an origin belongs to the web UI of a node of this cluster.
     """
 
     def __init__(
@@ -198,7 +199,10 @@ class Guard:
         self.authorize = authorize
 
     async def admit(self, request: web.Request, needed: Access | None) -> None:
-        """Refuse a request by raising ApiError or OSError; `needed` is None if no route matched."""
+        """Run all access checks on a request, and raise ApiError or OSError if it must be refused.
+
+        `needed` is the access level that the route requires, or None if no route matched.
+        """
         self._check_host(request)
         if not self.is_probe(request):
             self._check_origin(request)
@@ -215,12 +219,13 @@ class Guard:
             request[TOKEN_NAME] = self.authorize.name_of(token)
 
     def is_probe(self, request: web.Request) -> bool:
-        """Whether a page of another member asks if this node responds."""
+        """Return True if the request is a health check from a page that a cluster member served."""
         if request.path != PROBE_PATH or request.method != hdrs.METH_GET:
             return False
         return hdrs.ORIGIN in request.headers and self._is_member(request.headers[hdrs.ORIGIN])
 
     async def _confirm(self, request: web.Request) -> None:
+        """Raise if the request's token was revoked, or if that cannot be ruled out."""
         token = token_of(request)
         if not token or self.authorize.confirm is None:
             return
@@ -233,8 +238,8 @@ class Guard:
 
     def _check_host(self, request: web.Request) -> None:
         hosts = request.headers.getall(hdrs.HOST, [])
-        ours = LOOPBACK_HOSTS | {host.lower().strip("[]") for host in self._hosts}
-        if len(hosts) != 1 or host_of(f"//{hosts[0]}") not in ours:
+        own_hosts = LOOPBACK_HOSTS | {host.lower().strip("[]") for host in self._hosts}
+        if len(hosts) != 1 or host_of(f"//{hosts[0]}") not in own_hosts:
             raise Forbidden(
                 "unknown host name in the Host header: use the node's address, or start the "
                 "node with --advertise"
@@ -242,8 +247,13 @@ class Guard:
 
     def _check_origin(self, request: web.Request) -> None:
         origin = request.headers.get(hdrs.ORIGIN)
-        own = (f"http://{request.headers[hdrs.HOST]}", f"https://{request.headers[hdrs.HOST]}")
-        if origin is not None and origin.lower() not in (address.lower() for address in own):
+        own_origins = (
+            f"http://{request.headers[hdrs.HOST]}",
+            f"https://{request.headers[hdrs.HOST]}",
+        )
+        if origin is not None and origin.lower() not in (
+            address.lower() for address in own_origins
+        ):
             raise Forbidden("cross-site requests are not allowed")
         site = request.headers.get("Sec-Fetch-Site")
         if site is None and is_discos(request.path) and _is_browser(request):
@@ -275,49 +285,53 @@ class Guard:
 
 
 def may_write(request: web.Request) -> bool:
-    """Whether the caller of an admitted request has more than read-only access."""
+    """Return True if the caller of an authorized request has write access or more."""
     granted: Access = request.get(GRANTED, Access.PUBLIC)
     return granted >= Access.WRITE
 
 
 def refuse_read_only(request: web.Request) -> None:
-    """Refuse a read-only caller where a read would show a secret or make something run."""
+    """Raise Forbidden if the caller has only read access.
+
+    Handlers call this for reads that would reveal a secret or cause code to run.
+    """
     if not may_write(request):
         raise _lacking(Access.READ, Access.WRITE)
 
 
 def _lacking(granted: Access, needed: Access) -> Forbidden:
-    has = "read-only" if granted is Access.READ else granted.name.lower()
+    """Build the error for a token that grants less access than the request needs."""
+    level = "read-only" if granted is Access.READ else granted.name.lower()
     return Forbidden(
-        f"this token has {has} access; the request needs {needed.name.lower()} access: use a "
+        f"this token has {level} access; the request needs {needed.name.lower()} access: use a "
         "token from `peerdisco token create` without --read-only"
     )
 
 
 def is_program(request: web.Request) -> bool:
-    """Whether the user agent is missing or that of a known program, and so no browser's."""
+    """Return True if the User-Agent header is missing or names a known HTTP library or tool."""
     name = request.headers.get(hdrs.USER_AGENT)
     return not name or _PROGRAM.match(name) is not None
 
 
 def _is_browser(request: web.Request) -> bool:
-    """Whether the user agent is a browser's; a page cannot change it without CORS."""
+    """Return True if the User-Agent header is a browser's. Pages cannot change it without CORS."""
     return request.headers.get(hdrs.USER_AGENT, "").startswith(("Mozilla/", "Opera/"))
 
 
 def _is_from_disco(request: web.Request) -> bool:
-    """Whether a write is from one of Disco's clients, which do not send our header.
+    """Return True if a write without our header may come from a Disco client, and not from a form.
 
     A form on a foreign page can send three content types. libcurl sends one of them with every
-    POST, so for these the user agent decides: a page that changes `User-Agent` needs a CORS
-    preflight, as for the header of rule 3. A script that sends no content type sends an `Origin`,
-    which rule 2 refuses.
+    POST, so for these types the user agent decides: a page that changes `User-Agent` needs a CORS
+    preflight, just as it does to send `X-Peerdisco`. A script that sends no content type sends an
+    `Origin` header, which `Guard` refuses.
     """
     return request.content_type not in _FORM_TYPES or is_program(request)
 
 
 def host_of(url: str) -> str:
-    """The lower-case host of a URL, without port and brackets; empty when it has none."""
+    """Return a URL's host in lower case, without the port and brackets, or "" if it has none."""
     try:
         return (urlsplit(url).hostname or "").lower()
     except ValueError:

@@ -1,11 +1,12 @@
-"""Bodies and parameters: how requests become values and values become responses.
+"""Parses request bodies, headers and query parameters, and builds JSON responses.
 
-A body is never buffered beyond its route's limit: a declared length over it is refused unread, an
-undeclared one is cut off at it. Streams are passed on in pieces and never buffered. A client that
-sends `Expect: 100-continue` is asked for the body when it is read, which is after authorization.
+A body is never buffered beyond its route's limit. If the declared length exceeds the limit, the
+body is refused unread. If no length is declared, reading stops at the limit. Streams are passed on
+in pieces and never buffered. A client that sends `Expect: 100-continue` is asked for the body only
+when a handler reads it, which is after authorization.
 
-aiohttp's own decompression is off: it would run before authorization, and a blob must be stored as
-it was sent. Handlers of text and JSON decompress here, piece by piece.
+aiohttp's own decompression is turned off, because it would run before authorization, and because a
+blob must be stored as it was sent. Text and JSON bodies are decompressed here, piece by piece.
 """
 
 from __future__ import annotations
@@ -46,9 +47,9 @@ T = TypeVar("T")
 
 JSON_BYTES_MAX = 32 << 20
 ITEMS_MAX = 2_000_000
-"""The most brackets and commas in a JSON body; the largest list of blobs has half as many."""
+"""The maximum number of lists and commas in a JSON body. The longest list of blobs needs half."""
 OFFLOAD_BYTES = 256 << 10
-"""Work on a larger input runs in a thread."""
+"""Inputs larger than this are processed in a thread, so that they do not block the event loop."""
 BODY_TIMEOUT_S = 60.0
 """A body is abandoned if no data arrives for this time."""
 BODY_BYTES_PER_S_MIN = 500
@@ -63,13 +64,14 @@ _OPERATION = re.compile(r"([!-.0-~]{1,64})/([0-9]{1,15})")
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _HAS_CONTINUED: web.RequestKey[bool] = web.RequestKey("has_continued", bool)
 IS_LAST: web.RequestKey[bool] = web.RequestKey("is_last", bool)
-"""Set by a handler whose connection cannot carry another request."""
+"""A request key that a handler sets to have the connection closed after the response."""
 
 BROWSER_CHALLENGE = 'Bearer realm="peerdisco"'
 CHALLENGES = f'{BROWSER_CHALLENGE}, Basic realm="peerdisco", charset="UTF-8"'
-"""Programs respond to the second challenge with any user name and the token as password.
+"""The `WWW-Authenticate` header for programs, which offers Bearer and Basic authentication.
 
-Browsers do not get it: they would show a dialog each time a page refreshes.
+For Basic, programs send any user name, and the token as the password. Browsers are not offered
+Basic, because they would show a login dialog each time a page refreshes.
 """
 
 PLAIN = ("", "identity")
@@ -78,20 +80,21 @@ WINDOW_BITS = {
     "x-gzip": 16 + zlib.MAX_WBITS,
     "deflate": zlib.MAX_WBITS,
 }
-"""Supported codings, with the window size for zlib."""
+"""Maps each supported `Content-Encoding` to the `wbits` argument that zlib needs for it."""
 PIECE_BYTES = 256 << 10
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The caller of a request about a tag.
+    """Identifies the sender of a request that reads or changes a tag.
 
     Attributes:
-        token: The token of the tag that came with the request; None when none did.
-        user: Who the client says it is, else the name of its token, else `anonymous@ADDRESS`.
+        token: The tag token that the request included, or None.
+        user: The user name that the client claims, or else the name of its cluster token, or else
+            `anonymous@ADDRESS`.
         operation: The client's session and the operation's number in it, which make a retry
             idempotent.
-        run: The name of the run, or of the job whose task has sent the request, if any.
+        run: The name of the run or the job that sent the request, or "".
     """
 
     token: str | None = None
@@ -104,7 +107,7 @@ ANONYMOUS = Caller()
 
 
 def json_response(value: object, *, status: int = 200) -> web.Response:
-    """Make a JSON response of a value; API responses are never cached."""
+    """Encode a value as a JSON response that clients must not cache."""
     return web.Response(
         body=msgspec.json.encode(value),
         status=status,
@@ -131,7 +134,7 @@ def problem_response(error: ApiError, *, in_browser: bool = False) -> web.Respon
 
 
 async def read_body(request: web.Request, limit: int) -> bytes:
-    """The whole body, decompressed. Raises TooLarge as soon as it is known to exceed the limit."""
+    """Read and decompress the whole request body. Raises TooLarge once it exceeds `limit` bytes."""
     refusal = TooLarge(f"request body too large: at most {limit} bytes are allowed here")
     if request.content_length is not None and request.content_length > limit:
         raise refusal
@@ -145,7 +148,7 @@ async def read_body(request: web.Request, limit: int) -> bytes:
 
 
 async def read_items(request: web.Request) -> bytes:
-    """Read a JSON body without decoding it. Raises TooLarge."""
+    """Read a JSON body without decoding it. Raises TooLarge if it is too long or too complex."""
     return checked_json(await read_body(request, JSON_BYTES_MAX))
 
 
@@ -172,7 +175,10 @@ async def offload(size: int, function: Callable[..., T], *arguments: object) -> 
 
 
 async def read_json(request: web.Request, kind: type[T]) -> T:
-    """Read and decode a JSON body. Raises BadRequest, which names the wrong field."""
+    """Read a JSON body and decode it as `kind`.
+
+    Raises BadRequest, which names the invalid field.
+    """
     body = await read_items(request)
     try:
         return msgspec.json.decode(body, type=kind)
@@ -181,7 +187,7 @@ async def read_json(request: web.Request, kind: type[T]) -> T:
 
 
 async def stream_body(request: web.Request) -> AsyncGenerator[bytes, None]:
-    """The body as it was sent, in pieces.
+    """Yield the request body in pieces, without decompressing it.
 
     Raises if the client disconnects, so a truncated body never looks complete.
     """
@@ -191,12 +197,12 @@ async def stream_body(request: web.Request) -> AsyncGenerator[bytes, None]:
 
 
 def stream_text(request: web.Request) -> AsyncGenerator[bytes, None]:
-    """The body in pieces, with its `Content-Encoding` removed."""
+    """Yield the request body in pieces, decompressed according to its `Content-Encoding`."""
     return decompressed(stream_body(request), request.headers.get(hdrs.CONTENT_ENCODING, ""))
 
 
 async def arriving(request: web.Request) -> AsyncGenerator[bytes, None]:
-    """Yield the body as it arrives. Raises TooSlow if it stalls or trickles."""
+    """Yield the request body as it arrives. Raises TooSlow if the upload stalls or is too slow."""
     content, clock = request.content, asyncio.get_running_loop().time
     waited_s, size = 0.0, 0
     await send_continue(request)
@@ -220,7 +226,7 @@ async def arriving(request: web.Request) -> AsyncGenerator[bytes, None]:
 
 
 async def send_continue(request: web.Request) -> None:
-    """Ask a client that waits for it to send the body, once."""
+    """Send `100 Continue` if the client expects it and has not received it yet."""
     expects = request.headers.get(hdrs.EXPECT, "").lower() == "100-continue"
     if expects and request.version == HttpVersion11 and not request.get(_HAS_CONTINUED):
         request[_HAS_CONTINUED] = True
@@ -247,7 +253,7 @@ def slices(piece: bytes) -> Iterator[bytes | memoryview]:
 
 
 def caller_of(request: web.Request, token: str | None = None) -> Caller:
-    """The caller of a request about a tag, from three headers.
+    """Identify the sender of a request about a tag, from the request's headers.
 
     `X-Peerdisco-Tag-Token` is a token of the tag, percent-encoded and possibly empty; it defaults
     to `token`. `X-Peerdisco-User` names the user; without it, as from a browser, the name of the
@@ -255,7 +261,7 @@ def caller_of(request: web.Request, token: str | None = None) -> Caller:
     `X-Peerdisco-Operation` is `<session>/<number>` and identifies retries. None of them is ever
     part of a URL, which logs would keep.
     """
-    given = _unquoted(request, PROOF_HEADER)
+    tag_token = _unquoted(request, PROOF_HEADER)
     user = _unquoted(request, USER_HEADER) or request.get(TOKEN_NAME)
     user = user or f"anonymous@{request.remote or 'unknown'}"
     if len(user) > USER_CHARACTERS_MAX or not user.isprintable():
@@ -264,7 +270,7 @@ def caller_of(request: web.Request, token: str | None = None) -> Caller:
         )
     run = request.headers.get(RUN_HEADER, "").rpartition("/")[2][:USER_CHARACTERS_MAX]
     run = run if run.isprintable() else ""
-    return Caller(token if given is None else given, user, _operation(request), run)
+    return Caller(token if tag_token is None else tag_token, user, _operation(request), run)
 
 
 def _unquoted(request: web.Request, header: str) -> str | None:
@@ -279,14 +285,17 @@ def _operation(request: web.Request) -> tuple[str, int] | None:
     text = request.headers.get(OPERATION_HEADER)
     if text is None:
         return None
-    found = _OPERATION.fullmatch(text)
-    if found is None:
+    match = _OPERATION.fullmatch(text)
+    if match is None:
         raise BadRequest(f"invalid {OPERATION_HEADER} {text[:40]!r}: expected <session>/<number>")
-    return found[1], int(found[2])
+    return match[1], int(match[2])
 
 
 def query_int(request: web.Request, name: str, default: int, *, least: int = 0, most: int) -> int:
-    """An integer of at least `least` from the query, capped at `most`."""
+    """Return an integer query parameter, capped at `most`.
+
+    Raises BadRequest if the value is not a whole number, or is less than `least`.
+    """
     text = request.query.get(name, str(default))
     if not text.isdecimal() or len(text) > 18 or int(text) < least:
         raise BadRequest(
@@ -296,19 +305,20 @@ def query_int(request: web.Request, name: str, default: int, *, least: int = 0, 
 
 
 def query_seconds(request: web.Request, name: str, default: float, *, most: float) -> float:
-    """A number of seconds from the query, capped at `most`."""
+    """Return a query parameter in seconds, capped at `most`. Raises BadRequest if it is invalid."""
     text = request.query.get(name, str(default))
     try:
         value = float(text)
     except ValueError:
         value = -1.0
+    # This form of the comparison also rejects NaN.
     if not value >= 0:
         raise BadRequest(f"invalid {name} {text[:40]!r}: expected a number of seconds")
     return min(value, most)
 
 
 def query_durability(request: web.Request) -> Durability | None:
-    """The `durability` parameter of a put; None if it is missing."""
+    """Return the `durability` query parameter of an upload, or None if it is missing."""
     text = request.query.get("durability")
     if text is not None and text not in list(Durability):
         raise BadRequest(f"invalid durability {text[:40]!r}: use {', '.join(Durability)}")
@@ -316,12 +326,15 @@ def query_durability(request: web.Request) -> Durability | None:
 
 
 def query_flag(request: web.Request, name: str) -> bool:
-    """Whether a flag is set in the query, as `1` or `true`."""
+    """Return True if the query parameter `name` is `1` or `true`."""
     return request.query.get(name, "") in ("1", "true")
 
 
 def tag_name(request: web.Request) -> str:
-    """The checked name of the tag in the path. Raises Forbidden if the caller may not see it."""
+    """Return the tag name from the request's path.
+
+    Raises BadRequest if the name is invalid, and Forbidden if the caller may not see the tag.
+    """
     name = request.match_info["name"]
     if _TAG_NAME.fullmatch(name) is None:
         raise BadRequest("invalid tag name: use 1-511 characters from A-Z a-z 0-9 _ - @ :")
@@ -331,7 +344,7 @@ def tag_name(request: web.Request) -> str:
 
 
 async def decompressed(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenerator[bytes, None]:
-    """The decompressed body, in pieces of at most PIECE_BYTES whatever the compression ratio.
+    """Decompress a stream into pieces of at most PIECE_BYTES, whatever the compression ratio.
 
     Raises WrongMediaType for an unsupported coding, and BadRequest for corrupt data.
     """

@@ -1,7 +1,7 @@
-"""The pages, rendered on the node: one file for each subject, in the frame of `frame.py`.
+"""The pages of the web UI, which the node renders as HTML. Each subject has its own module.
 
-`static/live.js` keeps them fresh; without JavaScript a reload does the same. The REST API has
-everything that they show and do.
+`frame.py` adds what all pages share. `static/live.js` refreshes open pages; without JavaScript, the
+user reloads them. Everything that the pages show or do is also available in the REST API.
 """
 
 from __future__ import annotations

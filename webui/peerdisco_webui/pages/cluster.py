@@ -1,4 +1,4 @@
-"""The pages of the cluster and its nodes."""
+"""The web UI's front page, the list of cluster events, and the page of each node."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from peerdisco_webui.pages.frame import Frame, Page, access_of
 from peerdisco_webui.ports import Views
 
 WAIT_S = 0.15
-"""How long a page waits for other nodes; what comes later is in its next refresh."""
+"""How long a page waits for other nodes. Later responses appear in its next refresh."""
 TABLE_NODES_MAX = 8
-"""With more nodes than this the page shows tiles, unless the table is asked for."""
+"""With more nodes than this, the front page shows tiles instead of a table by default."""
 TILES_MAX = 400
 EVENTS_SHOWN_MIN, EVENTS_SHOWN_MAX = 7, 20
-"""Bounds on the events in the feed, which grows with the list of nodes beside it."""
+"""The bounds on the number of events shown. The event list grows with the node list beside it."""
 CHARTS_CACHED_MAX = 16
 
 
 class ClusterPages:
-    """The handlers of the cluster's pages."""
+    """The request handlers for the front page, the cluster's events and the pages of nodes."""
 
     def __init__(self, frame: Frame, views: Views, newest: NewestJobs) -> None:
         self._frame = frame
@@ -45,7 +45,7 @@ class ClusterPages:
         )
 
     async def cluster(self, request: web.Request) -> Page:
-        """The front page: the verdict, charts, members, recent events and the newest jobs."""
+        """Show the front page, with the cluster's health, charts, members, events and jobs."""
         activity = self._views.activity
         (_, newest), (history, agreement) = await both(
             partial(both, self._views.cluster.refresh, self._newest.get),
@@ -83,7 +83,7 @@ class ClusterPages:
         _, members = self._frame.survey(request)
         return Page(
             "node.html",
-            tile=tile(next((one for one in members if one.id == member.id), member)),
+            tile=tile(next((known for known in members if known.id == member.id), member)),
             activity=node.activity,
             missing=node.missing,
             log=log,
@@ -92,9 +92,14 @@ class ClusterPages:
         )
 
     async def _history(self, request: web.Request, node: str) -> dict[str, object]:
-        """The values for the charts in `cluster_parts.html`; each history is drawn only once."""
+        """Return the template values for the charts of a node, or of the cluster if `node` is "".
+
+        The charts are cached until the history changes.
+        """
         history = await self._views.activity.history(node, WAIT_S)
-        minutes = next((one for one in WINDOWS_MIN if str(one) == request.query.get("minutes")), 0)
+        minutes = next(
+            (window for window in WINDOWS_MIN if str(window) == request.query.get("minutes")), 0
+        )
         drawn = self._drawn.get((node, minutes))
         if drawn is None or drawn[0] is not history:
             drawn = self._drawn[node, minutes] = history, charts(history, minutes)

@@ -1,4 +1,4 @@
-"""The pages of tags: their tree, the deleted ones, and one tag with its files."""
+"""The web UI's pages for browsing tags, listing deleted tags, and showing one tag's files."""
 
 from __future__ import annotations
 
@@ -39,20 +39,24 @@ FIRST_MAX = 1 << 53
 WAIT_S = 0.1
 """How long a newly opened page waits for a count or a preview. Refreshes do not wait."""
 POLLED_FRESH_FACTOR = 15
-"""Makes a count of tags last longer for refreshes, so that open tabs cost 1/300 of the time."""
+"""Automatic refreshes reuse a count of tags this many times longer than a new page load does.
+
+Open browser tabs then keep the node busy with counting for 1/300 of the time.
+"""
 QUICK_COUNT_TAGS = 500
-"""A page with at most this many tags counts them again as soon as one has changed."""
+"""If a page covers at most this many tags, they are counted again as soon as one changes."""
 NEW_ROWS_MAX = 10
 MERGED_S = 60.0
+"""Appends to a tag by the same user within this time are shown as one change."""
 PREVIEWS_MAX = COUNTS_MAX = 16
 RECOUNT_S, RECOUNT_SOON_S = 30.0, 5.0
-"""Intervals at which an open tab recounts a tag's copies; the short one while some are missing."""
+"""How often an open page counts a tag's replicas: normally, and while replicas are missing."""
 _PREFIX = re.compile(r"[A-Za-z0-9_@:\-]{0,511}")
 
 
 @dataclass(frozen=True, slots=True)
 class _Tag:
-    """The data for one page of a tag; a deleted tag has only its `history`."""
+    """The data that the page of a tag shows. For a deleted tag, only `history` is set."""
 
     history: TagHistory | None
     tag: TagView | None = None
@@ -60,7 +64,7 @@ class _Tag:
 
 
 class DataPages:
-    """The handlers of the pages of tags."""
+    """The request handlers for the pages that show tags."""
 
     def __init__(self, frame: Frame, views: Views, readings: Readings) -> None:
         self._frame = frame
@@ -77,7 +81,7 @@ class DataPages:
         )
 
     async def data(self, request: web.Request) -> Page:
-        """The tags and folders below a `prefix`, or those that are `deleted`."""
+        """Show the tags and folders below the query's `prefix`, or the deleted tags there."""
         prefix, after = request.query.get("prefix", "").strip(), request.query.get("after", "")
         is_polled = REFRESH_HEADER in request.headers
         page = partial(Page, prefix=prefix, after=after, trail=tag_levels.trail(prefix))
@@ -85,8 +89,10 @@ class DataPages:
             raise BadRequest("no tag begins like that: names consist of A-Z a-z 0-9 _ - @ :")
         if query_flag(request, "deleted"):
             read = partial(self._views.tags.list, prefix, after=after, limit=ROWS, deleted=True)
-            found = await self._readings.get(("deleted", prefix, after), read, is_polled=is_polled)
-            return page("deleted.html", found=found)
+            deleted_tags = await self._readings.get(
+                ("deleted", prefix, after), read, is_polled=is_polled
+            )
+            return page("deleted.html", found=deleted_tags)
         listed, tree = await asyncio.gather(
             self._readings.get(
                 ("level", prefix, after),
@@ -98,29 +104,30 @@ class DataPages:
         names = listed.value or Names()
         age_s = asyncio.get_running_loop().time() - listed.began
         exists = tag_levels.corrected(tree, names, age_s, after)
-        rows, following = tag_levels.by_name(tree, exists, after, names.end)
-        onward: dict[str, object] = {"after": following} if following else {}
+        rows, next_after = tag_levels.by_name(tree, exists, after, names.end)
+        next_query: dict[str, object] = {"after": next_after} if next_after else {}
         is_by_size = request.query.get("sort") == TreeOrder.SIZE and tree.age_s is not None
         first = query_int(request, "first", 0, most=FIRST_MAX)
         if is_by_size:
-            rows, onward = await self._by_size(tree, rows, exists, first)
-        only = names.only
+            rows, next_query = await self._by_size(tree, rows, exists, first)
+        single_tags = names.only
         if not may_write(request):
             rows = [row for row in rows if row.is_folder or not lists_code(row.name)]
-            only = {row: tag for row, tag in only.items() if not lists_code(tag)}
+            single_tags = {row: tag for row, tag in single_tags.items() if not lists_code(tag)}
         return page(
             "data.html",
             tree=tree,
             rows=rows,
-            only=only,
+            only=single_tags,
             largest=max((row.bytes for row in rows), default=0),
-            onward=onward,
+            onward=next_query,
             is_by_size=is_by_size,
             is_first=not (first or after),
             listed=listed,
         )
 
     async def _counted(self, prefix: str, after: str, *, is_polled: bool) -> TreePage:
+        """Return the tags and folders below a prefix with their sizes, from the latest count."""
         read = partial(
             self._views.space.tree, prefix, sort=TreeOrder.NAME, after=after, limit=2 * ROWS
         )
@@ -137,12 +144,17 @@ class DataPages:
     async def _by_size(
         self, tree: TreePage, named: list[TreeRow], exists: dict[str, bool], first: int
     ) -> tuple[list[TreeRow], dict[str, object]]:
-        """Return a page of rows, largest first, and the next page's query. New rows go on top."""
+        """Return a page of rows, largest first, and the query parameters for the next page.
+
+        New rows that have not been counted yet are put at the top of the first page.
+        """
         sized = await self._views.space.tree(
             tree.prefix, first=first, limit=ROWS, wait_s=0.0, fresh_factor=POLLED_FRESH_FACTOR
         )
         rows = [row for row in sized.rows if exists.get(row.name, True)]
-        changed = (tag_levels.row_name(tree.prefix, one.name) for one in reversed(tree.changed))
+        changed = (
+            tag_levels.row_name(tree.prefix, change.name) for change in reversed(tree.changed)
+        )
         names = dict.fromkeys((*changed, *(row.name for row in named if row.bytes < 0)))
         counted = {row.name for row in (*rows, *tree.rows)}
         new = [name for name in names if exists.get(name) and name not in counted and not first]
@@ -150,13 +162,13 @@ class DataPages:
         return rows, {"sort": "size", "first": sized.next} if sized.next >= 0 else {}
 
     async def tag(self, request: web.Request) -> Page:
-        """One tag: its files from number `first` on, the preview of a `file`, and its history."""
+        """Show a tag's files from index `first`, a preview of one `file`, and its history."""
         name, first = tag_name(request), query_int(request, "first", 0, most=FIRST_MAX)
         is_polled = REFRESH_HEADER in request.headers
         reading = await self._readings.get(
             ("tag", name, first), partial(self._read, name, first), is_polled=is_polled, wait_s=None
         )
-        if (found := reading.value) is None:
+        if (data := reading.value) is None:
             assert reading.error is not None
             if isinstance(reading.error, TagTokenNeeded):
                 raise TagTokenNeeded(
@@ -164,21 +176,21 @@ class DataPages:
                     f"terminal: DDFS_READ_TOKEN=... peerdisco ddfs pull {name} FOLDER"
                 )
             raise reading.error.with_traceback(None)
-        events = _merged(found.history)
+        events = _merged(data.history)
         page = partial(Page, "tag.html", name=name, trail=tag_levels.trail(name), events=events)
-        if found.tag is None or found.files is None:
+        if data.tag is None or data.files is None:
             return page(tag=None)
-        shown = _shown(found.files, request.query.get("file", ""))
+        shown = _shown(data.files, request.query.get("file", ""))
         wait_s = 0.0 if is_polled else WAIT_S
-        has_preview = shown is not None or (found.files.is_whole and found.files.total)
+        has_preview = shown is not None or (data.files.is_whole and data.files.total)
         copies, size, preview = await asyncio.gather(
             self._copies(name, is_polled=is_polled),
-            self._size(name, found.files, is_polled=is_polled),
-            self._preview(found.tag, shown, wait_s) if has_preview else asyncio.sleep(0),
+            self._size(name, data.files, is_polled=is_polled),
+            self._preview(data.tag, shown, wait_s) if has_preview else asyncio.sleep(0),
         )
         return page(
-            tag=found.tag,
-            files=found.files,
+            tag=data.tag,
+            files=data.files,
             first=first,
             per_page=FILES_PER_PAGE,
             bytes=size,
@@ -203,22 +215,28 @@ class DataPages:
         return _Tag(history, tag, files)
 
     async def _copies(self, name: str, *, is_polled: bool) -> Reading[TagCopies]:
-        """The copies of a tag's blobs. Counting asks many nodes, so refreshes seldom repeat it."""
-        known = self._counts.use(name) or Reading()
-        is_settled = known.value and known.value.blobs and not known.value.lacking
-        due = known.began + (RECOUNT_S if is_settled else RECOUNT_SOON_S)
+        """Count the replicas of a tag's blobs.
+
+        This asks many nodes, so refreshes reuse the count.
+        """
+        count = self._counts.use(name) or Reading()
+        is_settled = count.value and count.value.blobs and not count.value.lacking
+        due = count.began + (RECOUNT_S if is_settled else RECOUNT_SOON_S)
         now = asyncio.get_running_loop().time()
         if is_polled and now < due:
-            return known
+            return count
         read = partial(self._views.exports.copies, name)
-        known = await self._readings.get(("copies", name), read, is_polled=is_polled, wait_s=WAIT_S)
-        if not is_polled and known.began < now - RECOUNT_S:
-            known = Reading()  # discard the outdated count of an earlier visit
-        self._counts.put(name, known)
-        return known
+        count = await self._readings.get(("copies", name), read, is_polled=is_polled, wait_s=WAIT_S)
+        if not is_polled and count.began < now - RECOUNT_S:
+            count = Reading()  # discard the outdated count of an earlier visit
+        self._counts.put(name, count)
+        return count
 
     async def _preview(self, tag: TagView, file: FileView | None, wait_s: float) -> Preview:
-        """Return the preview of a file or tag. Finished ones are cached to save reading the tag."""
+        """Return the preview of a file, or of the whole tag if `file` is None.
+
+        Completed previews are cached, to avoid reading the tag again.
+        """
         key = (tag.name, file.id, 0.0) if file else (tag.name, "", tag.modified)
         if (preview := self._previews.use(key)) is not None:
             return preview
@@ -233,7 +251,7 @@ class DataPages:
         return preview
 
     async def _size(self, name: str, page: FilePage, *, is_polled: bool) -> int:
-        """The total size of a tag's files; -1 while it is unknown."""
+        """Return the total size of a tag's files in bytes, or -1 if it is not known yet."""
         sizes = {file.url: file.stored_bytes for file in page.files if file.kind != FileKind.LINK}
         if len(page.files) == page.total and -1 not in sizes.values():
             return sum(sizes.values())
@@ -242,17 +260,19 @@ class DataPages:
 
 
 def _job_of(tag: str) -> str:
-    """The job whose purge deletes a tag; empty for other tags, such as saved results."""
+    """Return the job whose purge would delete this tag, or "" for other tags, such as results."""
     if tag.startswith(RUN_TAG):
         return tag.removeprefix(RUN_TAG).partition(":")[2]
     return tag.split(":", 2)[2] if lists_code(tag) and not tag.startswith(SCHEDULE_TAG) else ""
 
 
 def _writer(tag: str, events: list[TagEvent]) -> str:
-    """The job that has written what a tag has now; empty if none is known."""
+    """Return the name of the job that last wrote to a tag, or "" if none is known."""
     if tag.startswith(RESULTS_TAG):
         return tag.removeprefix(RESULTS_TAG)
-    return next((one.job for one in events if one.what in ("append", "replace", "revert")), "")
+    return next(
+        (event.job for event in events if event.what in ("append", "replace", "revert")), ""
+    )
 
 
 def _merged(history: TagHistory | None) -> list[TagEvent]:
@@ -271,7 +291,11 @@ def _merged(history: TagHistory | None) -> list[TagEvent]:
 
 
 def _shown(page: FilePage, wanted: str) -> FileView | None:
-    """The file to preview: the wanted one, or the newest. None stands for the whole tag."""
+    """Return the file to preview, or None to preview the whole tag.
+
+    This is the file whose ID is `wanted`. If there is none, it is the newest file, unless the tag
+    is a table or can be previewed as a whole.
+    """
     files = [file for file in page.files if file.kind is not FileKind.LINK]
     shows_all = page.is_table or (page.is_whole and page.total > 1)
     default = None if shows_all else next(iter(files), None)

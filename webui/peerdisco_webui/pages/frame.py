@@ -1,4 +1,4 @@
-"""What all pages share: the surrounding template, headers, static files, and rendering itself."""
+"""Renders the web UI's pages, and provides their common layout, headers and static files."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from peerdisco_webui.ports import Cluster
 T = TypeVar("T")
 
 REFRESH_HEADER = "X-Peerdisco-Refresh"
-"""Marks the periodic requests of open tabs, which may get a page just rendered for another tab."""
+"""The header that marks an open page's automatic refresh, which may be answered from a cache."""
 SHARED_S = 0.3
-"""How long refreshes share a result. All tabs of a browser refresh at the same moment."""
+"""How long automatic refreshes share one result. All tabs of a browser refresh at the same time."""
 SHARED_MAX = 32
 _SURVEY: web.RequestKey[tuple[ClusterView, Sequence[MemberView]]] = web.RequestKey("survey", tuple)
 _OFFERS: web.RequestKey[list[Offer]] = web.RequestKey("offers", list)
 STILL_S = 30.0
-"""A page marked `still` is rendered again after this time, to update its frame."""
+"""Even an unchanged page is rendered again after this time, to update the layout around it."""
 
 PAGE_HEADERS = {
     "Content-Security-Policy": (
@@ -48,7 +48,7 @@ PAGE_HEADERS = {
 
 
 class Page:
-    """A template and its values, which must not be changed later, since a thread renders them."""
+    """A template's name and its values. The values must not change, since a thread renders them."""
 
     def __init__(self, template: str, **values: object) -> None:
         self.template = template
@@ -56,18 +56,24 @@ class Page:
         self.values: Mapping[str, object] = values
 
     def still(self, *, when: bool) -> Page:
-        """Mark the page as independent of time: a refresh renders it only if its values change."""
+        """If `when` is true, mark the page as independent of the clock. Return the page.
+
+        A refresh renders such a page again only if its values change, or after STILL_S.
+        """
         self.is_still = when
         return self
 
 
 PageHandler = Callable[[web.Request], Awaitable[Page]]
-"""Makes a page from the URL and the access level of a request, and from nothing else."""
+"""A function that builds a page. It may use only the URL and the access level of the request.
+
+Rendered pages are shared between requests that agree in these two.
+"""
 
 
 @dataclass(slots=True)
 class _Shared:
-    """The latest rendering of one page."""
+    """The cached HTML of one page, shared by the browser tabs that refresh it at the same time."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     html: bytes = b""
@@ -86,7 +92,7 @@ class _Read:
 
 
 class Frame:
-    """Turns pages into responses."""
+    """Renders pages inside the common layout, and turns them into HTTP responses."""
 
     def __init__(self, cluster: Cluster, wall_time: Callable[[], float]) -> None:
         self._cluster = cluster
@@ -116,7 +122,7 @@ class Frame:
         return _html(await self._render("login.html", values), error.status if error else 200)
 
     async def login_needed(self, request: web.Request) -> web.Response:
-        """The login page with status 401, for a request without a session."""
+        """Return the login page with status 401, for a request that has no session."""
         response = await self.login(request)
         response.set_status(401)
         response.headers[hdrs.WWW_AUTHENTICATE] = BROWSER_CHALLENGE
@@ -139,12 +145,14 @@ class Frame:
         return request[_OFFERS]
 
     def _permit_probes(self, request: web.Request, response: web.Response) -> web.Response:
+        """Extend the page's content security policy to allow health checks of the offered nodes."""
         sources = ["connect-src", *(offer.probe for offer in self._offers(request) if offer.probe)]
         policy = response.headers["Content-Security-Policy"]
         response.headers["Content-Security-Policy"] = policy.replace(sources[0], " ".join(sources))
         return response
 
     async def _refreshed(self, handler: PageHandler, request: web.Request) -> bytes:
+        """Return the HTML for an automatic refresh, reusing a recent rendering if possible."""
         shared = self._shared.setdefault((str(request.url), access_of(request)), _Shared())
         now = asyncio.get_running_loop().time
         async with shared.lock:
@@ -169,19 +177,24 @@ class Frame:
             return cast("T", shared.value)
 
     def survey(self, request: web.Request) -> tuple[ClusterView, Sequence[MemberView]]:
-        """Return the cluster's summary and members, cached because large clusters are slow."""
+        """Return the cluster's summary and its members.
+
+        Refreshes share the result for a short time, because it is slow to compute in a large
+        cluster.
+        """
         if _SURVEY in request:
             return request[_SURVEY]
         now = asyncio.get_running_loop().time()
-        known = self._surveyed
-        if known is None or now >= known[0] or REFRESH_HEADER not in request.headers:
+        cached = self._surveyed
+        if cached is None or now >= cached[0] or REFRESH_HEADER not in request.headers:
             members = self._cluster.members()
             summary = summarize(self._cluster.status(), members)
-            known = self._surveyed = now + SHARED_S, summary, members
-        request[_SURVEY] = known[1:]
-        return known[1:]
+            cached = self._surveyed = now + SHARED_S, summary, members
+        request[_SURVEY] = cached[1:]
+        return cached[1:]
 
     async def _framed(self, request: web.Request, page: Page) -> bytes:
+        """Render a page with the values that the common layout needs."""
         cluster, members = self.survey(request)
         access = access_of(request)
         values = {

@@ -1,4 +1,4 @@
-"""The list of jobs, and the page of a job with its tabs."""
+"""The web UI's list of jobs, and the page of a single job with its tabs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ OVERVIEW_ROWS_MAX = 5
 FILTERS = ("name", "owner", "state", "prefix")
 SEARCH_WAIT_S = 0.05
 PREVIEW_WAIT_S = 0.15
-"""How long a newly opened page waits for a preview; a reload has it in any case."""
+"""How long a newly opened page waits for a preview. A later reload shows it in any case."""
 STATUS_TIMEOUT_S = 1.0
 """How long a page waits for a job's status before it shows the last known one."""
 DETAILS_TIMEOUT_S = 1.5
@@ -55,7 +55,7 @@ class _Results(NamedTuple):
 
 
 class JobPages:
-    """The handlers of the pages of jobs."""
+    """The request handlers for the list of jobs and for the page of each job."""
 
     def __init__(
         self, frame: Frame, views: Views, progress: StageLoader, reports: StageReports
@@ -84,13 +84,13 @@ class JobPages:
         )
 
     async def jobs(self, request: web.Request) -> Page:
-        """The jobs that the query selects, newest first."""
-        wanted = {key: request.query.get(key, "").strip() for key in FILTERS}
+        """Show the jobs that match the query's filters, newest first."""
+        filters = {key: request.query.get(key, "").strip() for key in FILTERS}
         page = await self._views.jobs.list(
-            name=wanted["name"],
-            owner=wanted["owner"],
-            state=wanted["state"],
-            prefix=wanted["prefix"],
+            name=filters["name"],
+            owner=filters["owner"],
+            state=filters["state"],
+            prefix=filters["prefix"],
             after=request.query.get("after", ""),
             limit=JOBS_PER_PAGE,
             wait_s=SEARCH_WAIT_S,
@@ -101,13 +101,14 @@ class JobPages:
         return Page(
             "jobs.html",
             jobs=jobs,
-            wanted={key: value for key, value in wanted.items() if value},
+            wanted={key: value for key, value in filters.items() if value},
             next=page.next,
             incomplete=page.incomplete,
             unsearched=page.unsearched,
         ).still(when=all(job.state.is_final for job in jobs))
 
     async def job(self, tab: str, values_of: Tab, request: web.Request) -> Page:
+        """Show one tab of a job's page. `values_of` loads the template values for that tab."""
         job, is_outdated = await self._status(request)
         values: Values = {}
         with contextlib.suppress(Unavailable, OSError):
@@ -134,7 +135,7 @@ class JobPages:
         return known, False
 
     async def _overview(self, request: web.Request, job: JobView) -> Values:
-        """The first tab of a job: its progress or error, timeline, results and stages."""
+        """Load the data for a job's overview tab, such as its results and its timeline."""
         if job.program:
             return {"run": await load_run(self._views, job.name)}
         results = await self._preview(request, job)
@@ -159,30 +160,36 @@ class JobPages:
         return {"errors": await self._views.job_details.errors(job), "bad_records": bad_records}
 
     async def _events(self, request: web.Request, job: JobView) -> Values:
-        wanted = EventFilter.of(request.query)
+        event_filter = EventFilter.of(request.query)
         before = query_int(request, "before", 1 << 53, most=1 << 53)
         events = await self._views.jobs.events(job.name, after=0, limit=sys.maxsize)
-        found = [event for event in reversed(events) if wanted.selects(event)]
-        older = [event for event in found if event.number < before]
+        matching = [event for event in reversed(events) if event_filter.selects(event)]
+        older = [event for event in matching if event.number < before]
         return {
             "events": [(event, level_of(event)) for event in older[:EVENTS_PER_PAGE]],
-            "found": len(found),
+            "found": len(matching),
             "has_older": len(older) > EVENTS_PER_PAGE,
-            "nodes": sorted({wanted.node, *(event.node for event in events)} - {""}),
+            "nodes": sorted({event_filter.node, *(event.node for event in events)} - {""}),
         }
 
     async def _inputs(self, request: web.Request, job: JobView) -> Values:
         first = query_int(request, "first", 0, most=10**9)
-        found = await self._views.job_details.description(job, first=first, limit=INPUTS_PER_PAGE)
-        return {"description": found, "first": first, "previous": max(0, first - INPUTS_PER_PAGE)}
+        description = await self._views.job_details.description(
+            job, first=first, limit=INPUTS_PER_PAGE
+        )
+        return {
+            "description": description,
+            "first": first,
+            "previous": max(0, first - INPUTS_PER_PAGE),
+        }
 
     async def _preview(self, request: web.Request, job: JobView) -> _Results | None:
         if job.state is not JobState.READY:
             return None
         exports = self._views.exports
         wait_s = 0.0 if REFRESH_HEADER in request.headers else PREVIEW_WAIT_S
-        of_job, preview = self._previews.use(job.name) or (None, None)
-        if preview is None or of_job is not job:  # cached: many results make a preview slow
+        previewed_job, preview = self._previews.use(job.name) or (None, None)
+        if preview is None or previewed_job is not job:  # cached: many results make a preview slow
             preview = await exports.results_preview(job, wait_s=wait_s)
             if preview.kind not in (PreviewKind.PENDING, PreviewKind.NONE):
                 self._previews[job.name] = job, preview
@@ -195,7 +202,7 @@ class JobPages:
         return _Results(preview, output=preview.output)
 
     async def _is_kept(self, job: JobView) -> bool:
-        """Whether a job has left finished tasks for resuming that are not known to be dropped."""
+        """Return True if a job's finished tasks may still be available for resuming it."""
         if job.resumable_until <= self._frame.wall_time():
             return False
         try:

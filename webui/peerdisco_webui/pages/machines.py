@@ -18,17 +18,22 @@ from peerdisco_webui.ports import Views
 
 SHOWN_MAX = 8
 OF_TASKS = ("pause", "resume", "slots")
+"""The actions on a node that affect only its tasks."""
 OF_DATA = (LayoutAction.DRAIN, LayoutAction.ADD, LayoutAction.REMOVE, LayoutAction.GIVE_UP)
+"""The actions on a node that change the storage layout, and so may move data."""
 
 
 class MachinePages:
-    """The handlers of the pages that change machines."""
+    """The request handlers for adding a machine and for confirming an action on a node."""
 
     def __init__(self, frame: Frame, views: Views) -> None:
         self._frame = frame
         self._views = views
         self._seen_at: dict[str, float] | None = None
-        """When a page first saw each living member; updated only while somebody views the page."""
+        """When this page first saw each live member.
+
+        It is updated only while the page is viewed.
+        """
 
     def routes(self) -> tuple[Route, ...]:
         return (
@@ -37,15 +42,17 @@ class MachinePages:
         )
 
     async def add(self, request: web.Request) -> Page:
-        """The ways to add a machine, and the members that have arrived after the time `since`."""
+        """Show how to add a machine, and list the members that joined after the time `since`."""
         now = self._frame.wall_time()
         try:
             since = float(request.query.get("since", now))
         except ValueError:
             raise BadRequest("invalid since: use seconds since the epoch") from None
         offer = self._views.deployments.deployments()
-        latest = {one.host: one for one in reversed(offer.deployments)}
-        shown = tuple(one for one in offer.deployments if latest[one.host] is one)[:SHOWN_MAX]
+        latest = {deployment.host: deployment for deployment in reversed(offer.deployments)}
+        shown = tuple(
+            deployment for deployment in offer.deployments if latest[deployment.host] is deployment
+        )[:SHOWN_MAX]
         return Page(
             "add_node.html",
             offer=replace(offer, deployments=shown),
@@ -54,30 +61,38 @@ class MachinePages:
         )
 
     def _arrived(self, members: Sequence[MemberView], since: float, now: float) -> list[MemberView]:
-        """The members that joined after a time, newest first, once their facts have arrived."""
+        """Return the members first seen after `since`, newest first, if their version is known."""
         states = (MemberState.ALIVE, MemberState.SUSPECT)
-        living = [one for one in members if one.state in states and one.version]
-        known, first = (self._seen_at, now) if self._seen_at is not None else ({}, -math.inf)
-        seen = self._seen_at = {one.id: known.get(one.id, first) for one in living}
-        new = (one for one in living if seen[one.id] > since)
+        living = [member for member in members if member.state in states and member.version]
+        # Members that are present on the first call have not just joined, so they count as old.
+        known, first_seen_at = (
+            (self._seen_at, now) if self._seen_at is not None else ({}, -math.inf)
+        )
+        seen = self._seen_at = {member.id: known.get(member.id, first_seen_at) for member in living}
+        new = (member for member in living if seen[member.id] > since)
         return sorted(new, key=lambda one: -seen[one.id])
 
     async def plan(self, request: web.Request) -> Page:
-        """The dialog that explains what a button of `node_actions.html` will do to a node."""
+        """Show the dialog that explains what an action, such as draining, will do to a node."""
         node, action = request.match_info["id"], request.match_info["action"]
         if action not in (*OF_TASKS, *OF_DATA):
             raise NotFound("page not found")
         await self._views.cluster.refresh()
         _, members = self._frame.survey(request)
-        member = next((one for one in members if one.id == node), None)
+        member = next((candidate for candidate in members if candidate.id == node), None)
         if member is None:
             raise NotFound(f"node {node!r:.100} is not a member of the cluster")
         plan = None
         if action in OF_DATA:
             change = LayoutRequest(action=LayoutAction(action), node=node)
             plan = await self._views.storage.plan(change)
-        others = any(
-            one.slots and not one.paused and one.state is MemberState.ALIVE and one is not member
-            for one in members
+        has_other_workers = any(
+            candidate.slots
+            and not candidate.paused
+            and candidate.state is MemberState.ALIVE
+            and candidate is not member
+            for candidate in members
         )
-        return Page("node_plan.html", member=member, action=action, plan=plan, others=others)
+        return Page(
+            "node_plan.html", member=member, action=action, plan=plan, others=has_other_workers
+        )

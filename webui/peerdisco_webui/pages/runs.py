@@ -1,4 +1,4 @@
-"""Loads the output and the jobs that the page of a run shows."""
+"""Loads the output and the jobs of a run (a whole program that the cluster runs) for its page."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ BAR_WIDTH_MIN = 4
 
 
 class RunReport(NamedTuple):
-    """A run's details, the end of its output, and the status of its newest jobs if it is known."""
+    """The data for a run's page: its details, its latest output, and the status of its newest jobs.
+
+    A job's status is None if it could not be loaded.
+    """
 
     details: RunView
     output: str

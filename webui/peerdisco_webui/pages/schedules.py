@@ -1,4 +1,4 @@
-"""The pages of schedules: a list of all, and one page for each with its recent runs."""
+"""The web UI's list of schedules, and the page of each schedule with its recent runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The page of settings: the cluster's tokens and retention, and the options of this node."""
+"""The settings page, with the cluster's tokens and job retention, and this node's options."""
 
 from __future__ import annotations
 
@@ -37,27 +37,30 @@ class SettingsPages:
         )
 
     async def settings(self, request: web.Request) -> Page:
-        """The settings page, with the options that match all words of `q`, changed ones first."""
+        """Show the settings page, with the options that match every word of the search `q`.
+
+        Options that differ from their defaults are listed first.
+        """
         tokens, retention = await asyncio.gather(
             self._tokens(request), _briefly(self._views.space.retention())
         )
         words = request.query.get("q", "").lower().split()
         # Refreshes skip the options, which never change and are most of the page.
         options = () if REFRESH_HEADER in request.headers else self._options
-        found = [one for one in options if all(word in _text(one) for word in words)]
-        unchanged = [one for one in found if one.origin == "default"]
+        matching = [option for option in options if all(word in _text(option) for word in words)]
+        unchanged = [option for option in matching if option.origin == "default"]
         return Page(
             "settings.html",
             tokens=tokens,
             tokens_max=TOKENS_MAX,
             retention=retention,
-            changed=[one for one in found if one.origin != "default"],
-            unchanged=[one for one in unchanged if not one.name.startswith("set.")],
-            internal=[one for one in unchanged if one.name.startswith("set.")],
+            changed=[option for option in matching if option.origin != "default"],
+            unchanged=[option for option in unchanged if not option.name.startswith("set.")],
+            internal=[option for option in unchanged if option.name.startswith("set.")],
         )
 
     async def retention(self, request: web.Request) -> Page:
-        """The fields of the dialog that changes the retention of jobs."""
+        """Show the form for changing how long finished jobs are kept."""
         del request
         return Page("retention.html", retention=await self._views.space.retention())
 
@@ -72,7 +75,7 @@ class SettingsPages:
 
 
 async def _briefly(response: Awaitable[T]) -> T | None:
-    """Wait briefly for a response; None if the nodes that have the data do not respond."""
+    """Await a response for up to WAIT_S. Return None if it fails or takes longer."""
     try:
         async with asyncio.timeout(WAIT_S):
             return await response
@@ -81,4 +84,5 @@ async def _briefly(response: Awaitable[T]) -> T | None:
 
 
 def _text(one: SettingView) -> str:
+    """Return the text that a search for options is matched against."""
     return f"--{one.name.replace('set.', 'set ', 1)} {one.value} {one.origin} {one.meaning}".lower()

@@ -1,4 +1,4 @@
-"""The pages of a stage and of a task, and what the page of a job shows of its stages."""
+"""The pages of a stage and of a task, and the report on stages that a job's page shows."""
 
 from __future__ import annotations
 
@@ -26,9 +26,12 @@ from peerdisco_webui.timeline import Encoded
 TASKS_PER_PAGE = 50
 NUMBER_DIGITS_MAX = 9
 REPORT_WAIT_S = 0.15
-"""How long a page waits for a report before it is rendered with the previous one, or none."""
+"""How long a page waits for a new report on a job's stages before it uses the previous one."""
 SPANS_PER_S = 200
-"""A running job's report is slow to make, so it is cached for one second per this many spans."""
+"""A running job's report is cached for one second per this many timeline spans.
+
+Reports with many spans are slow to build.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +39,7 @@ class Report:
     """The data about a job's stages that the macros of `stage_parts.html` show.
 
     Attributes:
-        stages: The stages that have begun, by their numbers.
+        stages: The timings of the stages that have started, by stage number.
         spans: The number of spans in the timeline.
         is_missing: Whether the job's nodes have not sent the timeline yet.
         problem: The error, if fetching the timeline has failed.
@@ -56,12 +59,19 @@ class Report:
     sql: str = ""
 
     def skewed(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
-        """The tasks that stand out most, with the numbers of their stages; running ones first."""
-        return standing_out(one for one in self.stages.items() if only in (None, one[0]))
+        """Return the unusually slow tasks with their stage numbers, running tasks first.
+
+        If `only` is given, only the stage with that number is considered.
+        """
+        return standing_out(entry for entry in self.stages.items() if only in (None, entry[0]))
 
 
 class StageReports:
-    """Makes reports: once for an ended job, and for a running one as often as its size allows."""
+    """Builds and caches the reports on jobs' stages.
+
+    A finished job's report is built once. A running job's report is rebuilt less often the larger
+    it is.
+    """
 
     def __init__(self, tasks: Tasks, details: JobDetails, readings: Readings) -> None:
         self._details = details
@@ -82,9 +92,10 @@ class StageReports:
 
     async def _make(self, job: JobView) -> Report:
         times = await self._tasks.timeline(job.name)
-        # In a thread, since thousands of spans would hold up the loop.
+        # Build the report in a thread, since thousands of spans would block the event loop.
         report = await asyncio.get_running_loop().run_in_executor(None, _report, times, job)
-        if not any(stage.description for stage in job.stages):  # It cannot be a query.
+        # Only queries describe their stages.
+        if not any(stage.description for stage in job.stages):
             return report
         description = await self._details.description(job, first=0, limit=1)
         return replace(report, plan=draw_tree(description.plan), sql=description.sql)
@@ -100,7 +111,7 @@ def _report(times: JobTimeline, job: JobView) -> Report:
 
 
 class StagePages:
-    """The handlers of the pages of stages and tasks."""
+    """The request handlers for the pages of stages and tasks."""
 
     def __init__(self, frame: Frame, views: Views, reports: StageReports) -> None:
         self._frame = frame
@@ -115,7 +126,7 @@ class StagePages:
         )
 
     async def stage(self, request: web.Request) -> Page:
-        """The quantiles of a stage, and its tasks, a page at a time."""
+        """Show a stage's quantiles and one page of its tasks."""
         job, number = await self._stage(request)
         only = request.query.get("only", "all")
         first = query_int(request, "first", 0, most=10**NUMBER_DIGITS_MAX)
@@ -133,17 +144,21 @@ class StagePages:
     async def task(self, request: web.Request) -> Page:
         job, number = await self._stage(request)
         text = request.match_info["task"]
-        found = await self._tasks(job, number, "all", int(text), 1) if _is_number(text) else None
-        if found is None or not found.tasks:
+        task_list = (
+            await self._tasks(job, number, "all", int(text), 1) if _is_number(text) else None
+        )
+        if task_list is None or not task_list.tasks:
             raise NotFound(f"stage {number} of job {job.name} has no task {text[:20]}")
-        return Page("task.html", job=job, number=number, task=found.tasks[0])
+        return Page("task.html", job=job, number=number, task=task_list.tasks[0])
 
     async def stack(self, request: web.Request) -> Page:
         job, number = await self._stage(request)
         if not _is_number(text := request.match_info["task"]):
             raise NotFound(f"stage {number} of job {job.name} has no task {text[:20]}")
-        found = await self._views.tasks.stacks(job.name, number, int(text))
-        return Page("task_stack.html", job=job, number=number, task=int(text), stacks=found.stacks)
+        stack_list = await self._views.tasks.stacks(job.name, number, int(text))
+        return Page(
+            "task_stack.html", job=job, number=number, task=int(text), stacks=stack_list.stacks
+        )
 
     async def _stage(self, request: web.Request) -> tuple[JobView, int]:
         name = request.match_info["name"]

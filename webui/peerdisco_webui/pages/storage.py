@@ -1,4 +1,4 @@
-"""The page of the storage: disks, missing copies, garbage collection, scrub and quotas."""
+"""The storage page, which shows disks, missing replicas, garbage collection, scrubs and quotas."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class StoragePages:
         return (self._frame.route("/storage", self.storage),)
 
     async def storage(self, request: web.Request) -> Page:
-        """The storage page; its table has the fullest nodes, or every node with `all`."""
+        """Show the storage page. Its table lists the fullest nodes, or all nodes with `?all=1`."""
         storage, is_polled = self._views.storage, REFRESH_HEADER in request.headers
         holdings, collection, scrubs, quotas, _ = await asyncio.gather(
             self._readings.get("holdings", storage.holdings, is_polled=is_polled, is_count=True),
@@ -42,7 +42,7 @@ class StoragePages:
         )
         held = {node.id: node for node in holdings.value.nodes} if holdings.value else {}
         members = self._frame.survey(request)[1]
-        nodes = _worst_first([one for one in members if one.storage or one.id in held])
+        nodes = _worst_first([member for member in members if member.storage or member.id in held])
         return Page(
             "storage.html",
             nodes=nodes,
@@ -55,7 +55,7 @@ class StoragePages:
         )
 
     async def _quotas(self, *, is_polled: bool) -> Reading[QuotaList]:
-        """The current quotas, with their use as soon as that is counted."""
+        """Return the quotas, together with their usage if it has already been counted."""
         read = self._views.storage.quotas
         limits = await self._readings.get("quotas", partial(read, count=False), is_polled=is_polled)
         if limits.value is None or not limits.value.quotas:
@@ -67,7 +67,10 @@ class StoragePages:
 
 
 def _worst_first(nodes: Sequence[MemberView]) -> list[MemberView]:
-    """Sort nodes, the worst first; free space counts in whole percent, so rows seldom swap."""
+    """Sort nodes so that those that are not alive come first, and then the fullest.
+
+    Free space is compared in whole percent, so that rows seldom swap places between refreshes.
+    """
 
     def key(node: MemberView) -> tuple[bool, int, str]:
         is_known = node.total_bytes > 0 and node.free_bytes >= 0

@@ -1,4 +1,4 @@
-"""The page that lists every kept version of a tag."""
+"""The page that lists all retained versions of a tag."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ VERSION_MAX = 1 << 53
 
 
 async def history_page(tags: Tags, request: web.Request) -> Page:
-    """List the versions of a tag, newest first, from below the number `before`."""
+    """Show a tag's versions, newest first. `before` in the query selects older versions only."""
     name, before = tag_name(request), query_int(request, "before", 0, most=VERSION_MAX)
     latest = await tags.history(name)
     events = () if before else latest.events
