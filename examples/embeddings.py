@@ -1,8 +1,8 @@
 """Semantic search: embed texts with a model that each process loads once.
 
-The program and the nodes need `pip install onnxruntime "tokenizers>=1" huggingface_hub`. Each
-node downloads the model (90 MB) at its first run. A file as the argument gives the texts, one in
-each line.
+The program and the nodes need `pip install onnxruntime "tokenizers>=1" huggingface_hub`. Each node
+downloads the model (90 MB) on its first run. The optional argument is a file with one text per
+line.
 """
 
 import sys
@@ -47,7 +47,7 @@ class Embedder:
         self.load = np.random.default_rng().bytes(8)  # only to count the loads
 
     def __call__(self, text: str) -> tuple[np.ndarray, bytes]:
-        """The vector, and which load of the model has made it."""
+        """Return the text's vector, and an ID of the model instance that computed it."""
         tokens = self.tokenizer.encode(text)
         inputs = {
             "input_ids": np.array([tokens.ids]),
@@ -67,8 +67,8 @@ def main() -> None:
     embed = peerdisco.per_process(Embedder, MODEL)
     vectors, loads = zip(*peerdisco.map(embed, QUESTIONS + texts), strict=True)
     print(f"texts: {len(texts)}, dimensions: {len(vectors[0])}, model loads: {len(set(loads))}")
-    asked, known = np.split(np.array(vectors), [len(QUESTIONS)])
-    for question, similarities in zip(QUESTIONS, asked @ known.T, strict=True):
+    question_vectors, text_vectors = np.split(np.array(vectors), [len(QUESTIONS)])
+    for question, similarities in zip(QUESTIONS, question_vectors @ text_vectors.T, strict=True):
         print(f"{question} -> {texts[similarities.argmax()]} ({similarities.max():.2f})")
 
 

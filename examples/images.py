@@ -1,7 +1,7 @@
-"""Which photos are duplicates? A fingerprint finds copies of a different size or brightness.
+"""Find duplicate photos with a fingerprint that ignores differences in size and brightness.
 
-Each photo is one entry, with its name and content. These are in the plain format PGM; for others
-there is Pillow: `Image.open(io.BytesIO(content))`.
+Each photo is one input entry, which consists of its name and its content. The photos are in the
+simple PGM format. For other formats, use Pillow: `Image.open(io.BytesIO(content))`.
 """
 
 import random
@@ -18,16 +18,16 @@ GRID = 4
 """A fingerprint is a grid with this many cells per side, each either light or dark."""
 
 COPIES = {"original": (128, 1.0), "small": (32, 1.0), "dark": (64, 0.6)}
-"""Their sizes in pixels and their brightness."""
+"""The size in pixels and the relative brightness of each copy of a scene."""
 
 
 def make_photos(folder: Path, scenes: int) -> None:
-    """Some scenes of light and dark cells, three photos of each."""
+    """Generate random scenes of light and dark cells, and write three photos of each scene."""
     chance = random.Random(8)
     for scene in range(scenes):
-        fields = chance.sample([50, 200] * (GRID * GRID // 2), GRID * GRID)
+        grid = chance.sample([50, 200] * (GRID * GRID // 2), GRID * GRID)
         for name, (size, light) in COPIES.items():
-            rows = (fields[y * GRID // size * GRID :][:GRID] for y in range(size))
+            rows = (grid[y * GRID // size * GRID :][:GRID] for y in range(size))
             pixels = bytes(
                 int(row[x * GRID // size] * light + chance.uniform(-20, 20))
                 for row in rows
@@ -46,7 +46,7 @@ def fingerprint(photo: tuple[str, bytes], params: Any) -> Iterator[tuple[str, st
         y, x = divmod(place, size)
         brightness[y * GRID // size * GRID + x * GRID // size] += pixel
     average = sum(brightness) / len(brightness)
-    yield "".join(".#"[field > average] for field in brightness), Path(name).name
+    yield "".join(".#"[cell > average] for cell in brightness), Path(name).name
 
 
 def alike(records: Iterable[Any], params: Any) -> Iterator[tuple[str, list[str]]]:

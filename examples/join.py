@@ -15,16 +15,16 @@ PRICES = {"tea": 4, "coffee": 7, "cocoa": 5}
 
 
 def make_orders(path: Path, count: int) -> None:
-    """Everybody likes everything, but in Norway nobody drinks tea."""
-    chance = random.Random(1)
+    """Write a CSV file of random orders, in which the Norwegian customers never buy tea."""
+    rng = random.Random(1)
     with path.open("w", newline="") as file:
         table = csv.writer(file)
         table.writerow(["customer", "product", "pieces"])
         for _ in range(count):
-            customer = chance.choice(list(COUNTRIES))
+            customer = rng.choice(list(COUNTRIES))
             is_norwegian = COUNTRIES[customer] == "Norway"
-            product = chance.choice(["coffee", "cocoa"] if is_norwegian else list(PRICES))
-            table.writerow([customer, product, chance.randint(1, 5)])
+            product = rng.choice(["coffee", "cocoa"] if is_norwegian else list(PRICES))
+            table.writerow([customer, product, rng.randint(1, 5)])
 
 
 if __name__ == "__main__":

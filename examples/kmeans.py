@@ -1,7 +1,7 @@
-"""k-means: find the three places around which 3000 points lie.
+"""k-means clustering: find the centres of three clusters in 3000 points.
 
-The points are stored once, as a tag, and every round reads them again. Only the centres change;
-they travel as `params`.
+The points are stored once, as a tag, and every round reads them again. Only the centres change, and
+they are passed to the tasks as `params`.
 """
 
 import random
@@ -17,17 +17,17 @@ from peerdisco.util import kvgroup
 
 PLACES = [(2.0, 3.0), (8.0, 1.0), (5.0, 9.0)]
 CLOSE = 0.01
-"""When no centre moves further than this, they have converged."""
+"""The algorithm has converged when no centre moves further than this in one round."""
 
 Point = tuple[float, float]
 
 
 def make_points(path: Path, count: int) -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     with path.open("w") as file:
         for _ in range(count):
-            x, y = chance.choice(PLACES)
-            file.write(f"{chance.gauss(x, 1):.3f} {chance.gauss(y, 1):.3f}\n")
+            x, y = rng.choice(PLACES)
+            file.write(f"{rng.gauss(x, 1):.3f} {rng.gauss(y, 1):.3f}\n")
 
 
 def assign(line: str, params: Params) -> Iterator[tuple[int, Point]]:
@@ -43,7 +43,7 @@ def average(records: Iterable[Any], params: Params) -> Iterator[tuple[int, tuple
 
 
 def group(centres: list[Point]) -> dict[int, tuple[int, Point]]:
-    """How many points are nearest to each centre, and their mean."""
+    """Run one round, and return the number and the mean of the points nearest to each centre."""
     job = Job("kmeans").run(
         input=["tag://kmeans:points"],
         map=assign,

@@ -1,8 +1,8 @@
-"""Label reviews with a language model: many calls at once, within a rate, and never paid twice.
+"""Label reviews with a language model, using concurrent, rate-limited and memoized calls.
 
-The program and the nodes need `pip install openai`. `OPENAI_BASE_URL` and `OPENAI_API_KEY` in the
-nodes' environment name the server, which may be llama.cpp's. Arguments: the model, and a file with
-one review in each line. Run it twice: the second run asks nothing.
+The program and the nodes need `pip install openai`. Set `OPENAI_BASE_URL` and `OPENAI_API_KEY` in
+the nodes' environment; a llama.cpp server works too. The arguments are the model and, optionally, a
+file with one review per line. A second run reuses the saved answers and makes no calls.
 """
 
 import sys
@@ -22,7 +22,7 @@ REVIEWS = [
 
 
 class Labeller:
-    """Holds one client for all calls of a process."""
+    """Labels reviews through the OpenAI API, with one client for all calls in a process."""
 
     def __init__(self, model: str) -> None:
         self.model = model

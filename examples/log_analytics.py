@@ -1,6 +1,7 @@
-"""What does a web server's log say? Visits, response times and errors of each page.
+"""Analyse a web server's log, and report the visits, response times and errors of each page.
 
-`map` takes the few facts out of a line that the report needs; `reduce` sees all of one page.
+The map function extracts the fields that the report needs from each line. The reduce function
+summarises the requests for each page.
 """
 
 import random
@@ -16,34 +17,34 @@ from peerdisco import Job, result_iterator
 from peerdisco.util import kvgroup
 
 PAGES = {"/": 20, "/search": 180, "/cart": 60, "/pay": 90}
-"""Their typical response times in milliseconds."""
+"""The typical response time of each page, in milliseconds."""
 
 LINE = re.compile(r'\S+ \[(?P<time>.+?)\] "GET (?P<page>\S+)" (?P<status>\d+) (?P<ms>\d+)')
 
 
 def make_log(path: Path, count: int) -> None:
-    """A day on which /pay fails often between 14:00 and 15:00."""
-    chance = random.Random(2)
+    """Write one day's access log, in which /pay often fails between 14:00 and 15:00."""
+    rng = random.Random(2)
     with path.open("w") as log:
         for number in range(count):
             minute = number * 24 * 60 // count
-            page = chance.choice(list(PAGES))
-            status, ms = 200, int(PAGES[page] * chance.uniform(0.5, 1.5))
-            if page == "/pay" and minute // 60 == 14 and chance.random() < 0.8:
+            page = rng.choice(list(PAGES))
+            status, ms = 200, int(PAGES[page] * rng.uniform(0.5, 1.5))
+            if page == "/pay" and minute // 60 == 14 and rng.random() < 0.8:
                 status, ms = 503, 30_000
             time = f"2026-05-04 {minute // 60:02}:{minute % 60:02}"
-            log.write(f'10.0.0.{chance.randrange(256)} [{time}] "GET {page}" {status} {ms}\n')
+            log.write(f'10.0.0.{rng.randrange(256)} [{time}] "GET {page}" {status} {ms}\n')
 
 
 def measure(line: str, params: Any) -> Iterator[tuple[str, tuple[str, int, int]]]:
-    if found := LINE.match(line):
-        yield found["page"], (found["time"][11:13], int(found["status"]), int(found["ms"]))
+    if match := LINE.match(line):
+        yield match["page"], (match["time"][11:13], int(match["status"]), int(match["ms"]))
 
 
 def summarise(records: Iterable[Any], params: Any) -> Iterator[tuple[str, tuple[Any, ...]]]:
-    """Visits, median time, errors, and the hour with most of them."""
-    for page, answers in kvgroup(records):
-        hours, statuses, times = zip(*answers, strict=True)
+    """Yield each page's visits, median response time, errors, and the hour with most errors."""
+    for page, requests in kvgroup(records):
+        hours, statuses, times = zip(*requests, strict=True)
         errors = Counter(
             hour for hour, status in zip(hours, statuses, strict=True) if status >= 500
         )

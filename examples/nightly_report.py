@@ -15,7 +15,10 @@ import peerdisco
 
 SHOP = peerdisco.secret("SHOP")
 OVERLAP = timedelta(hours=1)
-"""A row becomes visible only when its transaction commits, which may be long after `updated_at`."""
+"""How far each load reaches back before the previous one, to catch rows that committed late.
+
+A row becomes visible only when its transaction commits, which may be long after `updated_at`.
+"""
 API_TIMEOUT_S = 60
 PROMPT = "Is this review positive or negative? Answer with one word.\n\nReview: {}"
 REPORT = """

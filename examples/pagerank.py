@@ -1,8 +1,8 @@
 """PageRank: a page is important if important pages link to it.
 
-Each round is a stage of one job, with a task for each part of the pages. Little data moves: the
-links of a part stay together as one record, and what pages give to another is added up before it
-leaves.
+Each round is a stage of one job, with one task for each partition of the pages. Little data is
+shuffled: a partition's links stay together in one record, and the contributions to each page's rank
+are added up before they are sent.
 """
 
 import random
@@ -27,11 +27,14 @@ Ranks = dict[str, float]
 
 
 def make_web(path: Path) -> None:
-    """Every page links to the front page and to three others, mostly to those with low numbers."""
-    chance = random.Random(6)
+    """Write a random link graph, with one line for each page and the pages that it links to.
+
+    Every page links to the front page and to up to three pages, mostly with low numbers.
+    """
+    rng = random.Random(6)
     with path.open("w") as web:
         for number in range(PAGES):
-            links = {f"page{int(PAGES * chance.random() ** 3)}" for _ in range(3)}
+            links = {f"page{int(PAGES * rng.random() ** 3)}" for _ in range(3)}
             web.write(" ".join([f"page{number}", "front", *sorted(links)]) + "\n")
         web.write("front page7 page77\n")
 
@@ -58,30 +61,30 @@ def write(interface: Any, state: None, part: int, records: Iterable[Any]) -> Non
 
 
 def spread(interface: Any, part: int, links: Links, ranks: Ranks) -> None:
-    """A part keeps its links, and each page divides its rank among the pages it links to."""
+    """Pass on a partition's links, and divide each page's rank among the pages it links to."""
     interface.output(part).add("links", links)
-    given: Ranks = defaultdict(float)
+    contributions: Ranks = defaultdict(float)
     for page, targets in links.items():
         for target in targets:
-            given[target] += ranks[page] / len(targets)
+            contributions[target] += ranks[page] / len(targets)
     parts: list[Ranks] = [{} for _ in range(PARTS)]
-    for page, share in given.items():
+    for page, share in contributions.items():
         parts[default_partition(page, PARTS)][page] = share
     for other, shares in enumerate(parts):
         interface.output(other).add("shares", shares)
 
 
 def collect(records: Iterable[Any]) -> tuple[Links, Ranks]:
-    """The links of a part, and its new ranks."""
+    """Return a partition's links, and the new ranks of its pages from the shares they received."""
     links: Links = {}
-    got: Ranks = defaultdict(float)
+    received: Ranks = defaultdict(float)
     for kind, value in records:
         if kind == "links":
             links = value
         else:
             for page, share in value.items():
-                got[page] += share
-    return links, {page: (1 - DAMPING) / (PAGES + 1) + DAMPING * got[page] for page in links}
+                received[page] += share
+    return links, {page: (1 - DAMPING) / (PAGES + 1) + DAMPING * received[page] for page in links}
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""A search engine: index what is written about cities, then find those that fit some words best.
+"""A small search engine: build an inverted index of city descriptions, and search it.
 
-The index says for each word where it occurs and how often. A rare word counts for more than one
-that is everywhere.
+For each word, the index records in which descriptions it occurs, and how often. Rare words weigh
+more than common words in the ranking.
 """
 
 import random
@@ -23,11 +23,11 @@ Index = dict[str, dict[str, int]]
 
 
 def make_guide(path: Path) -> None:
-    """One line for each city: its name and three of the sights, made up."""
-    chance = random.Random(5)
+    """Write one line for each city, with its name and three randomly chosen sights."""
+    rng = random.Random(5)
     with path.open("w") as guide:
         for city in CITIES:
-            first, second, third = chance.sample(SIGHTS, 3)
+            first, second, third = rng.sample(SIGHTS, 3)
             guide.write(f"{city}: This city has {first}, {second} and {third}.\n")
 
 
@@ -47,7 +47,7 @@ def index(records: Iterable[Any], params: Any) -> Iterator[tuple[str, dict[str, 
 
 
 def search(index: Index, query: str) -> list[str]:
-    """The cities with any of the words, best first."""
+    """Return the cities whose descriptions contain any word of the query, best match first."""
     scores = Counter[str]()
     for word in words_of(query):
         places = index.get(word, {})

@@ -1,7 +1,7 @@
-"""Learn from 2000 messages what spam looks like, and judge 1000 new ones: naive Bayes.
+"""Train a naive Bayes spam filter on 2000 messages, and classify 1000 new messages.
 
-Training counts words, as every first MapReduce program does. The counts are the model, and travel
-to the tasks of the second job as `params`.
+Training is a word count. The counts form the model, which is passed to the tasks of the second job
+as `params`.
 """
 
 import random
@@ -23,13 +23,16 @@ COMMON = ["hello", "please", "today", "you", "the", "new", "offer", "free", "fri
 
 
 def make_messages(path: Path, count: int, seed: int) -> None:
-    """Each line has a label and a text. Most of its words are neutral, and a few are misleading."""
-    chance = random.Random(seed)
+    """Write random messages, one per line, each starting with the label `ham` or `spam`.
+
+    A message mixes neutral words, words that are typical of its label, and a few misleading words.
+    """
+    rng = random.Random(seed)
     with path.open("w") as file:
         for _ in range(count):
-            label, other = chance.sample(list(WORDS), 2)
-            lists = chance.choices([COMMON, WORDS[label], WORDS[other]], [6, 5, 1], k=15)
-            text = map(chance.choice, lists)
+            label, other = rng.sample(list(WORDS), 2)
+            lists = rng.choices([COMMON, WORDS[label], WORDS[other]], [6, 5, 1], k=15)
+            text = map(rng.choice, lists)
             file.write(f"{label} {' '.join(text)}\n")
 
 
@@ -46,7 +49,7 @@ def judge(line: str, model: Params) -> Iterator[tuple[tuple[str, str], int]]:
 
 
 def learn(counts: dict[tuple[str, str], int]) -> dict[str, float]:
-    """How strongly each word indicates spam; negative numbers indicate ham."""
+    """Return how strongly each word indicates spam. Negative numbers indicate ham (not spam)."""
     totals = Counter[str]()
     for (label, _), count in counts.items():
         totals[label] += count

@@ -1,4 +1,4 @@
-"""A parameter sweep: the angle at which a ball flies furthest, for several strengths of drag.
+"""A parameter sweep: find the angle at which a ball flies furthest, for several amounts of drag.
 
 Each throw is one call of a plain function, and the results come back in the order of the items.
 """
