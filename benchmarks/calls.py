@@ -35,7 +35,7 @@ import peerdisco
 
 CONCURRENCY, CALL_S, RATE = 500, 0.1, 500
 SETTLE_S = usually(1.0, trial=0.0)
-"""Nodes archive a job and end its processes after its last result."""
+"""How long to wait after a job's last result, while nodes archive it and stop its processes."""
 
 
 async def wait(number: int) -> str:
@@ -61,7 +61,7 @@ async def plain_program(count: int) -> list[str]:
 def measured(
     function: Callable[[int], Any], numbers: Iterable[int], **options: Any
 ) -> tuple[float, float]:
-    """The wall time of a map, and the CPU time of all processes."""
+    """Run `peerdisco.map`, and return its wall time and the CPU time of all processes."""
     numbers = list(numbers)
     cpu_s, began = tree_cpu_s(os.getpid()), time.monotonic()
     results = list(peerdisco.map(function, numbers, concurrency=CONCURRENCY, **options))
@@ -74,7 +74,10 @@ def measured(
 
 
 def lookup_growth(asked: int, rounds: int) -> float:
-    """The two stores take turns, since a machine's speed changes within a minute."""
+    """Return how much more CPU time lookups take when 100 times as many results are stored.
+
+    The small and the large store are measured alternately, since a machine's speed drifts.
+    """
     draws = random.Random(1)
 
     def cpu_s(stored: int, number: int) -> float:
@@ -85,7 +88,10 @@ def lookup_growth(asked: int, rounds: int) -> float:
 
     for stored in (asked, 100 * asked):
         measured(answer, range(stored), remember=f"stored-{stored}")
-    return statistics.median(cpu_s(100 * asked, one) / cpu_s(asked, one) for one in range(rounds))
+    return statistics.median(
+        cpu_s(100 * asked, round_number) / cpu_s(asked, round_number)
+        for round_number in range(rounds)
+    )
 
 
 def main() -> None:
@@ -93,21 +99,25 @@ def main() -> None:
     parser.add_argument("--size", type=float, default=1.0)
     parser.add_argument("--rounds", type=int, default=7)
     options = parser.parse_args()
-    before, count, few = print_machine(), int(100_000 * options.size), int(10_000 * options.size)
+    before, count, small_count = (
+        print_machine(),
+        int(100_000 * options.size),
+        int(10_000 * options.size),
+    )
     began = time.monotonic()
     asyncio.run(plain_program(count))
     plain_s = time.monotonic() - began
     print(f"one asyncio program: {plain_s:.2f} s")
     with peerdisco_cluster("--slots", "2") as nodes:
         os.environ["PEERDISCO"] = nodes[0].http
-        measured(answer, range(few))  # the nodes start their first processes
+        measured(answer, range(small_count))  # the nodes start their first processes
         wall_s, cpu_s = measured(wait, range(count))
         _, remembering_s = measured(wait, range(count), remember="new")
-        paced_s, _ = measured(wait, range(few), rate=f"{RATE}/s")
-        growth = lookup_growth(few, options.rounds)
+        paced_s, _ = measured(wait, range(small_count), rate=f"{RATE}/s")
+        growth = lookup_growth(small_count, options.rounds)
     figures = {
         "async_x_loop": round(wall_s / plain_s, 2),
-        "rate_used": round(few / paced_s / RATE, 3),
+        "rate_used": round(small_count / paced_s / RATE, 3),
         "remember_cpu_us": round((remembering_s - cpu_s) / count * 1e6),
         "lookup_growth": round(growth, 2),
         "reference_s": [before, reference_s()],

@@ -27,7 +27,10 @@ SAMPLE = 20
 
 
 def delaying(endpoint: str, delay_s: float) -> str:
-    """The URL of a proxy, which lives as long as this program."""
+    """Start a proxy that delays each response, and return its URL.
+
+    It runs until the program ends.
+    """
     loop = asyncio.new_event_loop()
 
     async def relay(reader, writer, delay):
@@ -46,8 +49,9 @@ def delaying(endpoint: str, delay_s: float) -> str:
 
 
 def commit_s(direct, job: str, count: int) -> float:
+    """Write `count` temporary parts to the store, and return the seconds needed to commit them."""
     parts = {name: str(number) for number, name in enumerate(part_names(job, "csv", count))}
-    direct.pipe({f"{PLACE}/{TEMPORARY}/{mark_of(job)}/{one}": b"a,1\n" for one in parts.values()})
+    direct.pipe({f"{PLACE}/{TEMPORARY}/{mark_of(job)}/{part}": b"a,1\n" for part in parts.values()})
     began = time.monotonic()
     list(Folder(f"s3://{PLACE}", job).commit(parts, str, 1))
     took = time.monotonic() - began
@@ -67,10 +71,10 @@ def main() -> None:
         os.environ.update(variables(delaying(endpoint, options.delay_ms / 1000), TEAM))
         direct = S3FileSystem(key=TEAM, secret=SECRET, endpoint_url=endpoint)
         figures = {f"{job}_s": commit_s(direct, job, options.parts) for job in ("new", "replacing")}
-        some, delayed, began = direct.find(PLACE)[:SAMPLE], S3FileSystem(), time.monotonic()
-        for path in some:
+        sample_paths, delayed, began = direct.find(PLACE)[:SAMPLE], S3FileSystem(), time.monotonic()
+        for path in sample_paths:
             delayed.mv(path, f"{path}.moved")
-        figures["s3fs_mv_per_part_s"] = round((time.monotonic() - began) / len(some), 3)
+        figures["s3fs_mv_per_part_s"] = round((time.monotonic() - began) / len(sample_paths), 3)
     print(json.dumps({**vars(options), **figures}))
 
 

@@ -87,7 +87,7 @@ PACKAGE, JUDGE, PEERS = "datasets_parts", "duckdb", ("dask", "spark", "sail")
 HINTED_PEERS, UNHINTED_PEERS = ("dask", "spark"), ("dask", "sail")
 SCALE, EQUAL_SCALE = 5, 1
 TINY_TIMES = 5
-"""How often the tiny works run in each round."""
+"""How many times the tiny query and the tiny job run in each round."""
 KEYS = ("tpch_equal", "tpch_x_peer", "tpch_x_duckdb", "tpch_x_duckdb_unhinted")
 KEYS += ("tpch_x_dask_unhinted", "tpch_x_sail", "tpch22_x_sail")
 KEYS += ("worst_order_x_best", "tiny_query_x_job", "tiny_query_requests")
@@ -102,7 +102,7 @@ Figures = dict[str, Any]
 
 
 def equal(options: Any) -> Figures:
-    """Count the queries whose answers are right."""
+    """Count the TPC-H queries, written as datasets, whose results equal DuckDB's."""
     folder, count = _tables(options, EQUAL_SCALE), 0
     with _system(JUDGE, folder, options) as judge, _system(OURS, folder, options) as ours:
         for query in filter(STATEMENTS.__contains__, options.queries):
@@ -119,13 +119,13 @@ def equal(options: Any) -> Figures:
 
 
 def tpch(options: Any) -> Figures:
-    """Time the queries with hints."""
+    """Time the TPC-H queries that have broadcast hints, against the other systems."""
     runs = _timed(options, TIMED, "", HINTED_PEERS)
     return {"tpch_x_peer": _mean(runs, HINTED_PEERS), "tpch_x_duckdb": _mean(runs, [JUDGE])}
 
 
 def unhinted(options: Any) -> Figures:
-    """Time the queries of a user who says nothing about sizes."""
+    """Time the TPC-H queries without broadcast hints, against the other systems."""
     runs = _timed(options, TIMED, "_unhinted", UNHINTED_PEERS)
     return {
         "tpch_x_duckdb_unhinted": _mean(runs, [JUDGE]),
@@ -135,20 +135,20 @@ def unhinted(options: Any) -> Figures:
 
 
 def worst(options: Any) -> Figures:
-    """Time the queries of a user who joins in the worst order."""
+    """Time queries whose joins are written in the worst order, against a good order."""
     folder, ratios = _tables(options, SCALE), []
     with _system(JUDGE, folder, options) as judge, _system(OURS, folder, options) as ours:
         for query in (query for query in WORST_ORDER if query in options.queries):
             works = dict.fromkeys(
                 [f"{query}_unhinted", f"{query}_worst"], judge.do(query)["summary"]
             )
-            best, given = _medians(ours, works, options.rounds, "cpu_s")
-            ratios.append(round(given / best, 2))
+            good_order_s, worst_order_s = _medians(ours, works, options.rounds, "cpu_s")
+            ratios.append(round(worst_order_s / good_order_s, 2))
     return {"worst_order_x_best": max(ratios, default=None)}
 
 
 def tiny(options: Any) -> Figures:
-    """Time a query and a job that have next to nothing to do, on a warm cluster."""
+    """Time a query and a job with almost no data, on a cluster that is already warm."""
     make_once(folder := options.inputs / "three-orders", make_three_orders, 1)
     works = {
         "tiny_query": ["city,total", "Lima,30", "Oslo,20"],
@@ -163,19 +163,19 @@ def tiny(options: Any) -> Figures:
 
 
 def small(options: Any) -> Figures:
-    """Query the same rows in many small parts and in a few parts."""
-    many = max(2 * FEW_PARTS, round(MANY_PARTS * options.size))
-    rows = many * ROWS_PER_SMALL_PART
-    queries = f"parts_query {many}", f"parts_query {FEW_PARTS}"
+    """Time the same query over a tag of many small parts and over a tag of a few parts."""
+    many_parts = max(2 * FEW_PARTS, round(MANY_PARTS * options.size))
+    rows = many_parts * ROWS_PER_SMALL_PART
+    queries = f"parts_query {many_parts}", f"parts_query {FEW_PARTS}"
     works = dict.fromkeys(queries, expected_totals(rows))
     figures = {}
     with _system(OURS, options.inputs, options) as ours:
-        for parts in (many, FEW_PARTS):
+        for parts in (many_parts, FEW_PARTS):
             ours.do(f"parts_load {parts} {rows}")
             ours.do(f"parts_query {parts}")
         for key, figure in (("small_files_x_few", "cpu_s"), ("small_files_x_few_wall", "seconds")):
-            of_many, of_few = _medians(ours, works, options.rounds, figure)
-            figures[key] = round(of_many / of_few, 2)
+            many_cost, few_cost = _medians(ours, works, options.rounds, figure)
+            figures[key] = round(many_cost / few_cost, 2)
     return figures
 
 
@@ -198,7 +198,7 @@ def cold(options: Any) -> Figures:
 
 
 def words(options: Any) -> Figures:
-    """Count words in both ways; plain Python says what is right."""
+    """Time a word count as a dataset and as a job, and check both against plain Python."""
     make_once(folder := options.inputs / f"words-{options.size:g}", make_words, options.size)
     texts = (Path(path).read_text() for path in files(folder, "words"))
     expected = summary(Counter(word for text in texts for word in text.split()))
@@ -209,7 +209,7 @@ def words(options: Any) -> Figures:
 
 
 def spill(options: Any) -> Figures:
-    """Run query 18 in little memory, with and without hints."""
+    """Measure the workers' peak memory for query 18 under a 1 GB limit, with and without hints."""
     folder = _tables(options, SCALE)
     with _system(JUDGE, folder, options) as judge, _system(OURS, folder, options) as ours:
         expected, usage = judge.do("q18")["summary"], Usage(ours.pid(), folder)
@@ -221,17 +221,17 @@ def spill(options: Any) -> Figures:
 
 
 def csv(options: Any) -> Figures:
-    """Query a CSV file whose types are guessed."""
+    """Time a query over a CSV file whose column types are inferred."""
     return _orders(options, "csv")
 
 
 def jsonl(options: Any) -> Figures:
-    """Query JSON lines whose types are learnt."""
+    """Time a query over a JSON Lines file whose column types are inferred."""
     return _orders(options, "jsonl")
 
 
 def window(options: Any) -> Figures:
-    """Rank and sum within many small partitions."""
+    """Time a ranking and a running total over many small window partitions."""
     make_once(folder := options.inputs / f"events-{options.size:g}", make_events, options.size)
     works = dict.fromkeys(WINDOWS, "")
     runs = compare(PACKAGE, folder, works, (JUDGE, OURS), options.rounds, options.limit)
@@ -240,7 +240,7 @@ def window(options: Any) -> Figures:
 
 
 def upsert(options: Any) -> Figures:
-    """Correct a few rows of a large table, and rewrite all of it."""
+    """Time an upsert of a few rows into a large table, against rewriting the whole table."""
     make_once(folder := options.inputs / f"daily-{options.size:g}", make_daily, options.size)
     works = dict.fromkeys(["daily_upsert id", "daily_upsert random_id", "daily_rewrite"], ())
     with _system(OURS, folder, options) as ours:
@@ -254,7 +254,7 @@ def upsert(options: Any) -> Figures:
 
 
 def pruned(options: Any) -> Figures:
-    """Choose the same partitions by a join and by a filter."""
+    """Time selecting one month's partitions with a join, against doing so with a filter."""
     make_once(folder := options.inputs / f"daily-{options.size:g}", make_daily, options.size)
     works = dict.fromkeys(["month_by_join", "month_by_filter"], expected_month(folder))
     with _system(OURS, folder, options) as ours:
@@ -281,21 +281,24 @@ def _tables(options: Any, scale: float) -> Path:
 
 
 def _medians(ours: System, works: Mapping[str, Any], rounds: int, figure: str) -> list[float]:
-    """The median figure of each of our workloads, which are given with their expected results."""
-    found: dict[str, list[float]] = {work: [] for work in works}
+    """Run each workload `rounds` times on peerdisco, and return the medians of `figure`.
+
+    `works` maps each workload to its expected result.
+    """
+    measurements: dict[str, list[float]] = {work: [] for work in works}
     for work in [*works] * rounds:
         answer = checked(ours, work, works[work])
-        found[work].append(answer[figure])
+        measurements[work].append(answer[figure])
         print(f"{work:32}{answer['cpu_s']:7.2f} CPU s{answer['seconds']:8.3f} s", flush=True)
-    return list(map(median, found.values()))
+    return list(map(median, measurements.values()))
 
 
 def _timed(options: Any, queries: Iterable[str], variant: str, others: Iterable[str]) -> Runs:
     works = {query + variant: query for query in queries if query in options.queries}
-    names = JUDGE, OURS, *peers.available(one for one in others if one in options.peers)
+    names = JUDGE, OURS, *peers.available(peer for peer in others if peer in options.peers)
     runs = compare(PACKAGE, _tables(options, SCALE), works, names, options.rounds, options.limit)
     for work, systems in runs.items():
-        costs = (f"{n} {median(one['cpu_s'] for one in systems[n]):.2f}" for n in systems)
+        costs = (f"{name} {median(run['cpu_s'] for run in systems[name]):.2f}" for name in systems)
         print(f"{work:20}median CPU s: {', '.join(costs)}", flush=True)
     return runs
 
@@ -307,9 +310,21 @@ def _mean(runs: Runs, others: Sequence[str]) -> float | None:
 
 def main() -> None:
     """Measure and print the results."""
-    every = [equal, tpch, unhinted, sql_equal, all22, tpcds, growth, worst, tiny, small, cold]
-    every += [words, spill, csv, jsonl, window, upsert, slow, pruned]
-    parts = {part.__name__: part for part in every}
+    part_functions = [
+        equal,
+        tpch,
+        unhinted,
+        sql_equal,
+        all22,
+        tpcds,
+        growth,
+        worst,
+        tiny,
+        small,
+        cold,
+    ]
+    part_functions += [words, spill, csv, jsonl, window, upsert, slow, pruned]
+    parts = {part.__name__: part for part in part_functions}
     parser = comparison_parser(__doc__, parts, PEERS, WORK_S_MAX)
     parser.set_defaults(only=",".join(name for name in parts if name != "growth"))
     queries = [f"q{number}" for number in range(1, max(QUERY_COUNTS.values()) + 1)]

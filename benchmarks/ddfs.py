@@ -101,7 +101,11 @@ def measure_fsync(root: Path) -> Figures:
 
 
 def use_memory(path: Path, size: int) -> None:
-    """Grow the page cache by that amount and release it; see the top of this file."""
+    """Fill `size` bytes of page cache, up to half the memory, and release them again.
+
+    In a virtual machine, the first use of a memory page costs CPU time that would distort the
+    figures.
+    """
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     with path.open("wb") as file:
         for _ in range(min(size, memory // 2) // MIB):
@@ -110,7 +114,7 @@ def use_memory(path: Path, size: int) -> None:
 
 
 def random_file(path: Path, size: int) -> Path:
-    """A file without runs of zeros or repeated blocks, which would be easier than real data."""
+    """Write a file of random bytes, since zeros or repeated blocks would be too easy to store."""
     rng = random.Random(size)
     with path.open("wb") as file:
         for _ in range(size // MIB):
@@ -119,12 +123,13 @@ def random_file(path: Path, size: int) -> Path:
 
 
 def make_new(path: Path) -> None:
-    """Change the beginning of a file, so that no node has it yet."""
+    """Overwrite the start of a file with random bytes, so that no node already stores it."""
     with path.open("r+b") as file:
         file.write(os.urandom(READ_BYTES))
 
 
 def settled(cluster: Cluster, blobs: int) -> bool:
+    """Return True if no data is moving, and each node stores at least `blobs` blobs."""
     layout = cluster.layout()
     return not layout.moving and all(node.blobs >= blobs for node in layout.nodes)
 
@@ -132,7 +137,7 @@ def settled(cluster: Cluster, blobs: int) -> bool:
 def measure_put(
     nodes: list[DaemonProcess], cluster: Cluster, source: Path, repeat: int
 ) -> tuple[str, Figures]:
-    """Puts of new content; the id of the last blob."""
+    """Time uploads of new content, and return the last blob's ID and the figures."""
     size = source.stat().st_size
     pids = [*(node.pid for node in nodes), os.getpid()]
     rates, costs, grown = [], [], 0.0
@@ -160,7 +165,7 @@ def measure_put(
 def measure_get(
     nodes: list[DaemonProcess], cluster: Cluster, blob: str, kind: str, repeat: int
 ) -> Figures:
-    """Reads of a blob from a node that holds it, whichever the client prefers by now."""
+    """Time downloads of a blob, from whichever node the client currently prefers."""
     rates, costs, grown = [], [], 0.0
     buffer = memoryview(bytearray(READ_BYTES))
     pids = [*(node.pid for node in nodes), os.getpid()]
@@ -186,15 +191,21 @@ def measure_get(
 
 @contextmanager
 def tls_node(root: Path) -> Iterator[tuple[DaemonProcess, Cluster]]:
-    """A separate node that listens on all addresses, and so serves clients with TLS."""
+    """Start a separate node that serves clients with TLS, and yield it with a client.
+
+    The node listens on all addresses, which makes it use TLS.
+    """
     peer, port = free_ports(HOST, 2)
     options = ("--advertise", f"{HOST}:{peer}", "--http", f"0.0.0.0:{port}")
     node = DaemonProcess(root, "tls", options)
     node.start()
     try:
-        kept = node.root / CLIENT_PATH
-        wait_until(lambda: kept.exists() and kept.read_text().endswith("\n"), "a client string")
-        yield node, connect(kept.read_text().strip())
+        client_file = node.root / CLIENT_PATH
+        wait_until(
+            lambda: client_file.exists() and client_file.read_text().endswith("\n"),
+            "a client string",
+        )
+        yield node, connect(client_file.read_text().strip())
     finally:
         node.stop()
 
@@ -226,7 +237,7 @@ def measure_displaced_reads() -> Figures:
 
 
 def measure_endurance(appends: int, seed: int) -> Figures:
-    """Appends under partitions, crashes and epoch changes."""
+    """Run the endurance test, which appends during partitions, crashes and layout changes."""
     endured = endure(appends, seed, say)
     if endured is None:
         return {}
@@ -246,7 +257,7 @@ def measure_endurance(appends: int, seed: int) -> Figures:
 
 
 def measure_loss(root: Path, megabytes: int) -> Figures:
-    """One of ten nodes is lost."""
+    """Kill one of ten nodes, and measure how fast its replicas are rebuilt."""
     with daemons(root, REBUILD_NODES) as nodes:
         count = megabytes * MIB // REBUILD_BLOB_BYTES
         rebuilt = measure_rebuild(nodes, connect, count, REBUILD_BLOB_BYTES, say)
@@ -258,17 +269,17 @@ def measure_loss(root: Path, megabytes: int) -> Figures:
 
 
 def merge(into: Figures, found: Figures) -> None:
-    """Add figures: some are summed, and for memory growth the maximum is kept."""
+    """Merge `found` into `into`. Counts are added, and memory growth keeps its maximum."""
     for key, value in found.items():
-        known = into.get(key)
-        if known is not None and value is not None and key in (*SUMMED, *LARGEST):
-            into[key] = known + value if key in SUMMED else max(known, value)
+        previous = into.get(key)
+        if previous is not None and value is not None and key in (*SUMMED, *LARGEST):
+            into[key] = previous + value if key in SUMMED else max(previous, value)
         else:
             into[key] = value
 
 
 def on_daemons(root: Path, parts: list[str], options: argparse.Namespace) -> Figures:
-    """The parts that need the three daemons."""
+    """Start three daemons, and run those of the selected parts that need them."""
     figures: Figures = {}
     repeat = options.repeat
     size = options.megabytes * MIB
@@ -278,8 +289,8 @@ def on_daemons(root: Path, parts: list[str], options: argparse.Namespace) -> Fig
         cluster = connect(nodes[0].http)
         wait_until(lambda: len(cluster.layout().nodes) == 3 and settled(cluster, 0), "a layout")
         if source is not None:
-            blob, found = measure_put(nodes, cluster, source, repeat)
-            merge(figures, found)
+            blob, put_figures = measure_put(nodes, cluster, source, repeat)
+            merge(figures, put_figures)
             if "get" in parts:
                 merge(figures, measure_get(nodes, cluster, blob, "get", repeat))
         if "append" in parts:
@@ -294,7 +305,7 @@ def on_daemons(root: Path, parts: list[str], options: argparse.Namespace) -> Fig
 
 
 def measure(parts: list[str], options: argparse.Namespace) -> Figures:
-    """All parts that were asked for, each alone on the machine."""
+    """Run the selected parts one after another, and return all figures."""
     figures: Figures = dict.fromkeys(KEYS)
     if "placement" in parts:
         merge(figures, measure_placement())

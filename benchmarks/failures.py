@@ -44,7 +44,7 @@ from failures_parts.systems.spark import Spark
 SYSTEMS = {OURS: Peerdisco, "dask": Dask, "ray": Ray, "spark": Spark}
 PARTS = ("ours", "table")
 CERTAIN_FAILURES = {(OURS, "two")}
-"""The systems and rows that fail by design, and therefore have only one round."""
+"""The pairs of a system and a fault that fail by design, and are therefore run only once."""
 STAGGER_S = 6.0
 """The shortest time between the starts of two clusters, since starting needs the most CPU time."""
 
@@ -84,15 +84,15 @@ def list_cases(options: argparse.Namespace, systems: list[str]) -> list[Case]:
 
 def find_systems(options: argparse.Namespace) -> list[str]:
     """Return the chosen systems that can run, and print why the others cannot."""
-    found = []
+    usable = []
     for name in options.systems:
         if name != OURS and "table" not in options.only:
             continue
         if package := SYSTEMS[name].find_missing():
             print(f"without {name}: run `apt-get install {package}`", flush=True)
         elif name == OURS or peers.available([name]):
-            found.append(name)
-    return found
+            usable.append(name)
+    return usable
 
 
 def measure_all(cases: list[Case], options: argparse.Namespace) -> list[Result]:

@@ -47,7 +47,7 @@ WORKS = {
     "join": "join",
     "pagerank": "pagerank",
 }
-"""The workloads, and the loop's name for each."""
+"""Maps each workload to the equivalent workload of the plain Python loop."""
 MEMORY, COLUMNS = "memory", "columns"
 QUESTIONS = {
     f"{work}_x_{word}": Question(work, others)

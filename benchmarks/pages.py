@@ -53,9 +53,9 @@ from pages_parts.cluster import Cluster, Spent
 TABS = 10
 VISITS = usually(2, trial=1)
 PAUSE_SHARE = 0.25
-"""Of `--seconds`, between two rounds of visits."""
+"""The pause between two rounds of visits, as a fraction of `--seconds`."""
 NAMED_MS = 20.0
-"""What holds the loop for longer is named."""
+"""The report names the cause if the event loop is blocked for longer than this."""
 
 
 class Measurement:
@@ -89,10 +89,10 @@ class Measurement:
         return idle.cpu_pct
 
     def visits(self, pages: Sequence[str]) -> dict[str, float]:
-        """The most CPU milliseconds that a visit of each page has taken, the first one apart."""
+        """Visit each page repeatedly, and return its highest CPU milliseconds after the first."""
         visits: dict[str, list[tuple[float, Spent]]] = defaultdict(list)
         for number in range(1 + VISITS):
-            # In both directions, since a page may profit from the one before.
+            # Alternate the direction, since a page may benefit from what the previous page cached.
             for page in reversed(pages) if number % 2 else pages:
                 with closing(Tab(self._cluster.node.http, page)) as tab:
                     with self._cluster.spending() as spent:
@@ -127,7 +127,7 @@ class Measurement:
         self._cluster.finish_count()
 
     def _finish(self, figure: str, title: str, wait: Callable[[], None]) -> None:
-        """Measure what a visit has begun in the background."""
+        """Measure the background work that a visit has started, until `wait` returns."""
         with self._cluster.spending() as spent:
             wait()
         self._note(**{figure: spent.cpu_s}, loop_ms_max=spent.hold_ms, turn_ms_max=spent.turn_ms)
@@ -161,8 +161,11 @@ def _held(spent: Spent) -> str:
 
 
 def pages_of(cluster: Cluster, folder: Path, job: str) -> list[str]:
-    """The addresses of all pages."""
-    known, members = data.examples(folder), cluster.node.ask("GET", "/api/v1/members")["members"]
+    """Return the URL paths of all pages, using `job` for the pages of a job."""
+    job_names, members = (
+        data.examples(folder),
+        cluster.node.ask("GET", "/api/v1/members")["members"],
+    )
     examples = {
         "jobs": [job],
         "stages": ["0"],
@@ -172,12 +175,12 @@ def pages_of(cluster: Cluster, folder: Path, job: str) -> list[str]:
         "data": [data.LONG_TAG, data.TEXT_TAG],
         "nodes": [members[-1]["id"]],
     }
-    small = f"/jobs/{known['ready']}", f"/jobs/{known['failed']}"
+    small = f"/jobs/{job_names['ready']}", f"/jobs/{job_names['failed']}"
     return list(dict.fromkeys([*addresses(cluster.routes, examples), *small]))
 
 
 def measure(folder: Path, size: data.Size, seconds: float) -> dict[str, float]:
-    """The largest figures of a cluster whose data directories are in the folder."""
+    """Start the cluster whose data is in `folder`, and return the worst value of each figure."""
     with closing(Cluster(folder, size)) as cluster:
         cluster.start()
         measurement = Measurement(cluster, seconds)
@@ -209,10 +212,10 @@ def main() -> None:
     before, size = print_machine(), data.Size().times(options.size)
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         folder = Path(directory) / "cluster"
-        made = options.inputs.absolute() / f"pages-{options.size:g}" if options.inputs else folder
-        make_once(made, data.make, options.size)
-        if made != folder:
-            shutil.copytree(made, folder)
+        inputs = options.inputs.absolute() / f"pages-{options.size:g}" if options.inputs else folder
+        make_once(inputs, data.make, options.size)
+        if inputs != folder:
+            shutil.copytree(inputs, folder)
         figures = measure(folder, size, options.seconds)
     print(json.dumps(figures | size._asdict() | {"reference_s": [before, reference_s()]}))
 

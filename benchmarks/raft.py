@@ -46,7 +46,7 @@ FAILOVER_TIMEOUT_S = 20.0
 
 
 class Cluster:
-    """Three nodes of ours."""
+    """A Raft cluster of three peerdisco nodes, each in its own process."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -74,7 +74,10 @@ class Cluster:
         self.nodes[number].answer()
 
     def settle(self, prefix: str, groups: int) -> int:
-        """Wait until all nodes agree and have everything; returns the leader of one group."""
+        """Wait until every group has a leader and all nodes have committed their logs.
+
+        Return the number of the node that leads the most groups.
+        """
         deadline = time.monotonic() + FAILOVER_TIMEOUT_S
         while time.monotonic() < deadline:
             views = ask_all(self.nodes, "leads", prefix=prefix)
@@ -120,7 +123,10 @@ def cluster(root: Path) -> Iterator[Cluster]:
 
 
 def one_group(root: Path, seconds: float) -> dict[str, float]:
-    """One group: one proposal at a time, bare store commits between, then 256 outstanding."""
+    """Measure one Raft group with one proposal at a time, and then with 256 outstanding.
+
+    Bare store commits are timed between the single proposals, for comparison.
+    """
     with cluster(root) as ours:
         ours.form(["one"], 0)
         ours.settle("one", 1)
@@ -146,7 +152,7 @@ def one_group(root: Path, seconds: float) -> dict[str, float]:
 
 
 def many_groups(root: Path, seconds: float) -> dict[str, float]:
-    """A hundred groups, led by all nodes alike, with 256 outstanding proposals in each."""
+    """Measure 100 groups with evenly spread leaders, and 256 outstanding proposals in each."""
     with cluster(root) as ours:
         ours.form_spread("many", GROUPS)
         ours.settle("many", GROUPS)
@@ -160,7 +166,7 @@ def many_groups(root: Path, seconds: float) -> dict[str, float]:
 
 
 def fail_over(root: Path, kills: int) -> dict[str, float]:
-    """kill -9 of the leader until a survivor has committed its first entry."""
+    """Measure the time from killing the leader until a survivor commits its first entry."""
     took: list[float] = []
     with cluster(root) as ours:
         ours.form(["failover"], 0)
@@ -174,7 +180,7 @@ def fail_over(root: Path, kills: int) -> dict[str, float]:
             killed_at = ours.nodes[leader].kill()
             took.append(first_commit(survivors) - killed_at)
             ours.restart(leader)
-    took_ms = sorted(1e3 * one for one in took)
+    took_ms = sorted(1e3 * duration_s for duration_s in took)
     return {
         "failover_ms_p50": statistics.median(took_ms),
         "failover_ms_p90": took_ms[min(len(took_ms) - 1, len(took_ms) * 9 // 10)],
@@ -183,7 +189,7 @@ def fail_over(root: Path, kills: int) -> dict[str, float]:
 
 
 def first_commit(survivors: list[Child]) -> float:
-    """When the first survivor had committed; the other stops waiting."""
+    """Return when the first survivor committed as leader, and tell the other to stop waiting."""
     for node in itertools.cycle(survivors):
         answer = node.poll(0.005)
         if answer is None:
@@ -200,7 +206,7 @@ def first_commit(survivors: list[Child]) -> float:
 
 
 def idle(root: Path, seconds: float) -> dict[str, float]:
-    """A thousand groups of three without any traffic."""
+    """Measure the CPU time and the memory that 1,000 idle groups of three nodes use."""
     with cluster(root) as ours:
         before = ask_all(ours.nodes, "usage")
         began = time.monotonic()
@@ -224,7 +230,7 @@ def idle(root: Path, seconds: float) -> dict[str, float]:
 
 
 def pysyncobj(root: Path, seconds: float, *, synced: bool) -> float:
-    """Proposals per second of PySyncObj with 256 outstanding on its leader."""
+    """Return PySyncObj's proposals per second, with 256 outstanding on its leader."""
     directory = Path(tempfile.mkdtemp(dir=root))
     addresses = [f"127.0.0.1:{port}" for port in free_ports(NODES)]
     nodes = []
@@ -258,7 +264,7 @@ def pysyncobj(root: Path, seconds: float, *, synced: bool) -> float:
 
 
 def planted() -> dict[str, int]:
-    """How many of the standing gate's planted bugs the suite finds, by running that gate."""
+    """Run the tests that plant bugs in Raft, and count the bugs and how many were detected."""
     gate = ROOT / "tests" / "election" / "test_planted_bugs.py"
     command = [sys.executable, "-m", "pytest", "-q", "--no-header", "-p", "no:cacheprovider", gate]
     out = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
@@ -272,9 +278,9 @@ def rate(answer: Answer) -> float:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports free for TCP and UDP at the moment."""
-    found: list[int] = []
-    while len(found) < count:
+    """Return `count` ports that are currently free for both TCP and UDP."""
+    ports: list[int] = []
+    while len(ports) < count:
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
             tcp.bind(("127.0.0.1", 0))
             port = tcp.getsockname()[1]
@@ -282,16 +288,16 @@ def free_ports(count: int) -> list[int]:
                 udp.bind(("127.0.0.1", port))
             except OSError:
                 continue
-            found.append(port)
-    return found
+            ports.append(port)
+    return ports
 
 
 def median(rounds: list[dict[str, float]]) -> dict[str, float]:
-    return {key: statistics.median(each[key] for each in rounds) for key in rounds[0]}
+    return {key: statistics.median(figures[key] for figures in rounds) for key in rounds[0]}
 
 
 def compare(root: Path, rounds: int, seconds: float) -> dict[str, Any]:
-    """Everything that is measured side by side, interleaved."""
+    """Measure peerdisco and PySyncObj alternately, and return the medians over the rounds."""
     has_peer = importlib.util.find_spec("pysyncobj") is not None
     if not has_peer:
         print("PySyncObj is not installed: uv pip install --group bench, or pip install pysyncobj")

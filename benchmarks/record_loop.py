@@ -93,7 +93,10 @@ def task(stage: str, number: int, inputs: list[LocalInput], partitions: int) -> 
 
 
 def reduce_task(label: int, outputs: list[tuple[int, IndexEntry]], partitions: int) -> RunTask:
-    """As a node runs it that holds all outputs; each is given with the number of its map."""
+    """Build a reduce task as a node would that stores all map outputs locally.
+
+    `outputs` pairs each map task's number with the index entry of its output.
+    """
     inputs, streams = [], []
     for stream, (number, entry) in enumerate(outputs, 1):
         path = f"map-{number}/{DATA}"

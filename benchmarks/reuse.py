@@ -46,12 +46,12 @@ ROUND = (
     ("fail", None),
     ("resumed", "log"),
 )
-"""The steps, each with the name of its expected result; those without one only prepare."""
+"""The steps of a round, each with the key of its expected result, or None for a setup step."""
 RATIOS = (("first", "plain"), ("same", "first"), ("grown", "first"), ("resumed", "first"))
 
 
 def measure(folder: Path, rounds: int) -> dict[str, float]:
-    """The median CPU seconds of each run."""
+    """Run the rounds, and return the median CPU seconds of each measured step."""
     expected = log.expected(folder)
     runs: dict[str, list[float]] = defaultdict(list)
     with closing(System("reuse_parts", OURS, folder)) as system:
@@ -65,7 +65,7 @@ def measure(folder: Path, rounds: int) -> dict[str, float]:
             print(
                 f"{step:12}{response['cpu_s']:7.2f} CPU s{response['seconds']:8.2f} s", flush=True
             )
-    return {step: median(found) for step, found in runs.items()}
+    return {step: median(cpu_seconds) for step, cpu_seconds in runs.items()}
 
 
 def main() -> None:

@@ -25,7 +25,7 @@ PARTS = sorted(path.stem for path in (Path(__file__).parent / "scale_parts").glo
 
 
 def run(part: str) -> dict[str, object]:
-    """What one part measures."""
+    """Import one part of the benchmark, run it, and return its figures."""
     measure: Callable[[], dict[str, object]] = importlib.import_module(
         f"scale_parts.{part}"
     ).measure
@@ -45,10 +45,10 @@ def main() -> None:
     before = print_machine()
     figures: dict[str, object] = {}
     for part in parts:
-        with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as alone:
-            found = alone.submit(run, part).result()
-        print(f"{part}: {json.dumps(found)}", flush=True)
-        figures |= found
+        with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+            part_figures = pool.submit(run, part).result()
+        print(f"{part}: {json.dumps(part_figures)}", flush=True)
+        figures |= part_figures
     figures["reference_s"] = [before, reference_s()]
     print(json.dumps(figures))
 

@@ -37,15 +37,18 @@ CAMPAIGN_SEEDS = 200
 
 
 def measure_speed(seeds: int) -> dict[str, object]:
-    """Five nodes, a job workload, all checkers, about one fault a second, one run at a time."""
+    """Measure simulated seconds per CPU second, running one simulation at a time.
+
+    Each has five nodes, a job workload, all checkers and about one fault per second.
+    """
     results = list(run_all(map(_speed_job, range(1, seeds + 1)), processes=1))
     for result in results:
         print("speed,", result.text(), flush=True)
-    virtual_s = sum(each.virtual_s for each in results)
+    virtual_s = sum(run.virtual_s for run in results)
     return {
-        "cluster_s_per_cpu_s": round(virtual_s / sum(each.cpu_s for each in results), 1),
+        "cluster_s_per_cpu_s": round(virtual_s / sum(run.cpu_s for run in results), 1),
         "speed_faults_per_s": round(
-            sum(sum(each.faults.values()) for each in results) / virtual_s, 2
+            sum(sum(run.faults.values()) for run in results) / virtual_s, 2
         ),
     }
 
@@ -62,7 +65,7 @@ def _speed_job(seed: int) -> Run:
 
 
 def measure_swim(seconds: float) -> dict[str, object]:
-    """Real membership on a thousand nodes that know each other, 1 % loss, in its steady state."""
+    """Measure how fast the simulator runs gossip among 1,000 settled nodes, with 1 % loss."""
     with World(1) as world:
         swim.boot(Arena(world, Schedule(nodes=SWIM_NODES)))
         datagrams, began = world.network.traffic.datagrams_sent, time.process_time()
@@ -79,7 +82,7 @@ def measure_swim(seconds: float) -> dict[str, object]:
 
 
 def measure_campaign(seeds: int) -> dict[str, object]:
-    """Many seeds with their digests."""
+    """Simulate many random seeds, and repeat some to check that their digests are equal."""
     campaign: Campaign = run_campaign(
         swarm_runs(1, seeds),
         processes=processors(),
@@ -90,14 +93,14 @@ def measure_campaign(seeds: int) -> dict[str, object]:
     results = campaign.results
     for problem in campaign.problems:
         print(problem, flush=True)
-    cpu_s = sum(each.cpu_s for each in results)
+    cpu_s = sum(run.cpu_s for run in results)
     return {
         "seeds": len(results),
-        "cluster_hours": round(sum(each.virtual_s for each in results) / 3600, 3),
-        "faults": sum(sum(each.faults.values()) for each in results),
-        "operations": sum(each.operations for each in results),
-        "violations": sum(len(each.violations) for each in results),
-        "undecided": sum(each.undecided for each in results),
+        "cluster_hours": round(sum(run.virtual_s for run in results) / 3600, 3),
+        "faults": sum(sum(run.faults.values()) for run in results),
+        "operations": sum(run.operations for run in results),
+        "violations": sum(len(run.violations) for run in results),
+        "undecided": sum(run.undecided for run in results),
         "campaign_cpu_s": round(cpu_s, 1),
         "campaign_wall_s": round(campaign.wall_s, 1),
         "repeated": campaign.repeated,
@@ -106,15 +109,17 @@ def measure_campaign(seeds: int) -> dict[str, object]:
 
 
 def measure_planted(bugs: int) -> dict[str, object]:
-    """How many planted bugs are found, and the most seeds that one took."""
-    found = []
+    """Search for planted bugs, and report how many were found and the most seeds that one took."""
+    searches = []
     for bug in itertools.islice(BUGS.values(), bugs):
-        found.append(search(bug, processes=processors(), seeds_max=SEEDS_MAX))
-        print(found[-1].text(), flush=True)
+        searches.append(search(bug, processes=processors(), seeds_max=SEEDS_MAX))
+        print(searches[-1].text(), flush=True)
     return {
-        "planted": len(found),
-        "planted_found": sum(bool(each.rule) for each in found),
-        "max_seeds_to_find": max((each.seeds for each in found if each.rule), default=0),
+        "planted": len(searches),
+        "planted_found": sum(bool(outcome.rule) for outcome in searches),
+        "max_seeds_to_find": max(
+            (outcome.seeds for outcome in searches if outcome.rule), default=0
+        ),
     }
 
 

@@ -49,13 +49,13 @@ SETTINGS = {
 KEPT_JOBS = 100
 SAMPLES = 100
 ENDS = 10
-"""The first and the last of this many parts of the run are compared, after a warm-up."""
+"""The run is split into this many parts. The first (after a warm-up) is compared with the last."""
 CLIENTS = 6
 MAP_EVERY, QUERY_EVERY = 10, 100
 
 
 class Sample(NamedTuple):
-    """What the nodes have used after a number of jobs; memory and disk are by node."""
+    """The nodes' resource usage after a number of jobs. Memory and disk have one value per node."""
 
     jobs: int
     cpu_s: float
@@ -103,13 +103,17 @@ def cpu_s(nodes: Sequence[DaemonProcess]) -> float:
 
 def memory_bytes(process: int) -> int:
     with suppress(OSError):
-        if found := re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{process}/status").read_text()):
-            return 1024 * int(found[1])
+        if match := re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{process}/status").read_text()):
+            return 1024 * int(match[1])
     return 0
 
 
 def disk_bytes(root: Path) -> int:
-    """The files of a node. Of a store, its pages count: its log is a buffer with a limit."""
+    """Return the total size of a node's files.
+
+    A SQLite store counts by its pages. Its write-ahead log is ignored, since it is a bounded
+    buffer.
+    """
     total = 0
     for path in root.rglob("*"):
         with suppress(OSError):
@@ -145,14 +149,14 @@ def soak(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -> dict[st
 
     def slope(values: Callable[[Sample], list[int]]) -> int:
         by_node = zip(*map(values, half), strict=True)
-        counts = [one.jobs for one in half]
-        return round(max(statistics.linear_regression(counts, one).slope for one in by_node))
+        counts = [point.jobs for point in half]
+        return round(max(statistics.linear_regression(counts, series).slope for series in by_node))
 
     def job_ms(some: Sequence[Sample]) -> float:
         return 1000 * (some[-1].cpu_s - some[0].cpu_s) / (some[-1].jobs - some[0].jobs)
 
     def speed_s(some: Sequence[Sample]) -> float:
-        return statistics.median(one.reference_s for one in some)
+        return statistics.median(point.reference_s for point in some)
 
     return {
         "memory_bytes_per_job": slope(lambda one: one.memory_bytes),
@@ -186,7 +190,7 @@ def purge(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -> dict[s
 
 def rest(nodes: Sequence[DaemonProcess], idle_s: float) -> dict[str, object]:
     time.sleep(idle_s)
-    logs = max(sum(one.stat().st_size for one in node.root.rglob("*-wal")) for node in nodes)
+    logs = max(sum(path.stat().st_size for path in node.root.rglob("*-wal")) for node in nodes)
     workers = max(sum(map(memory_bytes, descendants(node.pid))) for node in nodes)
     return {"idle_logs_mb": round(logs / 1e6, 1), "idle_workers_mb": round(workers / 1e6, 1)}
 

@@ -59,9 +59,12 @@ PARTS: dict[str, tuple[Callable[[Run], Figures], tuple[str, ...]]] = {
         ("sim_10tb_coordinator_mb", "sim_10tb_callback_ms_max", "sim_10tb_terms"),
     ),
 }
-"""What measures each part, and its keys that have aims. A function of two parts is called once."""
+"""Maps each part to the function that measures it, and to its figures that have targets.
+
+A function that serves two parts is called only once.
+"""
 PEERS = ("polars", "dask", "spark", "ray")
-"""The cheapest first, so that the others can be stopped early."""
+"""The other systems, fastest first, so that slower systems can be stopped early."""
 WORK_S_MAX = 900.0
 
 

@@ -57,7 +57,7 @@ def measure_demos(runs: int) -> dict[str, object]:
 
 
 def measure_cold_start() -> dict[str, object]:
-    """The seed program on an embedded node: start of the process to its end."""
+    """Time the example word count on an embedded node, from process start to exit."""
     environment = {k: v for k, v in os.environ.items() if not k.startswith("PEERDISCO")}
     seconds = []
     for _ in range(COLD_RUNS):
@@ -72,7 +72,7 @@ def measure_cold_start() -> dict[str, object]:
 
 
 def measure_three_nodes() -> dict[str, object]:
-    """Warm latency and idle cost on a cluster of three daemons."""
+    """Measure the latency of trivial jobs and the idle cost, on a cluster of three daemons."""
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         with daemons(Path(directory), 3) as nodes:
             peers = ",".join(node.http for node in nodes)
@@ -108,7 +108,7 @@ def _trivial_jobs(peers: str) -> dict[str, object]:
 
 
 def _resident_mb(pid: int) -> float:
-    """Resident memory of a daemon itself; its warm workers are separate processes."""
+    """Return the resident memory of a daemon in MB, excluding its worker processes."""
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 

@@ -1,4 +1,7 @@
-"""Each system as a cluster on this machine. Its library is imported only by whoever starts it."""
+"""Context managers that start each benchmarked system as a cluster on this machine.
+
+Each system's library is imported only when that system is started.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +24,12 @@ if TYPE_CHECKING:
     from peerdisco.demo.nodes import DaemonProcess
 
 PROCESSORS = 2
-"""Of each peer."""
+"""The number of processors that each competing system may use."""
 
 
 @contextmanager
 def peerdisco_cluster(*options: str) -> Iterator[list[DaemonProcess]]:
-    """Three daemons."""
+    """Start three peerdisco daemons with the given command-line options, and yield them."""
     from peerdisco.demo.nodes import daemons
 
     with (
@@ -38,7 +41,7 @@ def peerdisco_cluster(*options: str) -> Iterator[list[DaemonProcess]]:
 
 @contextmanager
 def dask_cluster() -> Iterator[Client]:
-    """Dask's distributed scheduler, with a process for each processor."""
+    """Start a local Dask cluster with one worker process per processor, and yield its client."""
     from distributed import Client, LocalCluster
 
     with (
@@ -58,7 +61,7 @@ def dask_cluster() -> Iterator[Client]:
 
 @contextmanager
 def ray_cluster(store_bytes: int | None = None) -> Iterator[None]:
-    """Ray, by default with an object store of the size that it chooses."""
+    """Start Ray on this machine. By default, Ray chooses the size of its object store."""
     import ray
 
     with TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as directory:
@@ -72,7 +75,7 @@ def ray_cluster(store_bytes: int | None = None) -> Iterator[None]:
             _temp_dir=directory,
         )
         try:
-            # Its worker processes exist only once they have run a task.
+            # Ray starts its worker processes only when they first run a task.
             wait = ray.remote(lambda: time.sleep(0.5))
             ray.get([wait.remote() for _ in range(2 * PROCESSORS)])
             yield
@@ -82,7 +85,7 @@ def ray_cluster(store_bytes: int | None = None) -> Iterator[None]:
 
 @contextmanager
 def ray_nodes(count: int, store_bytes: int) -> Iterator[None]:
-    """Ray as several nodes on this machine, each with one processor and its own object store."""
+    """Start `count` Ray nodes on this machine, each with one processor and its own object store."""
     import ray
     from ray.cluster_utils import Cluster
 
@@ -107,7 +110,7 @@ def ray_nodes(count: int, store_bytes: int) -> Iterator[None]:
 
 @contextmanager
 def spark_cluster() -> Iterator[SparkContext]:
-    """Spark in one virtual machine of Java."""
+    """Start Spark in local mode, in a single JVM, and yield its context."""
     from pyspark import SparkConf, SparkContext
 
     os.environ["PYSPARK_PYTHON"] = sys.executable

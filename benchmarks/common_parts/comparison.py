@@ -1,4 +1,4 @@
-"""Systems take turns at workloads, and their results must be equal."""
+"""Runs the same workloads on several systems in turn, and checks that their results are equal."""
 
 from __future__ import annotations
 
@@ -17,44 +17,54 @@ from common_parts.system import System, SystemFailed
 
 OURS = "peerdisco"
 Runs = dict[str, dict[str, list[dict[str, Any]]]]
-"""The response to each run, by workload and system. Each has the number of its `round`."""
+"""The measurements of all runs, by workload and by system. Each includes its `round` number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """Asks for our figure of a workload over that of the best of some other systems."""
+    """A ratio to measure: peerdisco's cost for a workload, divided by the best other system's.
+
+    Attributes:
+        work: The name of the workload.
+        others: The systems to compare with.
+        figure: The measurement to compare, such as `cpu_s` or `seconds`.
+    """
 
     work: str
     others: Sequence[str]
     figure: str = "cpu_s"
 
     def answer(self, runs: Runs) -> Ratio | None:
-        """The ratio as far as it is known; None without runs of both sides."""
+        """Return the current estimate of the ratio, or None unless both sides have run."""
         best = self._best(runs)
         return self._ratio(runs, OURS, best) if best else None
 
     def needs(self, runs: Runs) -> list[str]:
-        """The systems that must run again: none, or ours and those that may be the best."""
-        best, found = self._best(runs), self.answer(runs)
-        if best is None or found is None or found.known:
+        """Return the systems that must run again to make the ratio precise enough.
+
+        These are peerdisco and every other system that may still be the best, or none at all.
+        """
+        best, estimated = self._best(runs), self.answer(runs)
+        if best is None or estimated is None or estimated.known:
             return []
         return [OURS, *(name for name in self.others if not self._beaten(runs, name, best))]
 
     def _best(self, runs: Runs) -> str | None:
-        found = {name: self._ratio(runs, OURS, name) for name in self.others}
-        values = {name: ratio.value for name, ratio in found.items() if ratio}
+        ratios = {name: self._ratio(runs, OURS, name) for name in self.others}
+        values = {name: ratio.value for name, ratio in ratios.items() if ratio}
         return max(values, key=values.__getitem__, default=None)
 
     def _beaten(self, runs: Runs, name: str, best: str) -> bool:
-        found = self._ratio(runs, name, best)
-        return found is not None and found.range is not None and found.range[0] > 1
+        """Return True if the confidence interval shows that `name` costs more than `best`."""
+        estimated = self._ratio(runs, name, best)
+        return estimated is not None and estimated.range is not None and estimated.range[0] > 1
 
     def _ratio(self, runs: Runs, *names: str) -> Ratio | None:
-        one, other = (
+        first, second = (
             {run["round"]: run[self.figure] for run in runs.get(self.work, {}).get(name, [])}
             for name in names
         )
-        return estimate([(one[number], other[number]) for number in one if number in other])
+        return estimate([(first[number], second[number]) for number in first if number in second])
 
 
 def compare(
@@ -66,16 +76,19 @@ def compare(
     limit_s: float,
     questions: Collection[Question] = (),
 ) -> Runs:
-    """Run every workload on all systems in turn; the first one's results count as right.
+    """Run every workload on all systems in turn, and return the measurements.
 
-    `works` has for each the workload that systems without it do instead; empty for none. With
-    `questions`, `rounds` is a limit: after ROUNDS_MIN, only what these still need is repeated.
-    Raises SystemFailed, unless it is a peer that fails: that one loses that workload for good.
+    The first system's results are taken as correct. `works` maps each workload to a substitute for
+    systems that lack it, or to "" if there is none. With `questions`, `rounds` is only an upper
+    limit: after ROUNDS_MIN rounds, only the runs that the questions still need are repeated.
+
+    Raises SystemFailed if peerdisco or the first system fails. Any other system that fails is
+    excluded from that workload.
     """
     runs: Runs = defaultdict(lambda: defaultdict(list))
     expected: dict[str, list[float]] = {}
     failed: set[tuple[str, str]] = set()
-    cold: set[tuple[str, str]] = set()  # a peer that has failed is started again
+    cold: set[tuple[str, str]] = set()  # workloads to warm up again after a system's restart
     with ExitStack() as stack:
         systems = {
             name: stack.enter_context(closing(System(package, name, folder, limit_s)))
@@ -84,17 +97,28 @@ def compare(
         for number, work in product(range(rounds), works):
             due = [name for name in names if (work, name) not in failed]
             if questions and number >= ROUNDS_MIN:
-                needs = (set(one.needs(runs)) & set(due) for one in questions if one.work == work)
-                needed = {name for some in needs if some != {OURS} for name in some}
+                needs = (
+                    set(question.needs(runs)) & set(due)
+                    for question in questions
+                    if question.work == work
+                )
+                needed = {
+                    name
+                    for system_names in needs
+                    if system_names != {OURS}
+                    for name in system_names
+                }
                 due = [name for name in due if name in needed]
             for name in in_turn(due, number):
                 try:
-                    if not (known := work if work in systems[name].works() else works[work]):
+                    if not (
+                        supported_work := work if work in systems[name].works() else works[work]
+                    ):
                         continue
                     if (work, name) in cold:
                         cold.remove((work, name))
-                        systems[name].do(known)
-                    answer = checked(systems[name], known, expected.get(work, []))
+                        systems[name].do(supported_work)
+                    answer = checked(systems[name], supported_work, expected.get(work, []))
                 except SystemFailed as error:
                     if name in (names[0], OURS):
                         raise
@@ -111,7 +135,7 @@ def compare(
 
 
 def answers(runs: Runs, questions: Mapping[str, Question]) -> dict[str, Any]:
-    """Print the ratios that these keys ask for, and return them with their ranges."""
+    """Print the ratio for each question, and return the ratios and their intervals by key."""
     figures: dict[str, Any] = {}
     for key, question in questions.items():
         figures |= report(key, question.answer(runs))
@@ -119,17 +143,23 @@ def answers(runs: Runs, questions: Mapping[str, Question]) -> dict[str, Any]:
 
 
 def ratio(runs: Runs, work: str, others: Sequence[str], figure: str = "cpu_s") -> float | None:
-    """Our median figure of a workload over that of the best of the others; None without any."""
-    found = {
+    """Return peerdisco's median for a workload divided by the best median of the other systems.
+
+    Return None if either side has no runs.
+    """
+    medians = {
         name: median(answer[figure] for answer in answers)
         for name, answers in runs.get(work, {}).items()
     }
-    best = min((found[name] for name in others if name in found), default=0)
-    return round(found[OURS] / best, 2) if best and OURS in found else None
+    best = min((medians[name] for name in others if name in medians), default=0)
+    return round(medians[OURS] / best, 2) if best and OURS in medians else None
 
 
 def checked(system: System, work: str, expected: Sequence[float]) -> dict[str, Any]:
-    """A system's response. Raises SystemFailed, also if the result is not the expected one."""
+    """Run a workload, and return the measurement.
+
+    Raises SystemFailed for a failure or a wrong result.
+    """
     answer = system.do(work)
     if expected and not are_equal(expected, answer["summary"]):
         raise SystemFailed(f"{system.name}: its result of {work} is not the expected one")
@@ -137,7 +167,7 @@ def checked(system: System, work: str, expected: Sequence[float]) -> dict[str, A
 
 
 def are_equal(one: Sequence[float], other: Sequence[float]) -> bool:
-    """Whether two summaries agree; sums of fractions depend on their order."""
+    """Return True if two result summaries agree, allowing for rounding errors in float sums."""
     return len(one) == len(other) and all(
         a == b or (isinstance(a, float) and isinstance(b, int | float) and isclose(a, b))
         for a, b in zip(one, other, strict=True)

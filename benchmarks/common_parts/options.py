@@ -1,4 +1,4 @@
-"""The options of benchmarks that compare systems."""
+"""The command-line options that all benchmarks that compare systems share."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection
 def comparison_parser(
     description: str | None, parts: Collection[str], peers: Collection[str], limit_s: float
 ) -> argparse.ArgumentParser:
-    """A parser of `--only`, `--peers`, `--size` and `--limit`; the first two become lists."""
+    """Build a parser for `--only`, `--peers`, `--size` and `--limit`. The first two yield lists."""
     parser = argparse.ArgumentParser(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -25,7 +25,7 @@ def comparison_parser(
 
 
 def among(known: Collection[str]) -> Callable[[str], list[str]]:
-    """The type of an option that lists some of these names."""
+    """Return an argparse `type` that parses a comma-separated list of names from `known`."""
 
     def names(text: str) -> list[str]:
         chosen = list(filter(None, text.split(",")))

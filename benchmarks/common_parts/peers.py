@@ -1,4 +1,4 @@
-"""The interpreters of the systems that peerdisco is compared with, in separate environments."""
+"""Installs the systems that peerdisco is compared with (its peers) in virtual environments."""
 
 from __future__ import annotations
 
@@ -23,37 +23,37 @@ PACKAGES = {
     "polars": "polars",
     "joblib": "joblib",
 }
-"""The modules of the systems."""
+"""The module to import in order to check that each system is installed."""
 APART = ("sail",)
-"""Systems whose packages conflict with the others'. Each has its own folder and group."""
+"""Systems whose packages conflict with the others. Each gets its own virtual environment."""
 
 
 def python(system: str) -> Path:
-    """A system's interpreter, with its group's packages installed on first use.
+    """Return the path of the Python interpreter for a system, installing its packages on first use.
 
-    What cannot be installed for this Python or without a network is left out.
+    Packages that cannot be installed, for this Python version or without a network, are skipped.
     """
-    ending = f"-{system}" if system in APART else ""
-    folder = FOLDER.with_name(FOLDER.name + ending)
+    suffix = f"-{system}" if system in APART else ""
+    folder = FOLDER.with_name(FOLDER.name + suffix)
     program = folder / "bin" / "python"
     if not program.exists():
-        what = system if ending else "Ray, Dask, Spark and others"
-        print(f"installing {what} in {folder}: a few minutes, only once", flush=True)
+        description = system if suffix else "Ray, Dask, Spark and others"
+        print(f"installing {description} in {folder}: a few minutes, only once", flush=True)
         venv.create(folder, with_pip=True)
         with (REPOSITORY / "pyproject.toml").open("rb") as file:
-            requirements = tomllib.load(file)["dependency-groups"][GROUP + ending]
+            requirements = tomllib.load(file)["dependency-groups"][GROUP + suffix]
         for requirement in requirements:
-            # Compiled now: Ray gives its processes a fixed time to start.
+            # pip compiles the modules now, because Ray gives its processes a fixed time to start.
             command = [program, "-m", "pip", "install", "-q", requirement]
             subprocess.run(command, stdout=sys.stderr, check=False)
     return program
 
 
 def build_environment(address: str = "127.0.0.1", paths: Sequence[Path] = ()) -> dict[str, str]:
-    """Return the variables for any system's processes on the machine with this address.
+    """Return the environment variables for a system's processes on the machine at `address`.
 
-    They keep Ray from contacting anything outside the benchmark. Modules in `paths` take the place
-    of installed ones.
+    The variables keep Ray from contacting anything outside the benchmark. Modules in `paths` take
+    precedence over installed modules.
     """
     here = Path(__file__).parent
     return {
@@ -66,18 +66,18 @@ def build_environment(address: str = "127.0.0.1", paths: Sequence[Path] = ()) ->
 
 
 def available(systems: Iterable[str]) -> list[str]:
-    """Those that can run; prints why the others cannot."""
-    found = []
+    """Return the systems that can run here, and print why each of the others cannot."""
+    usable = []
     for system in systems:
         if reason := _why_not(system):
             print(f"without {system}: {reason}", flush=True)
         else:
-            found.append(system)
-    return found
+            usable.append(system)
+    return usable
 
 
 def _why_not(system: str) -> str:
-    """Why a peer cannot run; empty if it can."""
+    """Return the reason why a system cannot run here, or "" if it can."""
     if system == "spark" and shutil.which("java") is None:
         return "there is no Java"
     command = [python(system), "-c", f"import {PACKAGES[system]}"]

@@ -18,28 +18,28 @@ class _Process(NamedTuple):
 
 
 def tree_cpu_s(root: int) -> float:
-    """CPU seconds so far of a process and its descendants, including those that have ended."""
-    every = _processes()
-    tree = [every[process] for process in _tree(root, every)]
-    return sum(one.own_ticks + one.ended_children_ticks for one in tree) / CLOCK_TICKS
+    """Return the CPU seconds used by a process and its descendants, including those that exited."""
+    processes = _processes()
+    tree = [processes[process] for process in _tree(root, processes)]
+    return sum(entry.own_ticks + entry.ended_children_ticks for entry in tree) / CLOCK_TICKS
 
 
 def own_cpu_s(root: int) -> list[tuple[int, int, float]]:
-    """A process and its living descendants, each with its depth and its own CPU seconds so far."""
-    every = _processes()
+    """Return the PID, the depth and the own CPU seconds of a process and each live descendant."""
+    processes = _processes()
     return [
-        (process, depth, every[process].own_ticks / CLOCK_TICKS)
-        for process, depth in _tree(root, every).items()
+        (process, depth, processes[process].own_ticks / CLOCK_TICKS)
+        for process, depth in _tree(root, processes).items()
     ]
 
 
 def descendants(root: int) -> list[int]:
-    """The descendants of a process."""
+    """Return the PIDs of all descendants of a process."""
     return list(_tree(root, _processes()))[1:]
 
 
 def main_thread_cpu_s(process: int) -> float:
-    """CPU seconds so far of the first thread of a process; 0 if it has exited."""
+    """Return the CPU seconds used by the main thread of a process, or 0 if it has exited."""
     with suppress(OSError):
         fields = Path(f"/proc/{process}/task/{process}/stat").read_text().rpartition(")")[2].split()
         return sum(map(int, fields[11:13])) / CLOCK_TICKS
@@ -47,14 +47,14 @@ def main_thread_cpu_s(process: int) -> float:
 
 
 def is_mover(process: int) -> bool:
-    """Whether a process copies and hashes files for a daemon."""
+    """Return True if a process is a mover, which copies and hashes files for a daemon."""
     with suppress(OSError):
         return b"peerdisco.host.movers" in Path(f"/proc/{process}/cmdline").read_bytes()
     return False
 
 
 def peak_mb(process: int) -> float:
-    """The peak resident memory of a process, in MB; 0 if it has exited."""
+    """Return the peak resident memory of a process in MB, or 0 if it has exited."""
     try:
         status = Path(f"/proc/{process}/status").read_text()
     except OSError:
@@ -64,29 +64,30 @@ def peak_mb(process: int) -> float:
 
 
 def reset_peak(process: int) -> None:
-    """Let the peak memory of a process begin again at what it has now."""
+    """Reset the recorded peak memory of a process to its current resident memory."""
     with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it has ended
         Path(f"/proc/{process}/clear_refs").write_text("5")
 
 
 def _processes() -> dict[int, _Process]:
-    found = {}
+    processes = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             try:
                 fields = (entry / "stat").read_text().rpartition(")")[2].split()
-            except OSError:  # it has ended meanwhile; its parent has its time
+            except OSError:  # the process has exited, and its parent now accounts for its time
                 continue
+            # Counted from after the command name, these are utime and stime, and cutime and cstime.
             own, children = sum(map(int, fields[11:13])), sum(map(int, fields[13:15]))
-            found[int(entry.name)] = _Process(int(fields[1]), own, children)
-    return found
+            processes[int(entry.name)] = _Process(int(fields[1]), own, children)
+    return processes
 
 
 def _tree(root: int, processes: dict[int, _Process]) -> dict[int, int]:
-    """A process and its descendants, each with its depth."""
+    """Map the PIDs of a process and its descendants to their depth below that process."""
     children: dict[int, list[int]] = defaultdict(list)
-    for process, one in processes.items():
-        children[one.parent].append(process)
+    for process, entry in processes.items():
+        children[entry.parent].append(process)
     tree = [(root, 0)]
     for process, depth in tree:
         tree += [(child, depth + 1) for child in children[process]]

@@ -1,7 +1,8 @@
-"""The ratio of two costs on a machine whose speed varies, and how well it is known.
+"""Estimates the ratio of two costs, with a confidence interval, on a machine of varying speed.
 
-Runs that follow each other meet about the same speed, so each round gives a ratio of its own. The
-result is their geometric mean, with Student's 95 % confidence interval of their logarithms.
+Consecutive runs see about the same machine speed, so each round yields its own ratio. The estimate
+is the geometric mean of these ratios. The 95 % confidence interval is computed from their
+logarithms, using Student's t distribution.
 """
 
 from __future__ import annotations
@@ -13,18 +14,21 @@ from statistics import fmean, stdev
 from typing import Any, TypeVar
 
 ERROR_MAX = 0.05
-"""A ratio is known when its interval reaches no further than this share of it."""
+"""A ratio is precise enough when its confidence interval is within this fraction of its value."""
 ROUNDS_MIN, ROUNDS_MAX = 5, 31
-"""With the first, which only warms up. Fewer rounds could agree by chance."""
+"""The limits on the number of rounds, including the warm-up. Fewer rounds could agree by chance."""
 STUDENT = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23)
-"""The 97.5 % quantile of the t distribution, from one degree of freedom on."""
+"""The 97.5 % quantiles of Student's t distribution, for 1 to 10 degrees of freedom."""
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class Ratio:
-    """A ratio, its confidence interval if there were rounds enough for one, and their number."""
+    """An estimated ratio, its confidence interval, and the number of rounds that were measured.
+
+    `range` is None if there were too few rounds to compute an interval.
+    """
 
     value: float
     range: tuple[float, float] | None
@@ -32,7 +36,7 @@ class Ratio:
 
     @property
     def known(self) -> bool:
-        """Whether more rounds are needless."""
+        """Whether the estimate is precise enough to stop measuring."""
         if self.range is None or self.rounds < ROUNDS_MIN:
             return False
         return self.range[1] <= self.value * (1 + ERROR_MAX)
@@ -46,27 +50,31 @@ class Ratio:
 def measure(
     ours: Callable[[], float], theirs: Callable[[], float], rounds_max: int = ROUNDS_MAX
 ) -> Ratio | None:
-    """The ratio of the costs that two functions return, which take turns until it is known."""
+    """Call two functions alternately until the ratio of the costs that they return is precise."""
     pairs: list[tuple[float, float]] = []
-    found = None
-    while len(pairs) < rounds_max and not (found and found.known):
+    ratio = None
+    while len(pairs) < rounds_max and not (ratio and ratio.known):
         costs = {side: run() for side, run in in_turn([(0, ours), (1, theirs)], len(pairs))}
         pairs.append((costs[0], costs[1]))
-        found = estimate(pairs)
-    return found
+        ratio = estimate(pairs)
+    return ratio
 
 
 def in_turn(sides: Sequence[T], round_number: int) -> Sequence[T]:
-    """The order of a round. Every other is reversed, so that no side always follows another."""
+    """Return the sides in this round's order. Odd rounds are reversed, to favour no side."""
     return sides[::-1] if round_number % 2 else sides
 
 
 def estimate(pairs: Sequence[tuple[float, float]]) -> Ratio | None:
-    """The ratio of each round's first cost to its second; None if the clock was too coarse."""
+    """Estimate the ratio of the first cost to the second, from one pair of costs per round.
+
+    The first round is a warm-up, and is ignored unless it is the only one. Return None if there are
+    no rounds, or if a cost is zero because the clock was too coarse.
+    """
     counted = pairs[1:] or pairs
-    if not counted or not all(one and other for one, other in counted):
+    if not counted or not all(first and second for first, second in counted):
         return None
-    logs = [log(one / other) for one, other in counted]
+    logs = [log(first / second) for first, second in counted]
     mean, freedom = fmean(logs), len(logs) - 1
     if not freedom:
         return Ratio(exp(mean), None, len(pairs))
@@ -77,7 +85,7 @@ def estimate(pairs: Sequence[tuple[float, float]]) -> Ratio | None:
 
 
 def report(key: str, ratio: Ratio | None) -> dict[str, Any]:
-    """Print a ratio, and return it for the last line: `key`, and `key_range` with its interval."""
+    """Print a ratio, and return it as the JSON fields `key` and `key_range` (its interval)."""
     if ratio is None:
         return {key: None, f"{key}_range": None}
     print(f"{key:32}{ratio}", flush=True)

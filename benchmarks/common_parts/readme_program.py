@@ -1,4 +1,4 @@
-"""The functions of the README's word count, as they stand there."""
+"""The map and reduce functions of the README's word count, copied unchanged."""
 
 
 def map(line, params):  # noqa: A001

@@ -1,7 +1,8 @@
-"""The current speed of this machine: a fixed Python workload, timed with every benchmark.
+"""Measures this machine's current speed by timing a fixed Python workload.
 
-Virtual machines of one kind differ by a factor of three, and so does the same machine from day to
-day. CPU-seconds of two runs can be compared after each was divided by its `reference_s`.
+Virtual machines of the same kind differ by a factor of three, and so does one machine from day to
+day. Benchmarks therefore report `reference_s`. To compare the CPU seconds of two runs, divide each
+by its `reference_s`.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class _Event:
 
 
 def _round() -> float:
-    """Objects, calls, a heap, a dict and CBOR, as in a run of the simulator."""
+    """Return the CPU seconds of one round of a workload that resembles a run of the simulator."""
     began = time.process_time()
     heap: list[tuple[int, int, _Event]] = []
     seen: dict[int, int] = {}
@@ -46,12 +47,12 @@ def _round() -> float:
 
 
 def reference_s() -> float:
-    """CPU-seconds of the fixed workload: the median of a few rounds."""
+    """Return the CPU seconds of the fixed reference workload, as the median of a few rounds."""
     return round(statistics.median(_round() for _ in range(ROUNDS)), 3)
 
 
 def print_machine() -> float:
-    """Print the first line of a benchmark; returns the `reference_s` in it."""
+    """Print the machine's load, cores, Python version and reference time, and return that time."""
     reference = reference_s()
     print(
         f"load {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores, "

@@ -1,4 +1,4 @@
-"""Earlier releases, to run beside this one."""
+"""Checks out earlier releases of peerdisco, so that benchmarks can compare them with this one."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ SOURCES = (".", "common", "gossip", "dht_storage", "election", "webui")
 
 
 def check_out(commit: str, parent: Path) -> list[Path]:
-    """Build a release below a folder; return its Python paths, or none without git's history."""
+    """Extract and build a commit in a folder below `parent`, and return its import paths.
+
+    Return an empty list if the commit is not in this checkout's git history.
+    """
     try:
         archive = subprocess.check_output(["git", "archive", commit], cwd=Path(__file__).parents[2])
     except (OSError, subprocess.CalledProcessError):
@@ -23,4 +26,4 @@ def check_out(commit: str, parent: Path) -> list[Path]:
     build = runpy.run_path(str(native / "build.py"))
     if failure := build["compile_loops"](native, native / build["LIBRARY"]):
         print(f"{commit} runs without its compiled module: {failure}", flush=True)
-    return [folder / one for one in SOURCES]
+    return [folder / source for source in SOURCES]

@@ -1,13 +1,13 @@
-"""One system in its own process, which runs one workload after the other.
+"""The child process that starts one benchmarked system, and runs its workloads on request.
 
     python -m common_parts.session MODULE DATA < NAMES
 
-The module's `session(data)` starts the system and yields its workloads. Each line of the input
-names one, with its arguments if it has any, and gets a JSON response: the CPU seconds of this
-process and of all that it has started, and a summary of the result. With an empty line it only
-becomes ready.
+The module's `session(data)` starts the system and yields its workloads. Each input line names a
+workload, followed by any arguments. The response is a line of JSON with the CPU seconds of this
+process and its descendants, and a summary of the result. For an empty line, the response lists the
+workloads, which shows that the system is ready.
 
-Peers run in an interpreter without peerdisco, so this needs nothing but the standard library.
+Other systems run in an interpreter without peerdisco, so this uses only the standard library.
 """
 
 from __future__ import annotations
@@ -28,17 +28,20 @@ from common_parts.trial import usually
 
 Result = Mapping[Any, Any] | Iterable[bytes] | list[Any] | None
 Work = Callable[..., Result]
-"""Returns all that its user wants: a mapping, or sorted lines that need not have been read. A list
-is its own summary, and None means that the result is elsewhere."""
+"""A function that runs a workload and returns its complete result.
+
+The result is a mapping, or an iterable of sorted lines that may be read lazily. A list is taken as
+an already computed summary, and None means that the result was written elsewhere.
+"""
 
 QUIET_S, QUIET_CPU_S = 0.3, 0.06
 SETTLE_S_MAX = usually(10, trial=1)
 
 
 def main(module: str, data: str) -> None:
-    """Respond until the input ends."""
+    """Start the system, and run the workloads that standard input names until the input ends."""
     answers = os.fdopen(os.dup(1), "w", buffering=1)
-    os.dup2(2, 1)  # whatever the system prints is not a response
+    os.dup2(2, 1)  # keep whatever the system prints out of the responses
     with importlib.import_module(module).session(Path(data)) as works:
         _settle()
         for line in sys.stdin:
@@ -52,7 +55,7 @@ def _do(works: Mapping[str, Work], name: str = "", *arguments: str) -> dict[str,
     try:
         result = works[name](*arguments)
         seconds = time.perf_counter() - began
-        _settle()  # what a system leaves for later is part of its work
+        _settle()  # count the work that a system defers until after its result
         cpu_s = tree_cpu_s(os.getpid()) - before
         return {"cpu_s": cpu_s, "seconds": seconds, "summary": summary(result)}
     except Exception:
@@ -60,7 +63,10 @@ def _do(works: Mapping[str, Work], name: str = "", *arguments: str) -> dict[str,
 
 
 def summary(result: Result) -> list[Any]:
-    """A few numbers that distinguish results. Raises ValueError for lines that are not sorted."""
+    """Return a few counts and checksums that identify a result, for comparing systems.
+
+    Raises ValueError if the result consists of lines that are not sorted.
+    """
     if result is None or isinstance(result, list):
         return result or []
     if isinstance(result, Mapping):

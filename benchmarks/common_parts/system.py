@@ -1,7 +1,7 @@
-"""The process of one system, as the benchmark sees it. `session.py` is what runs in it.
+"""Starts and controls the child process of one benchmarked system, which runs `session.py`.
 
-Every wait has a limit. A process that fails is killed with its descendants, and the next workload
-gets a new one.
+Every wait has a timeout. A process that fails is killed together with its descendants, and the next
+workload starts a new process.
 """
 
 from __future__ import annotations
@@ -35,9 +35,10 @@ class SystemFailed(Exception):
 
 
 class System:
-    """One system, which starts when it is first needed. Its module is `package.systems.name`.
+    """A benchmarked system, which runs in a child process that starts when it is first needed.
 
-    Modules in `paths` take the place of installed ones.
+    The module `<package>.systems.<name>` defines its workloads. Modules in `paths` take precedence
+    over installed modules.
     """
 
     def __init__(
@@ -55,14 +56,18 @@ class System:
         self._work_s_max = work_s_max
         self._process: subprocess.Popen[str] | None = None
         self._works: list[str] = []
-        # Files that a killed process leaves are removed with this. Ray's sockets need a short path.
+        # This folder collects the files that a killed process leaves. Ray's sockets need a short
+        # path.
         self._scratch = TemporaryDirectory(
             dir="/tmp" if name.startswith("ray") else None, ignore_cleanup_errors=True
         )
         self._failed_starts = 0
 
     def works(self) -> list[str]:
-        """What it can do, as soon as it is ready. Raises SystemFailed."""
+        """Start the system if necessary, and return the names of its workloads.
+
+        Raises SystemFailed if the system does not start.
+        """
         while self._process is None:
             if self._failed_starts == FAILED_STARTS_MAX:
                 raise SystemFailed(f"{self.name}: it does not start")
@@ -74,21 +79,22 @@ class System:
         return self._works
 
     def pid(self) -> int:
-        """The id of its process, as soon as it is ready. Raises SystemFailed."""
+        """Start the system if necessary, and return its PID. Raises SystemFailed on failure."""
         self.works()
         assert self._process is not None
         return self._process.pid
 
     def do(self, work: str, watch: Callable[[], None] | None = None) -> dict[str, Any]:
-        """The cost and the summary of a workload. Raises SystemFailed.
+        """Run a workload, and return its cost and the summary of its result. Raises SystemFailed.
 
-        `watch` is called meanwhile, and stops the system if it raises SystemFailed.
+        `watch` is called periodically during the run. If it raises SystemFailed, the system is
+        stopped.
         """
         self.works()
         return self._ask(work, self._work_s_max, watch)
 
     def close(self) -> None:
-        """End it, and remove its files."""
+        """Stop the system, and remove its temporary files."""
         self._end(END_S_MAX)
         self._scratch.cleanup()
 
@@ -130,7 +136,7 @@ class System:
         return answer
 
     def _end(self, timeout_s: float) -> None:
-        """Let the process end what it has started, or else kill all of that."""
+        """Ask the process to exit, and kill it and its descendants if it exceeds the timeout."""
         process, self._process = self._process, None
         if process is None:
             return
@@ -140,6 +146,6 @@ class System:
             try:
                 process.wait(timeout_s)
             except subprocess.TimeoutExpired:
-                for one in (process.pid, *descendants(process.pid)):
+                for pid in (process.pid, *descendants(process.pid)):
                     with suppress(ProcessLookupError):
-                        os.kill(one, signal.SIGKILL)
+                        os.kill(pid, signal.SIGKILL)

@@ -1,4 +1,7 @@
-"""With `BENCH_TRIAL=1` a benchmark only shows that it still runs: its figures mean nothing."""
+"""Trial mode (`BENCH_TRIAL=1`), which shrinks a benchmark to check that it still runs.
+
+The figures of a trial run are meaningless.
+"""
 
 from __future__ import annotations
 
@@ -8,5 +11,5 @@ VARIABLE = "BENCH_TRIAL"
 
 
 def usually(count: int, *, trial: int) -> int:
-    """A number that no option scales: of daemons, files, repetitions."""
+    """Return `count`, or `trial` in trial mode. Use this for sizes that no option controls."""
     return trial if os.environ.get(VARIABLE) else count

@@ -1,4 +1,4 @@
-"""What a system uses during one work, sampled from outside so that this costs it nothing."""
+"""Samples a system's CPU, memory and disk usage during a workload, from another process."""
 
 from __future__ import annotations
 
@@ -9,18 +9,23 @@ from pathlib import Path
 from common_parts.process_tree import is_mover, main_thread_cpu_s, own_cpu_s, peak_mb, reset_peak
 
 ROLES = ("client", "daemon", "worker")
-"""Of the system's own process, of its children with their movers, and of all other descendants."""
+"""The roles of processes, by their depth in the process tree.
+
+The system's own process is the client. Its children and their data transfer processes (movers) are
+daemons, and all other descendants are workers.
+"""
 
 
 class Usage:
-    """CPU time and memory by role, and the space taken on the disk that `folder` is on.
+    """Tracks CPU time and memory by process role, and the space used on the disk of `folder`.
 
-    The kernel keeps the peak of each process, so all that is missed is what a process adds between
-    its last sample and its end. Whatever else writes to the disk counts too.
+    The kernel records each process's peak memory, so sampling misses only what a process adds
+    between its last sample and its exit. Disk usage includes anything else that writes to the same
+    disk.
 
     Attributes:
-        peak_mb: The resident memory of the largest process of each role.
-        disk_mb: The most that was in use beyond that at the beginning.
+        peak_mb: The peak resident memory of the largest process of each role.
+        disk_mb: The largest growth of the disk usage since the start.
     """
 
     def __init__(self, root: int, folder: Path) -> None:
@@ -40,7 +45,7 @@ class Usage:
             reset_peak(process)
 
     def sample(self) -> None:
-        """Look at all processes and at the disk."""
+        """Record the current usage of all processes and of the disk."""
         for process, depth, used in own_cpu_s(self._root):
             role = "daemon" if is_mover(process) else ROLES[min(depth, len(ROLES) - 1)]
             self._used[process] = role, used - self._before.get(process, 0.0)
@@ -49,11 +54,13 @@ class Usage:
         self.disk_mb = max(self.disk_mb, taken / 1e6)
 
     def loop_cpu_s(self) -> float:
-        """CPU seconds so far of the daemons' event loops."""
-        return sum(main_thread_cpu_s(one) - before for one, before in self._loops_before.items())
+        """Return the CPU seconds that the daemons' event loops have used since the start."""
+        return sum(
+            main_thread_cpu_s(process) - before for process, before in self._loops_before.items()
+        )
 
     def cpu_s(self) -> Counter[str]:
-        """CPU seconds so far by role, also of processes that ended without being waited for."""
+        """Return the CPU seconds by role, including processes that exited without being reaped."""
         total: Counter[str] = Counter()
         for role, used in self._used.values():
             total[role] += used

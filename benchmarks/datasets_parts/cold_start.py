@@ -1,4 +1,4 @@
-"""The cost of a whole program that runs the README's query without a cluster."""
+"""Measures the CPU time of a whole program that runs the README's query without a cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A year of orders in a tag that is partitioned by day, and the writes that correct it."""
+"""The upsert benchmark: a year of orders in a tag partitioned by day, and corrections to them."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def make_daily(folder: Path, size: float) -> None:
 
 
 def expected_checks(folder: Path) -> list[Any]:
-    """Return what DuckDB computes for the corrected table."""
+    """Return the row count and the checksum of the corrected table, as DuckDB computes them."""
     corrections = f"'{folder}/corrections.parquet'"
     kept = f"from '{folder}/daily.parquet' anti join {corrections} using (id)"
     query = f"from ({kept} union all from {corrections}) select {', '.join(CHECKS.values())}"

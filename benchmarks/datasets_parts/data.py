@@ -1,4 +1,4 @@
-"""The tables of TPC-H and TPC-DS, one Parquet file each, and how answers are compared."""
+"""Generates the TPC-H and TPC-DS tables as Parquet files, and flattens results for comparison."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from common_parts import peers
 GENERATOR = Path(sys.executable).with_name("tpchgen-cli")
 TABLES = ("region", "nation", "supplier", "customer", "part", "partsupp", "orders", "lineitem")
 TIMED = ("q1", "q3", "q5", "q6", "q10", "q18")
-"""The queries that all systems have."""
+"""The TPC-H queries that are implemented for every system, and so can be timed on all of them."""
 
 
 def generate(folder: Path, scale: float) -> None:
-    """Write all tables; scale 1 has six million line items."""
+    """Write all TPC-H tables. Scale 1 has six million line items."""
     subprocess.run([GENERATOR, "parquet", "-q", "-s", str(scale), "-o", folder], check=True)
 
 
@@ -38,7 +38,7 @@ def counted_cells(rows: Iterable[Iterable[Any]]) -> list[Any]:
 
 
 def cells(rows: Iterable[Iterable[Any]]) -> list[Any]:
-    """All values of an answer in their order, as JSON can hold them."""
+    """Flatten the rows of a result into one list of values that JSON can represent."""
     return [_plain(value) for row in rows for value in row]
 
 

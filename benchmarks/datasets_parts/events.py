@@ -1,4 +1,4 @@
-"""Events of a million keys in no order, and two questions that need a window."""
+"""The window benchmark: unordered events for a million keys, and two window queries over them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ WINDOWS = {
     "top": ("row_number() over (partition by key order by amount desc, t)", "result <= 3"),
     "running": ("sum(amount) over (partition by key order by t)", "true"),
 }
-"""The SQL of `result`, and the rows that are kept."""
+"""For each query, the window expression for the column `result`, and the filter on its rows."""
 CHECKS = {"rows": "count(*)", "check_sum": "sum(result * (key % 97) + t % 89)"}
 
 _ROWS = """
@@ -22,12 +22,12 @@ from range({start}, {end}) as numbers(n)
 
 
 def make_events(folder: Path, size: float) -> None:
-    """Write the files; no two events have the same time."""
+    """Write the events as Parquet files. No two events have the same timestamp."""
     folder.mkdir(parents=True)
     rows, keys = round(size * ROWS), round(size * KEYS)
     with duckdb.connect() as database:
         database.execute("set enable_progress_bar = false")
         for number in range(FILES):
-            start, end = (rows * one // FILES for one in (number, number + 1))
+            start, end = (rows * boundary // FILES for boundary in (number, number + 1))
             part = database.sql(_ROWS.format(keys=keys, rows=rows, start=start, end=end))
             part.write_parquet(str(folder / f"events-{number}.parquet"))

@@ -1,4 +1,4 @@
-"""One month of the daily orders, chosen by a join with a calendar and chosen by a filter."""
+"""The partition pruning benchmark, which selects a month of orders by a join and by a filter."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from peerdisco import Dataset, from_items, read
 
 FIRST_DAY = date(2026, 1, 1)
 IN_MONTH = "day between date '2026-01-01' and date '2026-01-31'"
-"""The first month, because a small run has no other."""
+"""A filter for January. It is the only month that exists when the benchmark is scaled down."""
 
 
 def expected_month(folder: Path) -> list[Any]:
-    """Return what DuckDB computes for the month."""
+    """Return the row count and the checksum of the month's orders, as DuckDB computes them."""
     query = f"from '{folder}/daily.parquet' select {', '.join(CHECKS.values())} where {IN_MONTH}"
     with duckdb.connect() as database:
         return cells(database.execute(query).fetchall())
 
 
 def calendar_works(peers: str) -> Mapping[str, Work]:
-    """Return the two workloads. They read the table that `daily_load` writes."""
+    """Return the join workload and the filter workload. Both read what `daily_load` writes."""
 
     def summarize(orders: Dataset) -> list[Any]:
         return cells(orders.group_by().agg(**CHECKS).collect().rows())

@@ -1,4 +1,4 @@
-"""A shop's orders as one CSV file and as one of JSON lines, and the query over them."""
+"""Generates a shop's orders as a CSV file and as a JSON Lines file, and defines a query on them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from range($rows) as numbers(n)
 
 
 def path_of(folder: Path, form: str) -> str:
-    """The file of a format."""
+    """Return the path of the orders file in the format `form`, which is `csv` or `jsonl`."""
     return str(folder / f"orders.{form}")
 
 
@@ -48,7 +48,7 @@ def make_three_orders(folder: Path, _size: float) -> None:
 
 
 def make_orders(folder: Path, size: float) -> None:
-    """Write both files, each of about `size` times FILE_BYTES."""
+    """Write the CSV file and the JSON Lines file, each about `size` times FILE_BYTES long."""
     folder.mkdir(parents=True)
     with duckdb.connect() as database:
         database.execute("set enable_progress_bar = false")

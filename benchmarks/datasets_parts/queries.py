@@ -1,4 +1,4 @@
-"""The 22 queries of TPC-H as datasets. `statements.py` has them in SQL."""
+"""The 22 TPC-H queries, written with the Dataset API. `statements.py` has them in SQL."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ Answer = list[tuple[Any, ...]]
 
 
 class Database:
-    """The tables in a folder that all nodes see, as attributes, and how queries on them run.
+    """Exposes the Parquet tables in a shared folder as dataset attributes, and runs queries.
 
     Attributes:
-        small: The `broadcast=` of joins whose right side is small at scale 5; None for no hint.
+        small: The value of `broadcast=` for joins whose right side is small at scale 5. It is None
+            if hints are turned off.
     """
 
     def __init__(self, folder: Path, *, hints: bool = True, **options: Any) -> None:
@@ -28,7 +29,7 @@ class Database:
         return read((self._folder / f"{table}.parquet").as_uri(), peer=self.options.get("peer"))
 
     def take(self, rows: Dataset, count: int = 1000) -> Answer:
-        """The first rows; by default all of an answer that is short at any scale."""
+        """Return the first `count` rows as tuples. The default covers every short result."""
         return [tuple(row.values()) for row in rows.take(count, **self.options)]
 
     def collect(self, rows: Dataset) -> Answer:
@@ -56,7 +57,7 @@ def _customers_in(db: Database, nations: Dataset) -> Dataset:
 
 
 def q1(db: Database) -> Answer:
-    """What has been shipped, by status."""
+    """Run TPC-H query 1, which sums the shipped line items by return flag and status."""
     items = db.lineitem.filter("l_shipdate <= date '1998-09-02'")
     sums = items.group_by("l_returnflag", "l_linestatus").agg(
         quantity="sum(l_quantity)",
@@ -72,7 +73,7 @@ def q1(db: Database) -> Answer:
 
 
 def q2(db: Database) -> Answer:
-    """The cheapest suppliers of some parts in a region."""
+    """Run TPC-H query 2, which finds the cheapest suppliers of certain parts in a region."""
     parts = db.part.filter("p_size = 15 and p_type like '%BRASS'")
     suppliers = _suppliers_in(db, _nations_in(db, "EUROPE"))
     offers = db.partsupp.join(parts, {"ps_partkey": "p_partkey"}, broadcast=db.small)
@@ -86,7 +87,7 @@ def q2(db: Database) -> Answer:
 
 
 def q3(db: Database) -> Answer:
-    """The most valuable orders that have not been shipped."""
+    """Run TPC-H query 3, which finds the most valuable orders that have not been shipped."""
     customers = db.customer.filter("c_mktsegment = 'BUILDING'")
     orders = db.orders.filter("o_orderdate < date '1995-03-15'")
     orders = orders.join(customers, {"o_custkey": "c_custkey"}, broadcast=db.small)
@@ -97,7 +98,7 @@ def q3(db: Database) -> Answer:
 
 
 def q4(db: Database) -> Answer:
-    """Orders with a late item, by priority."""
+    """Run TPC-H query 4, which counts the orders with a late item, by priority."""
     late = db.lineitem.filter("l_commitdate < l_receiptdate")
     orders = db.orders.filter(_between("o_orderdate", "1993-07-01", "1993-09-30"))
     orders = orders.join(late, {"o_orderkey": "l_orderkey"}, "semi")
@@ -105,7 +106,7 @@ def q4(db: Database) -> Answer:
 
 
 def q5(db: Database) -> Answer:
-    """Trade within each nation of a region."""
+    """Run TPC-H query 5, which sums the domestic revenue of each nation in a region."""
     customers = _customers_in(db, _nations_in(db, "ASIA"))
     orders = db.orders.filter(_between("o_orderdate", "1994-01-01", "1994-12-31"))
     orders = orders.join(customers, {"o_custkey": "c_custkey"}, broadcast=db.small)
@@ -116,14 +117,14 @@ def q5(db: Database) -> Answer:
 
 
 def q6(db: Database) -> Answer:
-    """What some discounts have cost."""
+    """Run TPC-H query 6, which sums the revenue that certain discounts have cost."""
     items = db.lineitem.filter(_between("l_shipdate", "1994-01-01", "1994-12-31"))
     items = items.filter("l_discount between 0.05 and 0.07 and l_quantity < 24")
     return db.total(items, "sum(l_extendedprice * l_discount)")
 
 
 def q7(db: Database) -> Answer:
-    """Trade between two nations."""
+    """Run TPC-H query 7, which sums the trade between two nations by year."""
     nations = db.nation.filter("n_name in ('FRANCE', 'GERMANY')")
     suppliers = _suppliers_in(db, nations).select("s_suppkey", seller="n_name")
     customers = _customers_in(db, nations).select("c_custkey", buyer="n_name")
@@ -136,7 +137,7 @@ def q7(db: Database) -> Answer:
 
 
 def q8(db: Database) -> Answer:
-    """A nation's share of a market."""
+    """Run TPC-H query 8, which computes one nation's share of a regional market by year."""
     parts = db.part.filter("p_type = 'ECONOMY ANODIZED STEEL'")
     customers = _customers_in(db, _nations_in(db, "AMERICA"))
     orders = db.orders.filter(_between("o_orderdate", "1995-01-01", "1996-12-31"))
@@ -149,7 +150,7 @@ def q8(db: Database) -> Answer:
 
 
 def q9(db: Database) -> Answer:
-    """The profit on some parts, by nation and year."""
+    """Run TPC-H query 9, which sums the profit on certain parts by nation and year."""
     parts, suppliers = db.part.filter("p_name like '%green%'"), _suppliers_in(db, db.nation)
     offers = db.partsupp.join(parts, {"ps_partkey": "p_partkey"}, broadcast=db.small)
     offers = offers.join(suppliers, {"ps_suppkey": "s_suppkey"}, broadcast=db.small)
@@ -162,7 +163,7 @@ def q9(db: Database) -> Answer:
 
 
 def q10(db: Database) -> Answer:
-    """The customers who have returned most."""
+    """Run TPC-H query 10, which finds the customers whose returns cost the most revenue."""
     orders = db.orders.filter(_between("o_orderdate", "1993-10-01", "1993-12-31"))
     items = db.lineitem.filter("l_returnflag = 'R'")
     items = items.join(orders, {"l_orderkey": "o_orderkey"}, broadcast=db.small)
@@ -175,7 +176,10 @@ def q10(db: Database) -> Answer:
 
 
 def q11(db: Database) -> Answer:
-    """The parts that are much of a nation's stock; above scale 1, there are hardly any."""
+    """Run TPC-H query 11, which finds the parts that make up much of a nation's stock value.
+
+    Above scale 1, hardly any part reaches the threshold.
+    """
     suppliers = _suppliers_in(db, db.nation.filter("n_name = 'GERMANY'"))
     stock = db.partsupp.join(suppliers, {"ps_suppkey": "s_suppkey"}, broadcast=db.small)
     parts = stock.group_by("ps_partkey").agg(worth="sum(ps_supplycost * ps_availqty)")
@@ -186,7 +190,7 @@ def q11(db: Database) -> Answer:
 
 
 def q12(db: Database) -> Answer:
-    """Items that were delayed on their way, by priority."""
+    """Run TPC-H query 12, which counts late deliveries by shipping mode and order priority."""
     items = db.lineitem.filter(_between("l_receiptdate", "1994-01-01", "1994-12-31"))
     items = items.filter("l_shipdate < l_commitdate and l_commitdate < l_receiptdate")
     items = items.filter("l_shipmode in ('MAIL', 'SHIP')")
@@ -199,7 +203,7 @@ def q12(db: Database) -> Answer:
 
 
 def q13(db: Database) -> Answer:
-    """How many customers have how many orders."""
+    """Run TPC-H query 13, which counts the customers by their number of orders."""
     orders = db.orders.filter("o_comment not like '%special%requests%'")
     rows = db.customer.join(orders, {"c_custkey": "o_custkey"}, "left")
     customers = rows.group_by("c_custkey").agg(placed="count(o_orderkey)")
@@ -207,14 +211,14 @@ def q13(db: Database) -> Answer:
 
 
 def q14(db: Database) -> Answer:
-    """The share of promoted parts in a month's sales."""
+    """Run TPC-H query 14, which computes the share of promoted parts in a month's revenue."""
     items = db.lineitem.filter(_between("l_shipdate", "1995-09-01", "1995-09-30"))
     items = items.join(db.part, {"l_partkey": "p_partkey"})
     return db.total(items, f"100 * sum({NET}) filter (p_type like 'PROMO%') / sum({NET})")
 
 
 def q15(db: Database) -> Answer:
-    """The suppliers who have sold most in a quarter."""
+    """Run TPC-H query 15, which finds the suppliers with the highest revenue in a quarter."""
     items = db.lineitem.filter(_between("l_shipdate", "1996-01-01", "1996-03-31"))
     sales = items.group_by("l_suppkey").agg(sold=f"sum({NET})").persist(**db.options)
     [(most,)] = db.total(sales, "max(sold)")
@@ -225,7 +229,7 @@ def q15(db: Database) -> Answer:
 
 
 def q16(db: Database) -> Answer:
-    """How many suppliers without complaints have each kind of part."""
+    """Run TPC-H query 16, which counts the suppliers without complaints for each kind of part."""
     parts = db.part.filter("p_brand <> 'Brand#45' and p_type not like 'MEDIUM POLISHED%'")
     parts = parts.filter("p_size in (3, 9, 14, 19, 23, 36, 45, 49)")
     blamed = db.supplier.filter("s_comment like '%Customer%Complaints%'")
@@ -236,7 +240,7 @@ def q16(db: Database) -> Answer:
 
 
 def q17(db: Database) -> Answer:
-    """The yearly sales of some parts in unusually small quantities."""
+    """Run TPC-H query 17, which computes the yearly revenue from unusually small orders."""
     parts = db.part.filter("p_brand = 'Brand#23' and p_container = 'MED BOX'")
     items = db.lineitem.join(parts, {"l_partkey": "p_partkey"}, "semi", broadcast=db.small)
     means = items.group_by("l_partkey").agg(usual="avg(l_quantity)")
@@ -245,7 +249,7 @@ def q17(db: Database) -> Answer:
 
 
 def q18(db: Database) -> Answer:
-    """The largest orders."""
+    """Run TPC-H query 18, which finds the orders with very large quantities."""
     sums = db.lineitem.group_by("l_orderkey").agg(quantity="sum(l_quantity)")
     large = sums.filter("quantity > 300")
     orders = db.orders.join(large, {"o_orderkey": "l_orderkey"}, broadcast=db.small)
@@ -256,7 +260,7 @@ def q18(db: Database) -> Answer:
 
 
 def q19(db: Database) -> Answer:
-    """The sales of three kinds of parts, flown in and delivered in person."""
+    """Run TPC-H query 19, which sums the revenue of three kinds of parts shipped by air."""
     parts = db.part.with_columns(
         fewest="""case
             when p_brand = 'Brand#12' and p_size between 1 and 5
@@ -273,7 +277,7 @@ def q19(db: Database) -> Answer:
 
 
 def q20(db: Database) -> Answer:
-    """A nation's suppliers with too many of some parts."""
+    """Run TPC-H query 20, which finds a nation's suppliers with excess stock of certain parts."""
     parts = db.part.filter("p_name like 'forest%'")
     items = db.lineitem.filter(_between("l_shipdate", "1994-01-01", "1994-12-31"))
     items = items.join(parts, {"l_partkey": "p_partkey"}, "semi", broadcast=db.small)
@@ -286,7 +290,7 @@ def q20(db: Database) -> Answer:
 
 
 def q21(db: Database) -> Answer:
-    """The suppliers who alone were late with an order that had several."""
+    """Run TPC-H query 21, which finds the suppliers who were the only late one in an order."""
     items = db.lineitem.with_columns(late="if(l_receiptdate > l_commitdate, l_suppkey, null)")
     orders = items.group_by("l_orderkey").agg(
         is_one_of_several="min(l_suppkey) < max(l_suppkey) and min(late) = max(late)",
@@ -300,7 +304,7 @@ def q21(db: Database) -> Answer:
 
 
 def q22(db: Database) -> Answer:
-    """Wealthy customers without orders, by country."""
+    """Run TPC-H query 22, which counts wealthy customers without orders, by country code."""
     customers = db.customer.with_columns(code="left(c_phone, 2)")
     customers = customers.filter("code in ('13', '17', '18', '23', '29', '30', '31')")
     [(usual,)] = db.total(customers.filter("c_acctbal > 0"), "avg(c_acctbal)")
@@ -310,9 +314,9 @@ def q22(db: Database) -> Answer:
 
 
 def worst_q5(db: Database) -> Answer:
-    """Query 5, beginning with all pairs of a supplier and a customer of one nation.
+    """Run TPC-H query 5 with the worst join order, which starts with suppliers and customers.
 
-    Run as written, this has 15 billion rows at scale 5 before it meets the line items.
+    Without reordering, that join has 15 billion rows at scale 5, before the line items are joined.
     """
     rows = db.supplier.join(db.customer, {"s_nationkey": "c_nationkey"})
     rows = rows.join(db.orders, {"c_custkey": "o_custkey"})
@@ -325,7 +329,7 @@ def worst_q5(db: Database) -> Answer:
 
 
 def worst_q9(db: Database) -> Answer:
-    """Query 9, in which the only join that drops rows comes last."""
+    """Run TPC-H query 9 with the worst join order, in which the only selective join is last."""
     rows = db.orders.join(db.lineitem, {"o_orderkey": "l_orderkey"})
     rows = rows.join(db.partsupp, {"l_partkey": "ps_partkey", "l_suppkey": "ps_suppkey"})
     rows = rows.join(db.supplier, {"l_suppkey": "s_suppkey"})
@@ -340,4 +344,4 @@ QUERIES: dict[str, Callable[[Database], Answer]] = {
     f"q{number}": globals()[f"q{number}"] for number in range(1, 23)
 }
 WORST_ORDER: dict[str, Callable[[Database], Answer]] = {"q5": worst_q5, "q9": worst_q9}
-"""Queries of `QUERIES` again: all tables are joined in the worst order, and only then filtered."""
+"""Variants of `QUERIES` that join all tables in the worst order, and only then filter them."""

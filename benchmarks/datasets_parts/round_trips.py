@@ -1,4 +1,4 @@
-"""Counts the requests of a program that wait for each other, as they would over a slow network."""
+"""Counts a program's sequential requests, each of which costs a round trip on a slow network."""
 
 from __future__ import annotations
 

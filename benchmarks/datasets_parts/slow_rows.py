@@ -1,4 +1,4 @@
-"""A slow function over the rows of one small file, as a dataset and as `peerdisco.map`."""
+"""Times a slow function over the rows of a small file, with `Dataset.map` and `peerdisco.map`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SLOTS = 8
 
 
 def slow(options: Any) -> dict[str, float]:
-    """Time both ways in turn, on one node whose worker processes have started before."""
+    """Time `Dataset.map` and `peerdisco.map` alternately, on one node with warm workers."""
     numbers = list(range(max(SLOTS, round(ROWS * options.size))))
     rows = [{"n": number} for number in numbers]
     sleep_s = SLEEP_S

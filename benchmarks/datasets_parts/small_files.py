@@ -1,4 +1,4 @@
-"""The same rows in a tag of many small parts and in a tag of few parts."""
+"""The small-files benchmark, which queries the same rows stored in many parts and in a few."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The 22 queries of TPC-H in SQL, which judges `queries.py` and shares nothing with it.
+"""The 22 TPC-H queries in SQL, written independently of `queries.py` in order to check it.
 
-The parameters are those of the specification's validation run. Orders are extended until no rows
-tie. DuckDB and Sail both understand them. Comments with a plus are hints for Spark.
+The parameters come from the specification's validation run. Each `order by` is extended until no
+rows tie. Both DuckDB and Sail can run the statements. The `/*+ ... */` comments are hints for
+Spark.
 """
 
 NET = "l_extendedprice * (1 - l_discount)"

@@ -50,13 +50,13 @@ def sql_equal(options: Any) -> Figures:
 
 
 def all22(options: Any) -> Figures:
-    """Time all queries of TPC-H."""
+    """Time all 22 TPC-H queries in SQL, against Sail."""
     ratios = list(_ratios_to_sail(options, "tpch"))
     return {"tpch22_x_sail": round(geometric_mean(ratios), 2)} if ratios else {}
 
 
 def tpcds(options: Any) -> Figures:
-    """Time the queries of TPC-DS that Sail answers."""
+    """Time the TPC-DS queries against Sail, leaving out those that Sail cannot run."""
     ratios = list(_ratios_to_sail(options, "tpcds"))
     if not ratios:
         return {}
@@ -76,7 +76,7 @@ def growth(options: Any) -> Figures:
         with _start(OURS, _prepare(options, "tpch", scale), options) as ours:
             ours.do(WARM_UP["tpch"][0])
             seconds = [ours.do(f"{query} 2G")["cpu_s"] for query in GROWTH_QUERIES]
-        print(f"scale {scale}: CPU s {', '.join(f'{each:.1f}' for each in seconds)}", flush=True)
+        print(f"scale {scale}: CPU s {', '.join(f'{cpu_s:.1f}' for cpu_s in seconds)}", flush=True)
         costs.append(geometric_mean(seconds) / scale)
     return {"tpch_growth": round(costs[1] / costs[0], 2)}
 

@@ -1,4 +1,4 @@
-"""Appends to tags from many clients, each one at a time; listing tags; resolving a large one."""
+"""Measures concurrent appends to tags, listing many tags, and reading one large tag."""
 
 from __future__ import annotations
 
@@ -19,15 +19,18 @@ from peerdisco.errors import PeerdiscoError
 HOT_THREADS, MANY_THREADS = usually(32, trial=3), usually(128, trial=3)
 
 Append = Callable[[Cluster, int, int], None]
-"""Appends once, given a client, the number of a thread and a number within it."""
+"""A function that appends once, given a client, a thread number and a sequence number."""
 ClusterOf = Callable[[int], Cluster]
-"""The client of a thread, by its number."""
+"""A function that returns the client for the thread with the given number."""
 
 
 def hammer(
     cluster_of: ClusterOf, threads: int, seconds: float, limit: int, append: Append
 ) -> tuple[list[tuple[int, int]], float]:
-    """Appends from many threads at once: those acknowledged, and the time that it took."""
+    """Append from many threads, for `seconds` or until `limit` appends are acknowledged.
+
+    Return the thread and sequence numbers of the acknowledged appends, and the elapsed time.
+    """
     acked: list[tuple[int, int]] = []
     deadline = time.perf_counter() + seconds
 
@@ -53,17 +56,17 @@ def hammer(
 
 
 def spread(nodes: list[DaemonProcess]) -> ClusterOf:
-    """Clients that each prefer one node, all nodes alike."""
+    """Return a function that creates each thread's client, spreading them evenly over the nodes."""
     return lambda number: connect(nodes[number % len(nodes)].http)
 
 
 def cpu_of_all(nodes: list[DaemonProcess]) -> tuple[float, float]:
-    """CPU seconds of the daemons and of this client."""
+    """Return the CPU seconds used so far by the daemons, and by this client process."""
     return cpu_s([node.pid for node in nodes]), cpu_s([os.getpid()])
 
 
 def each_ms(before: tuple[float, float], nodes: list[DaemonProcess], count: int) -> str:
-    """CPU of the daemons and of this client per operation."""
+    """Format the CPU time per operation that the daemons and this client used since `before`."""
     daemons_ms, client_ms = (
         1000 * (now - was) / max(1, count)
         for now, was in zip(cpu_of_all(nodes), before, strict=True)
@@ -72,7 +75,7 @@ def each_ms(before: tuple[float, float], nodes: list[DaemonProcess], count: int)
 
 
 def measure_appends(nodes: list[DaemonProcess], seconds: float, repeat: int) -> Figures:
-    """One at a time, then all on one tag, and again while a node is killed and comes back."""
+    """Measure sequential appends, concurrent appends to one tag, and appends during a restart."""
     cluster = connect(nodes[0].http)
     times = []
     for number in range(usually(200, trial=4)):
@@ -105,7 +108,7 @@ def measure_appends(nodes: list[DaemonProcess], seconds: float, repeat: int) -> 
 
 
 def append_to(name: str) -> Append:
-    """Appends of unique values to one tag."""
+    """Return a function that appends a unique entry to the tag `name` on each call."""
 
     def append(cluster: Cluster, thread: int, number: int) -> None:
         cluster.append(name, [[f"raw://{thread}/{number}"]], brief=True)
@@ -114,13 +117,13 @@ def append_to(name: str) -> Append:
 
 
 def compare(cluster: Cluster, acked: dict[str, list[tuple[int, int]]]) -> Figures:
-    """Compare the acknowledged appends with the stored ones."""
+    """Count the acknowledged appends that are missing from their tags or stored twice."""
     lost = doubled = 0
     for tag, sent in acked.items():
-        found = [urls[0] for urls in cluster.tag(tag).urls]
-        known = dict.fromkeys(found)
-        lost += sum(f"raw://{thread}/{number}" not in known for thread, number in sent)
-        doubled += len(found) - len(known)
+        stored = [urls[0] for urls in cluster.tag(tag).urls]
+        distinct = dict.fromkeys(stored)
+        lost += sum(f"raw://{thread}/{number}" not in distinct for thread, number in sent)
+        doubled += len(stored) - len(distinct)
     total = sum(map(len, acked.values()))
     say(f"{total} acknowledged, {lost} lost, {doubled} doubled")
     return {"acked": total, "lost": lost, "doubled": doubled}
@@ -134,7 +137,7 @@ def kill_and_restart(node: DaemonProcess, pause_s: float) -> None:
 
 
 def measure_tags(nodes: list[DaemonProcess], count: int, repeat: int) -> Figures:
-    """Many small tags, listing them, and one tag of ten thousand blobs."""
+    """Measure creating many small tags, listing them, and reading a tag of 10,000 entries."""
     rates = []
     for turn in range(repeat):
 

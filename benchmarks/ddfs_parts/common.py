@@ -1,4 +1,4 @@
-"""What all parts share: figures, clients, and printing measurements."""
+"""Helpers that all parts of the DDFS benchmark use to connect, wait and print figures."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 
 def listed(values: list[float], digits: int = 0) -> str:
-    """The median, and all of them when there are several."""
+    """Format the median of some values, followed by all values if there are several."""
     median = f"{statistics.median(values):.{digits}f}"
     if len(values) == 1:
         return median

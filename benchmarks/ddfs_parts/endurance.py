@@ -1,12 +1,15 @@
-"""Appends while everything goes wrong: real daemons, each in its own network namespace (needs
-root).
+"""An endurance test that appends to tags during crashes, partitions and layout changes.
 
-Many clients append to many tags, and read them, each one operation at a time. Meanwhile daemons
-are killed and started again, minorities are cut off in both directions or in one, a node joins,
-and nodes are drained and added back, which changes the layout's epoch. When enough appends
-were acknowledged everything is healed, and every tag's history is judged: nothing acknowledged may
-be missing, nothing may be there twice, and what each client saw must agree with one order, which
-must agree with real time. The harness is that of `peerdisco simulate real`.
+It runs real daemons, each in its own network namespace, so it needs root. The harness is the one
+that `peerdisco simulate real` uses.
+
+Many clients append to many tags and read them, each with one operation at a time. Meanwhile,
+daemons are killed and restarted, minorities are cut off in one or both directions, a node joins,
+and nodes are drained and added back, which changes the layout's epoch.
+
+Once enough appends are acknowledged, all faults are healed and each tag's history is checked. No
+acknowledged append may be missing, and none may be stored twice. The history must also be
+linearizable: what the clients saw must agree with a single order that respects real time.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ Say = Callable[[str], None]
 
 @dataclass(slots=True)
 class _Tag:
-    """What clients did to one tag and saw of it."""
+    """The history of the appends and reads that clients performed on one tag."""
 
     name: str
     appends: list[Append] = field(default_factory=list)
@@ -51,17 +54,17 @@ class _Tag:
 
 @dataclass(slots=True)
 class Endured:
-    """The results of a run.
+    """The results of an endurance run.
 
     Attributes:
-        unknown: Appends without a response.
-        reads: Reads with a response.
-        lost: Acknowledged, and not there.
-        doubled: Stored more than once.
+        unknown: The number of appends that got no response.
+        reads: The number of reads that got a response.
+        lost: The number of acknowledged appends that are missing from their tag.
+        doubled: The number of extra copies of appended entries.
         wrong: Tags whose history is not linearizable, with the reason.
-        faults: Injected, by kind.
+        faults: The number of injected faults of each kind.
         tags: The number of histories that were checked.
-        epochs: Changes of the layout.
+        epochs: The number of layout changes.
     """
 
     acked: int = 0
@@ -77,18 +80,21 @@ class Endured:
 
 
 def endure(appends: int, seed: int, say: Say) -> Endured | None:
-    """Append under faults until enough are acknowledged; None where networks cannot be cut."""
+    """Append under faults until `appends` appends are acknowledged, and check the histories.
+
+    Return None if this machine cannot partition the network.
+    """
     abilities = find_abilities()
     if abilities.no_network:
         say(f"endurance: left out, since networks cannot be cut here: {abilities.no_network}")
         return None
-    # Ordinary directories: the disks that can lose power hold too little for this.
+    # Use ordinary directories, since the disks that simulate power loss are too small.
     with open_cluster(Abilities("", "not asked for")) as cluster:
         return run_inside(cluster.client_host, lambda: _Storm(cluster, appends, seed).run())
 
 
 class _Storm:
-    """One run in one open cluster."""
+    """One endurance run, which drives the clients and injects the faults in an open cluster."""
 
     def __init__(self, cluster: RealCluster, appends: int, seed: int) -> None:
         self._cluster = cluster
@@ -101,7 +107,7 @@ class _Storm:
         self._lock = threading.Lock()
 
     def run(self) -> Endured:
-        """From the first start to the verdict."""
+        """Start the nodes, run the clients under faults, heal the cluster and check all tags."""
         self._cluster.start(NODES)
         self._cluster.wait_settled()
         rest = self._cluster.rest()
@@ -138,7 +144,7 @@ class _Storm:
                 self._append_once(rest, tag, f"raw://{client}-{number}")
 
     def _draw_tag(self, draws: random.Random) -> _Tag:
-        """One of a few tags; those that had enough appends are replaced by new ones."""
+        """Pick a random active tag. Tags with enough appends are first replaced by new tags."""
         with self._lock:
             self._open = [tag for tag in self._open if len(tag.appends) < APPENDS_PER_TAG]
             while len(self._open) < TAGS_AT_A_TIME:
@@ -172,7 +178,7 @@ class _Storm:
     # -- faults -------------------------------------------------------------------------------
 
     def _torment(self, rest: Cluster) -> None:
-        """One fault after the other until enough appends are acknowledged."""
+        """Inject one random fault after another until enough appends are acknowledged."""
         kinds = {"kill": self._kill, "partition": self._partition, "one way": self._one_way}
         self._cluster.add()
         self._endured.faults["join"] += 1
@@ -235,7 +241,7 @@ class _Storm:
             daemon.host.heal()
 
     def _heal(self) -> None:
-        """All nodes are up again and agree, so that every tag can be read."""
+        """Restart all stopped daemons, and wait until the cluster has settled."""
         for daemon in self._cluster.daemons.values():
             if not daemon.is_running:
                 daemon.start()
@@ -249,17 +255,17 @@ class _Storm:
             return
         self._endured.tags += 1
         final = _values(rest, tag.name)
-        there = Counter(final)
+        stored_counts = Counter(final)
         acked = [append.values[0] for append in tag.appends if append.end != NEVER]
-        self._endured.lost += sum(value not in there for value in acked)
-        self._endured.doubled += sum(count - 1 for count in there.values())
+        self._endured.lost += sum(value not in stored_counts for value in acked)
+        self._endured.doubled += sum(count - 1 for count in stored_counts.values())
         self._endured.wrong += [
             f"{tag.name}: {why}" for why in judge(tag.appends, tag.reads, final)
         ]
 
 
 def _values(rest: Cluster, name: str) -> tuple[str, ...]:
-    """The entries of a tag, oldest first."""
+    """Return the entries of a tag, oldest first."""
     return tuple(entry[0] for entry in reversed(rest.tag(name).urls))
 
 

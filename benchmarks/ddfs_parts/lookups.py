@@ -1,4 +1,4 @@
-"""Kademlia lookups at scale in virtual time: N tables that query each other, some of them dead."""
+"""Simulates Kademlia lookups among many routing tables in virtual time, with some nodes dead."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TRUE_NEAREST = 3
 
 
 class Network:
-    """The routing tables of all nodes, filled by joining one after the other."""
+    """A simulated Kademlia network, whose routing tables are filled as the nodes join in turn."""
 
     def __init__(self, size: int, seed: int) -> None:
         self._rng = random.Random(seed)
@@ -32,21 +32,27 @@ class Network:
                 self._lookup(contact, self._rng.randint(low, high).to_bytes(20, "big"))
 
     def measure(self, dead_share: float, lookups: int) -> tuple[float, float]:
-        """Per cent of lookups that found the true nearest living nodes, and their p95 in s."""
+        """Kill a fraction of the nodes, and run random lookups.
+
+        Return the percentage of lookups that found the nearest live nodes, and the 95th percentile
+        of their duration in seconds.
+        """
         count = int(dead_share * len(self._contacts))
-        self._dead = dict.fromkeys(c.key for c in self._rng.sample(self._contacts, count))
-        living = [c for c in self._contacts if c.key not in self._dead]
+        self._dead = dict.fromkeys(
+            contact.key for contact in self._rng.sample(self._contacts, count)
+        )
+        living = [contact for contact in self._contacts if contact.key not in self._dead]
         hits, times = 0, []
         for _ in range(lookups):
-            me, target = self._rng.choice(living), self._rng.randbytes(20)
-            found, took = self._lookup(me, target)
-            wanted = int.from_bytes(target, "big")
-            truth = heapq.nsmallest(
+            origin, target = self._rng.choice(living), self._rng.randbytes(20)
+            nearest, took = self._lookup(origin, target)
+            target_number = int.from_bytes(target, "big")
+            expected = heapq.nsmallest(
                 TRUE_NEAREST,
-                (c for c in living if c != me),
-                key=lambda c: int.from_bytes(c.key, "big") ^ wanted,
+                (contact for contact in living if contact != origin),
+                key=lambda c: int.from_bytes(c.key, "big") ^ target_number,
             )
-            hits += found[:TRUE_NEAREST] == truth
+            hits += nearest[:TRUE_NEAREST] == expected
             times.append(took)
         return 100 * hits / lookups, sorted(times)[int(0.95 * lookups)]
 
@@ -71,8 +77,8 @@ class Network:
                 answering = self._tables[contact.key]
                 answering.note_contact(me)
                 table.note_contact(contact)
-                found = answering.nearest(target, BUCKET_SIZE, exclude=me.key)
-                send(crawl.on_response(contact.key, found, now))
+                nearest = answering.nearest(target, BUCKET_SIZE, exclude=me.key)
+                send(crawl.on_response(contact.key, nearest, now))
             else:
                 now = deadline
                 send(crawl.tick(now))

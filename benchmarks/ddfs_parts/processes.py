@@ -1,4 +1,4 @@
-"""What processes use: CPU seconds and memory, as Linux counts them."""
+"""Reads the CPU time and the memory growth of processes from Linux's `/proc`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def cpu_s(pids: Sequence[int]) -> float:
-    """CPU seconds of processes so far, without their children."""
+    """Return the total CPU seconds that the processes have used, excluding their children."""
     total = 0
     for pid in pids:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -22,7 +22,7 @@ def cpu_s(pids: Sequence[int]) -> float:
 
 
 class Growth:
-    """How far the memory of some processes has grown since now, each with its movers."""
+    """Tracks the memory growth of processes, each together with its data transfer processes."""
 
     def __init__(self, pids: Sequence[int]) -> None:
         families = {pid: _with_movers(pid) for pid in pids}
@@ -31,7 +31,7 @@ class Growth:
         self._before = {pid: sum(map(peak_mb, family)) for pid, family in families.items()}
 
     def largest_mb(self) -> float:
-        """The peaks of a process and its movers are added, as if they had come together."""
+        """Return the largest growth in MB, adding up the peaks of a process and its movers."""
         return max(sum(map(peak_mb, _with_movers(pid))) - was for pid, was in self._before.items())
 
 

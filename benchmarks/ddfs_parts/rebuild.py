@@ -1,7 +1,8 @@
-"""Losing one of ten nodes on real processes: how fast its copies are rebuilt, and by whom.
+"""Measures how fast real daemons rebuild the replicas of a lost node, and how many take part.
 
-All ten share this machine's disk and cores, so the bound is the disk's throughput for synced writes
-of files of the same size, measured in the same run. Who took part is read from their metrics.
+All ten nodes share this machine's disk and cores. The upper bound is therefore the disk's
+throughput for synced files of the same size, which is measured in the same run. The nodes' metrics
+show which of them took part.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ NODES = usually(10, trial=4)
 REPLICAS = 3
 UPLOADS, DISK_WRITERS = 4, 8
 POLL_S = 0.5
-"""Each poll makes every node count its copies, which disturbs the measurement."""
+"""The polling interval. Each poll makes every node count its blobs, which disturbs the figures."""
 REBUILD_S_MAX, METRICS_S_MAX = 600.0, 60.0
 
 Connect = Callable[[str], Cluster]
@@ -38,7 +39,7 @@ class Rebuilt:
 
     Attributes:
         mb_s: The rate at which bytes were copied.
-        peers: Of the survivors, how many sent or received.
+        peers: The number of surviving nodes that sent or received data.
         disk_mb_s: The disk's throughput for synced files of the same size.
     """
 
@@ -82,7 +83,7 @@ def measure_rebuild(
 
 
 def _copies(cluster: Cluster) -> int:
-    """Replicas on living nodes that belong there; 0 until all nodes report."""
+    """Count the replicas on the nodes that are up, or return 0 until all have reported."""
     nodes = [node for node in cluster.layout().nodes if node.state == "up"]
     if any(node.blobs < 0 for node in nodes):
         return 0
@@ -90,7 +91,7 @@ def _copies(cluster: Cluster) -> int:
 
 
 def _sent_and_stored(node: DaemonProcess) -> tuple[float, float]:
-    """Bytes of copies that a node has sent for repairs so far, and that it has written."""
+    """Return the bytes that a node has sent for repairs so far, and the bytes it has stored."""
     url = f"http://{node.http}/metrics"
     with build_opener(ProxyHandler({})).open(url, timeout=METRICS_S_MAX) as response:
         values = dict(line.rsplit(maxsplit=1) for line in response)
@@ -103,7 +104,7 @@ def _minus(now: tuple[float, float], was: tuple[float, float]) -> tuple[float, f
 
 
 def _disk_mb_s(root: Path, size: int) -> float:
-    """Files of that size, written and synced by some threads at once."""
+    """Measure the disk's throughput in MB/s, with several threads syncing files of `size` bytes."""
     count, data = max(DISK_WRITERS, usually(512 << 20, trial=0) // size), os.urandom(size)
     paths = [root / f"probe-{number}" for number in range(count)]
 

@@ -1,4 +1,7 @@
-"""Machines with their own network, processes, host name and disk, on a switch with no way out."""
+"""Emulates machines with Linux namespaces, connected by a switch with no route to the outside.
+
+Each machine has its own network, processes, host name and disk.
+"""
 
 from __future__ import annotations
 
@@ -89,7 +92,7 @@ class Site:
 
 
 class Machine:
-    """One machine. `cut_at` is when its link was cut, or None while it is connected."""
+    """One emulated machine. `cut_at` is when its link was cut, or None while it is connected."""
 
     def __init__(self, site: Site, name: str, disk: PowerDisk | None) -> None:
         self.name = name
@@ -156,7 +159,7 @@ class Machine:
             return ""
 
     def cut(self) -> None:
-        """Pull the cable. Other machines receive no reset, and notice only the silence."""
+        """Disconnect the machine. Other machines receive no TCP reset, and notice only silence."""
         self._host.unplug()
         self.cut_at = time.monotonic()
 
@@ -189,7 +192,10 @@ class Machine:
         self.mend()
 
     def change_address(self, verb: str, address: str) -> None:
-        """Add or delete (`verb`) a further address, and tell the other machines as ARP would."""
+        """Add or delete a second IP address, and flush it from all machines' ARP caches.
+
+        `verb` is `add` or `del`.
+        """
         call("ip", "-n", self.namespace, "addr", verb, f"{address}/24", "dev", "eth0")
         for machine in self._site.machines:
             call("ip", "-n", machine.namespace, "neigh", "flush", "to", address)

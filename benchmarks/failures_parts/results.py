@@ -1,4 +1,4 @@
-"""The verdict on each run, the file that keeps finished runs, and the figures over all runs."""
+"""Checks the result of each run, saves finished runs, and computes the figures over all runs."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ COLUMNS = (
 
 
 class Case(NamedTuple):
-    """Identifies a run."""
+    """Identifies one run by its system, its fault (a row of the table), its seed and its round."""
 
     system: str
     row: str
@@ -35,7 +35,7 @@ class Case(NamedTuple):
 
 @dataclass(frozen=True)
 class Result:
-    """What one run has measured.
+    """The measurements and the verdict of one run.
 
     Attributes:
         verdict: `exact`, `duplicates`, `wrong`, `unreadable` or `unfinished`.
@@ -79,14 +79,16 @@ def save(path: Path, result: Result) -> None:
 
 
 def load(path: Path, seed: int) -> dict[Case, Result]:
-    """Return the saved runs with this seed. Of two runs of one case, the later counts."""
+    """Return the saved runs with this seed. If a case was saved twice, the later run wins."""
     lines = path.read_text().splitlines() if path.exists() else []
-    results = [Result(**{**one, "case": Case(*one["case"])}) for one in map(json.loads, lines)]
+    results = [
+        Result(**{**fields, "case": Case(*fields["case"])}) for fields in map(json.loads, lines)
+    ]
     return {result.case: result for result in results if result.case.seed == seed}
 
 
 def compute_keys(results: Sequence[Result]) -> dict[str, object]:
-    """Return the figures that have aims. A figure is None if no run has measured it."""
+    """Return the figures that have targets. A figure is None if no run has measured it."""
     random_runs = _select(results, OURS, RANDOM)
     wrong_runs = sum(run.verdict != "exact" for run in random_runs)
     delays = [run.lost_s for run in random_runs if run.lost_s is not None]
@@ -135,7 +137,7 @@ def _format_cells(runs: Sequence[Result]) -> list[str]:
 
 
 def _select(results: Sequence[Result], system: str, row: str) -> list[Result]:
-    return [one for one in results if (one.case.system, one.case.row) == (system, row)]
+    return [result for result in results if (result.case.system, result.case.row) == (system, row)]
 
 
 def _compute_median_s(runs: Sequence[Result]) -> float | None:

@@ -1,4 +1,4 @@
-"""The faults of each row, and the ideal schedule under those faults. This module is pure."""
+"""Plans the faults for each row of the results table, and computes the ideal run time. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ROWS = {
     "two": "Two of three lost for good",
 }
 RANDOM = "random"
-"""The runs that lose a random machine at a random time. They are not a row of the table."""
+"""The name for runs that lose a random machine at a random time, instead of a planned fault."""
 
 OUTAGE_S = {"lose": math.inf, "split": 30.0, "replace": 0.0, "power": 5.0}
 """For each kind of fault, how long the cluster lacks the machine."""

@@ -1,4 +1,4 @@
-"""One run: a new cluster, the program, its faults and the verdict."""
+"""Performs one run: starts a cluster and the program, injects faults, and checks the result."""
 
 from __future__ import annotations
 
@@ -90,7 +90,10 @@ class _Run:
     def _follow(
         self, service: Service, actions: list[tuple[float, Callable[[], None]]], limit_s: float
     ) -> float | None:
-        """Take the actions on time. Return when the user saw the last line, or None for never."""
+        """Perform the actions when they are due, until the program prints its last line.
+
+        Return the seconds since the first task started, or None if the line never came.
+        """
         while (now := time.monotonic() - self._began_at) < limit_s:
             has_ended = service.has_ended
             if program.LAST_LINE in self._system.supervisor.read_log(service):

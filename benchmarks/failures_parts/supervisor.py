@@ -90,7 +90,11 @@ class Supervisor:
 
     def _move(self, service: Service) -> None:
         machines = self._site.machines
-        usable = [one for one in machines if one.cut_at is None and one is not self._site.outside]
+        usable = [
+            machine
+            for machine in machines
+            if machine.cut_at is None and machine is not self._site.outside
+        ]
         if not usable or (service.twin is not None and service.twin.machine in usable):
             return
         taken = [other.machine for other in self._services if other.moves]

@@ -1,4 +1,4 @@
-"""What a run needs from each system in `systems/`."""
+"""The base class that each system in `systems/` implements for the failure benchmark."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class NotMeasured(Exception):
 
 
 class System(ABC):
-    """One system's cluster in one run."""
+    """Starts and controls one system's cluster for a single run of the failure benchmark."""
 
     SERVICES: ClassVar[tuple[str, ...]] = ()
     """The other services that this set-up needs."""
@@ -60,7 +60,10 @@ class System(ABC):
         return self.supervisor.add(program)
 
     def pause(self, seconds: float = POLL_S) -> None:
-        """Let time pass, and look after the services. Raises NotMeasured."""
+        """Sleep, and then let the supervisor restart services.
+
+        Raises NotMeasured if interrupted.
+        """
         if interrupted.wait(seconds):
             raise NotMeasured("interrupted")
         self.supervisor.check()
@@ -68,7 +71,7 @@ class System(ABC):
     def wait_until(
         self, what: str, condition: Callable[[], object], pause_s: float = POLL_S
     ) -> None:
-        """Wait for a step of the start. Raises NotMeasured."""
+        """Wait until `condition` holds during startup. Raises NotMeasured after a timeout."""
         deadline = time.monotonic() + START_S_MAX
         while not condition():
             if time.monotonic() > deadline:

@@ -1,4 +1,4 @@
-"""The functions that every system calls, and their items."""
+"""The functions that every system calls in the `functions` benchmark, and their inputs."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ PARTS = 200
 
 
 def nothing(item: int) -> int:
-    """Returns its item, so that the order of the results can be checked."""
+    """Return the item unchanged, so that the order of the results can be checked."""
     return item
 
 
 def compute(item: int) -> int:
-    """Keeps a processor busy."""
+    """Keep a processor busy for CALL_S, and return the item."""
     end = time.process_time() + CALL_S
     while time.process_time() < end:
         sum(range(2000))
@@ -28,18 +28,21 @@ def compute(item: int) -> int:
 
 
 def sum_part(array: Any, part: int) -> int:
-    """The sum of one of the array's parts, without its first number."""
+    """Return the sum of one slice of the array, skipping the slice's first number.
+
+    `Items.array` changes the array's first number on each call, which must not affect the result.
+    """
     size = len(array) // PARTS
     return int(array[part * size + 1 : (part + 1) * size].sum())
 
 
 def summary(values: Iterable[int]) -> list[int]:
-    """Depends on every value and its place."""
-    return [sum(place * value for place, value in enumerate(values, 1))]
+    """Return a checksum that depends on every value and on its position."""
+    return [sum(position * value for position, value in enumerate(values, 1))]
 
 
 class Items:
-    """The items of each workload, in the size that a file in the folder gives."""
+    """The inputs of each workload, scaled by the factor that SIZE_FILE in the folder contains."""
 
     def __init__(self, folder: Path) -> None:
         self._size = float((folder / SIZE_FILE).read_text())
@@ -55,6 +58,6 @@ class Items:
         return np.random.default_rng(1).integers(1 << 40, size=round(12_500_000 * self._size))
 
     def array(self) -> Any:
-        """100 MB that differ each time, so that no system has them already."""
+        """Return a 100 MB array that differs on each call, so that no system has it cached."""
         self._array[0] += 1
         return self._array

@@ -1,4 +1,4 @@
-"""What a small job costs in an environment that the nodes have, beside one without `packages`."""
+"""Measures the overhead of `packages` for a small job, once its environment is built."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from peerdisco.client.errors import BadJob
 
 JOBS, JOBS_MIN = 100, usually(5, trial=3)
 QUIET_S = 1.0
-"""Nodes archive a job after its client has the results."""
+"""How long to wait after the last job, since nodes archive a job after returning its results."""
 KINDS: dict[str, dict[str, Any]] = {
     "plain": {},
     "packages": {"packages": ["cloudpickle"]},
@@ -27,7 +27,10 @@ KINDS: dict[str, dict[str, Any]] = {
 
 
 def measure(size: float, rounds_max: int) -> dict[str, ratios.Ratio | None]:
-    """CPU time of all processes over that of plain jobs, by kind; empty without uv or an index."""
+    """Return the CPU time of jobs with `packages` and with `wheels`, relative to plain jobs.
+
+    The result is empty if uv or a package index is not available.
+    """
     jobs = max(JOBS_MIN, round(JOBS * size))
     with peerdisco_cluster("--slots", "1") as nodes:
         cluster = peerdisco.connect(nodes[0].http)

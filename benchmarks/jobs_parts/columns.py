@@ -1,8 +1,8 @@
-"""Jobs on whole tables compared with polars alone: a group-by and a join over Parquet.
+"""Compares jobs on Arrow tables with polars alone, for a group-by and a join over Parquet files.
 
-Both read the same files, and their results must be equal. The functions of the jobs use polars
-too, and once more pyarrow; they add up each file before its rows travel. Loading libraries and
-three idle daemons are part of a job's cost, so the tables are large enough for a few seconds of
+Both read the same files, and their results must be equal. The jobs are written twice, with polars
+and with pyarrow. They aggregate each file before its rows are shuffled. A job's cost includes
+loading the libraries and three idle daemons, so the tables are large enough for a few seconds of
 work.
 """
 
@@ -20,18 +20,19 @@ from jobs_parts.data import make_once
 
 ORDERS, CUSTOMERS, COUNTRIES = 80_000_000, 200_000, 200
 PARTS = 8
-"""Files of orders; the customers are in one."""
+"""The number of files that hold the orders. The customers are in a single file."""
 WORKS = ("groupby", "join")
 LIBRARIES = ("numpy", "polars", "pyarrow")
 JOBS = {"polars_jobs": "columns", "arrow_jobs": "columns_arrow"}
-"""Our systems, and the prefixes of their figures' keys."""
+"""Maps each variant of the peerdisco jobs to the prefix of its keys in the results."""
 KEYS = [f"{key}_{work}_x_polars" for key in JOBS.values() for work in WORKS]
 
 
 def measure(folder: Path, size: float, rounds_max: int, limit_s: float) -> dict[str, Any]:
-    """Our CPU time over that of polars; nothing where a library is missing or polars fails.
+    """Return the CPU time of the jobs relative to polars alone.
 
-    Raises SystemFailed if a job fails or has a different result.
+    Figures are missing if a library is not installed or polars fails. Raises SystemFailed if a job
+    fails or returns a different result.
     """
     if any(find_spec(name) is None for name in LIBRARIES):
         print(f"without tables: .venv/bin/python -m pip install {' '.join(LIBRARIES)}", flush=True)
@@ -43,8 +44,8 @@ def measure(folder: Path, size: float, rounds_max: int, limit_s: float) -> dict[
         for name, key in JOBS.items():
             with closing(System("jobs_parts", name, tables, limit_s)) as ours:
                 for work in WORKS:
-                    found = _ratio(ours, polars, work, rounds_max)
-                    figures |= ratios.report(f"{key}_{work}_x_polars", found)
+                    ratio = _ratio(ours, polars, work, rounds_max)
+                    figures |= ratios.report(f"{key}_{work}_x_polars", ratio)
     return figures
 
 
@@ -65,7 +66,7 @@ def _ratio(ours: System, polars: System, work: str, rounds_max: int) -> ratios.R
 
 
 def make(folder: Path, size: float) -> None:
-    """Write both tables, the same in every run."""
+    """Write the orders and the customers as Parquet files, with the same content in every run."""
     import numpy as np
     import pyarrow as pa
     from pyarrow import parquet

@@ -1,4 +1,4 @@
-"""The inputs: texts with the distributions of real ones, the same for every run of one size."""
+"""Generates the text inputs for the `jobs` benchmark, with realistic, repeatable distributions."""
 
 from __future__ import annotations
 
@@ -15,16 +15,19 @@ PARTS = 4
 """The number of files of each input."""
 
 WORDS, VOCABULARY = 8_700_000, usually(200_000, trial=2000)
-"""50 MB."""
+"""The word count's text, which is about 50 MB."""
 HITS, ADDRESSES, URLS = 500_000, usually(50_000, trial=500), usually(20_000, trial=200)
-"""52 MB."""
+"""The web server's log, which is about 52 MB."""
 LINES, LINE_BYTES, KEY_BYTES = 1_000_000, 100, 10
 LINKS, PAGES = 1_000_000, 200_000
 SALES, PRODUCTS, CATEGORIES = 2_000_000, 100_000, 1000
 
 
 def make_once(folder: Path, write: Callable[[Path, float], None], size: float) -> None:
-    """Write a folder of inputs unless it is there. An interrupted run leaves no partial folder."""
+    """Call `write` to create an input folder, unless the folder already exists.
+
+    The folder is written under another name first, so an interrupted run leaves no partial input.
+    """
     if not folder.exists():
         unfinished = folder.with_name(f"{folder.name}-unfinished")
         shutil.rmtree(unfinished, ignore_errors=True)
@@ -33,7 +36,7 @@ def make_once(folder: Path, write: Callable[[Path, float], None], size: float) -
 
 
 def make(folder: Path, size: float) -> None:
-    """Write all inputs, as large as `size` times those above."""
+    """Write all inputs, with their default sizes multiplied by `size`."""
     make_words(folder, size)
     for name, lines in {
         "hits": log_lines(round(HITS * size)),
@@ -51,25 +54,27 @@ def make_words(folder: Path, size: float) -> None:
 
 
 def files(folder: Path, name: str) -> list[str]:
-    """The files of one input."""
+    """Return the sorted paths of the files that make up one input."""
     return sorted(map(str, (folder / name).iterdir()))
 
 
 def _write(folder: Path, lines: Iterable[str]) -> None:
     folder.mkdir(parents=True)
-    every = list(lines)
+    all_lines = list(lines)
     for part in range(PARTS):
-        some = every[len(every) * part // PARTS : len(every) * (part + 1) // PARTS]
-        (folder / f"{part}.txt").write_text("\n".join(some) + "\n")
+        part_lines = all_lines[
+            len(all_lines) * part // PARTS : len(all_lines) * (part + 1) // PARTS
+        ]
+        (folder / f"{part}.txt").write_text("\n".join(part_lines) + "\n")
 
 
 def _zipf(count: int, exponent: float) -> list[float]:
-    """Cumulative weights: the n-th thing is n ** exponent times as rare as the first."""
+    """Return cumulative Zipf weights, in which item n has the weight `1 / n ** exponent`."""
     return list(accumulate((number + 1) ** -exponent for number in range(count)))
 
 
 def _words(count: int) -> Iterator[str]:
-    """Lines of words, of which the frequent ones are short."""
+    """Yield lines with `count` words in total. As in real text, frequent words are short."""
     rng = random.Random(1)
     vocabulary: dict[str, None] = {}
     while len(vocabulary) < VOCABULARY:
@@ -84,7 +89,7 @@ def _words(count: int) -> Iterator[str]:
 
 
 def log_lines(count: int) -> Iterator[str]:
-    """A web server's log."""
+    """Yield `count` lines of a random web server log."""
     rng = random.Random(2)
     addresses = [".".join(map(str, rng.choices(range(1, 255), k=4))) for _ in range(ADDRESSES)]
     urls = [f"/{rng.choice('abcdef') * 4}/{rng.choice('ghijk') * 4}/{page}" for page in range(URLS)]
@@ -96,7 +101,7 @@ def log_lines(count: int) -> Iterator[str]:
 
 
 def _lines(count: int) -> Iterator[str]:
-    """Lines of equal length, each with a random key at its beginning."""
+    """Yield `count` lines of equal length, each starting with a random sort key."""
     rng = random.Random(3)
     characters = string.ascii_letters + string.digits
     for number in range(count):
@@ -105,7 +110,7 @@ def _lines(count: int) -> Iterator[str]:
 
 
 def _links(count: int, pages: int) -> Iterator[str]:
-    """Which page links to which; each links to one at least, and a few are popular."""
+    """Yield random links between pages. Every page has a link, and a few pages are popular."""
     rng = random.Random(4)
     sources = [*range(pages), *rng.choices(range(pages), k=count - pages)]
     rng.shuffle(sources)
@@ -115,7 +120,7 @@ def _links(count: int, pages: int) -> Iterator[str]:
 
 
 def _sales(count: int, products: int) -> Iterator[str]:
-    """Number of the sale, product and price."""
+    """Yield CSV lines with the number, the product and the price of each sale."""
     rng = random.Random(5)
     popular = rng.sample(range(products), products)
     sold = rng.choices(popular, cum_weights=_zipf(products, 0.6), k=count)
@@ -125,7 +130,7 @@ def _sales(count: int, products: int) -> Iterator[str]:
 
 
 def _products(count: int) -> Iterator[str]:
-    """Product, category and name."""
+    """Yield CSV lines with the number, the category and the name of each product."""
     rng = random.Random(6)
     for product in range(count):
         yield f"{product},category{rng.randrange(CATEGORIES)},the product {product}"

@@ -1,4 +1,7 @@
-"""The user's functions, the same for every system. Each system's file says how it runs them."""
+"""The user functions of the `jobs` benchmark, which are the same for every system.
+
+The modules in `systems/` run them on each system.
+"""
 
 from __future__ import annotations
 
@@ -14,20 +17,20 @@ PRODUCT, SALE = 0, 1
 
 
 def words(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
-    """The words of a line, to be counted."""
+    """Yield `(word, 1)` for each word of a line."""
     for word in line.split():
         yield word, 1
 
 
 def hits(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
-    """How many bytes an address has received, and that a page was visited."""
+    """Yield a log line's client address with its response size, and its page with a count of 1."""
     fields = line.split(" ")
     yield fields[0], int(fields[9])
     yield fields[6], 1
 
 
 def add_up(records: Iterable[tuple[Any, Any]], params: Any = None) -> dict[Any, Any]:
-    """The sum of each key's values."""
+    """Return the sum of the values for each key."""
     sums: dict[Any, Any] = {}
     for key, value in records:
         sums[key] = sums.get(key, 0) + value
@@ -35,12 +38,12 @@ def add_up(records: Iterable[tuple[Any, Any]], params: Any = None) -> dict[Any, 
 
 
 def keyed(line: bytes, params: Any = None) -> Iterator[tuple[bytes, bytes]]:
-    """A line by the key at its beginning."""
+    """Split a line into its sort key and the remainder."""
     yield line[:KEY_BYTES], line[KEY_BYTES:]
 
 
 def splitters(paths: Iterable[str], parts: int) -> list[bytes]:
-    """The keys at which lines are cut into sorted parts of about the same size."""
+    """Sample the files, and return the keys that split them into sorted ranges of similar size."""
     sample = []
     for path in paths:
         with open(path, "rb") as file:
@@ -50,12 +53,12 @@ def splitters(paths: Iterable[str], parts: int) -> list[bytes]:
 
 
 def part_of(key: bytes, parts: int, limits: Sequence[bytes]) -> int:
-    """The sorted part that a key belongs to."""
+    """Return the index of the key range that contains `key`, given the ranges' boundaries."""
     return bisect_right(limits, key)
 
 
 def trade(line: str, params: Any = None) -> Iterator[tuple[int, tuple[int, Any]]]:
-    """A product's category or a sale's price, by the product."""
+    """Key a product's or a sale's line by the product, with its category or its price."""
     first, second, third = line.split(",")
     if second.startswith("category"):
         yield int(first), (PRODUCT, second)
@@ -64,7 +67,7 @@ def trade(line: str, params: Any = None) -> Iterator[tuple[int, tuple[int, Any]]
 
 
 def join(records: Iterable[tuple[int, tuple[int, Any]]], params: Any = None) -> dict[str, int]:
-    """The revenue of each category."""
+    """Join sales with products, and return the revenue of each category."""
     categories: dict[int, str] = {}
     sales = []
     for product, (kind, value) in records:
@@ -76,13 +79,13 @@ def join(records: Iterable[tuple[int, tuple[int, Any]]], params: Any = None) -> 
 
 
 def link(line: str, params: Any = None) -> Iterator[tuple[int, int]]:
-    """A page and one that it links to."""
+    """Parse a line into the pair of a page and the page that it links to."""
     source, target = line.split()
     yield int(source), int(target)
 
 
 def gathered(records: Iterable[tuple[int, int]]) -> dict[int, list[int]]:
-    """All the links of each page."""
+    """Group links by their source page, and return the targets of each page."""
     links: dict[int, list[int]] = {}
     for source, target in records:
         links.setdefault(source, []).append(target)
@@ -90,17 +93,17 @@ def gathered(records: Iterable[tuple[int, int]]) -> dict[int, list[int]]:
 
 
 def shares(links: Mapping[int, list[int]], ranks: Mapping[int, float]) -> dict[int, float]:
-    """What pages give to those that they link to."""
-    given: dict[int, float] = {}
+    """Divide each page's rank among its links, and return the total that each target receives."""
+    received: dict[int, float] = {}
     for source, targets in links.items():
         share = ranks[source] / len(targets)
         for target in targets:
-            given[target] = given.get(target, 0.0) + share
-    return given
+            received[target] = received.get(target, 0.0) + share
+    return received
 
 
 def by_part(given: Mapping[int, float], count: int) -> list[dict[int, float]]:
-    """The shares for each part of the pages."""
+    """Split the rank contributions into `count` partitions by their target page."""
     parts: list[dict[int, float]] = [{} for _ in range(count)]
     for page, share in given.items():
         parts[page % count][page] = share
@@ -108,10 +111,10 @@ def by_part(given: Mapping[int, float], count: int) -> list[dict[int, float]]:
 
 
 def ranked(pages: Iterable[int], given: Mapping[int, float]) -> dict[int, float]:
-    """The rank of each page after a round."""
+    """Return the new rank of each page, from the contributions that it received in a round."""
     return {page: 1 - DAMPING + DAMPING * given.get(page, 0.0) for page in pages}
 
 
 def read_all(paths: Iterable[str]) -> Iterator[str]:
-    """The lines of some files."""
+    """Yield the lines of all the given files."""
     return chain.from_iterable(map(open, paths))

@@ -1,6 +1,7 @@
-"""The workloads as graphs of tasks, for systems that run these: Ray and Dask.
+"""The job workloads as task graphs, for Ray and Dask.
 
-Tasks cut their records into parts with plain loops; a task for each part processes them further.
+The first tasks split their records into partitions with plain loops. One task per partition then
+processes them further.
 """
 
 from __future__ import annotations
@@ -21,20 +22,20 @@ PARTS = 4
 
 
 class Graph(Protocol):
-    """A system that runs tasks."""
+    """The interface to a system that runs graphs of tasks, such as Ray or Dask."""
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Start a task; a reference to its result, which other tasks can take as an argument."""
+        """Start a task, and return a reference to its result that other tasks can receive."""
 
     def split(self, function: Callable[..., Any], *arguments: Any) -> Sequence[Any]:
-        """Start a task that returns a list of PARTS; a reference to each of them."""
+        """Start a task that returns a list of PARTS items, and return a reference to each."""
 
     def results(self, references: Sequence[Any]) -> list[Any]:
-        """Wait for results."""
+        """Wait for the referenced results, and return their values."""
 
 
 def works(graph: Graph, data: Path, target: Path) -> Mapping[str, Work]:
-    """All workloads. Sorted lines go to files below `target`."""
+    """Return all workloads by name. The sort writes its output to files below `target`."""
 
     def count(cut: Callable[..., Any], function: Callable[..., Any], name: str) -> dict[Any, Any]:
         parts = [graph.split(cut, function, path) for path in files(data, name)]
@@ -67,12 +68,15 @@ def works(graph: Graph, data: Path, target: Path) -> Mapping[str, Work]:
     def pagerank() -> dict[int, float]:
         parts = [graph.split(_cut_by_number, link, path) for path in files(data, "links")]
         links = [graph.call(_gathered, *part) for part in zip(*parts, strict=True)]
-        ranks = [graph.call(_first_ranks, some) for some in links]
+        ranks = [graph.call(_first_ranks, part_links) for part_links in links]
         for _ in range(ROUNDS):
-            given = [graph.split(_shares, *some) for some in zip(links, ranks, strict=True)]
+            given = [
+                graph.split(_shares, *links_and_ranks)
+                for links_and_ranks in zip(links, ranks, strict=True)
+            ]
             ranks = [
-                graph.call(_ranked, some, *part)
-                for some, part in zip(links, zip(*given, strict=True), strict=True)
+                graph.call(_ranked, part_links, *part)
+                for part_links, part in zip(links, zip(*given, strict=True), strict=True)
             ]
         return _merged(graph.results(ranks))
 
@@ -160,4 +164,4 @@ def _shares(links: Mapping[int, Any], ranks: Mapping[int, float]) -> list[dict[i
 
 
 def _ranked(links: Mapping[int, Any], *given: Mapping[int, float]) -> dict[int, float]:
-    return programs.ranked(links, add_up(chain.from_iterable(some.items() for some in given)))
+    return programs.ranked(links, add_up(chain.from_iterable(shares.items() for shares in given)))

@@ -1,4 +1,4 @@
-"""The memory that a worker process takes for the README's program over a large text."""
+"""Measures a worker process's peak memory while it runs the README's word count on a large text."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from jobs_parts.data import files
 from peerdisco import DDFS, Job, TimedOut
 
 COPIES = 10
-"""Copies of the word count's text, which has 50 MB."""
+"""The input consists of this many copies of the word count's 50 MB text."""
 
 SAMPLE_S = 0.1
 
 
 def measure(data: Path) -> float:
-    """The largest peak of all worker processes, in MB."""
+    """Run the word count, and return the highest peak memory of any worker process, in MB."""
     text = "".join(Path(path).read_text() for path in files(data, "words"))
     peak = 0.0
     with peerdisco_cluster() as nodes, TemporaryDirectory() as directory:

@@ -1,4 +1,4 @@
-"""The CPU time that daemons and their workers use for a small job and for an append."""
+"""Measures the CPU time that daemons and their workers use for a small job and for an append."""
 
 from __future__ import annotations
 
@@ -21,11 +21,14 @@ JOBS = usually(40, trial=5)
 APPENDS = usually(500, trial=5)
 TAGS = 100
 SETTLE_S = usually(10, trial=0)
-"""Time for the layout to reach its final number of replicas."""
+"""How long to wait for the storage layout to reach its final number of replicas."""
 
 
 def measure() -> dict[str, object]:
-    """One client works sequentially, so that no operations share a call."""
+    """Measure the costs on three and on nine nodes.
+
+    A single client works sequentially, so that no operations are batched into one call.
+    """
     return {key: ms for count in usually((3, 9), trial=(1,)) for key, ms in _on(count).items()}
 
 
@@ -46,7 +49,7 @@ def _on(count: int) -> dict[str, float]:
 
 
 def _cpu_ms(nodes: Sequence[DaemonProcess], count: int, work: Callable[[int], object]) -> float:
-    """The median of the rounds, after one that warms up."""
+    """Return the nodes' median CPU milliseconds per call of `work`, after a warm-up round."""
     used_s = []
     for first in range(0, (ROUNDS + 1) * count, count):
         before = sum(tree_cpu_s(node.pid) for node in nodes)

@@ -1,4 +1,4 @@
-"""A sort and appends to tags on 24 distant daemons, of which two are killed."""
+"""Runs a sort and appends to tags on 24 daemons with network delay, and kills two of them."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ NODES = usually(24, trial=8)
 DELAY_S = 0.01
 MOST_SLOTS = 64
 START_EVERY_S = usually(3, trial=1)
-"""Every join costs every member CPU time, and all of them share this machine."""
+"""The pause between node starts. Each join costs every member CPU time on this shared machine."""
 DEAD_AFTER_S = 60
-"""In place of ten minutes."""
+"""How long a node may be down before its data is rebuilt, instead of the default ten minutes."""
 LINES = usually(1_000_000, trial=50_000)
 CHUNKS = usually(128, trial=16)
 APPENDERS, TAGS_EACH, PAUSE_S = 4, 15, 0.2
@@ -34,7 +34,10 @@ WAIT_S = 240.0
 
 
 def measure() -> dict[str, object]:
-    """Raises AssertionError for a wrong result, and the client's errors for none."""
+    """Run the scenario, and return its figures, or none if network namespaces are unavailable.
+
+    Raises AssertionError for a wrong result, or the client's error if there is no result.
+    """
     if why := find_abilities().no_network:
         print(f"failures: left out, since there are no network namespaces here: {why}")
         return {}
@@ -86,13 +89,13 @@ def _run(cluster: RealCluster) -> dict[str, object]:
 
 
 def _await_promise(cluster: RealCluster, nodes: int) -> None:
-    """Wait until so many nodes store data, and the status says that two may be lost."""
+    """Wait until `nodes` nodes are alive and have joined, and the cluster can lose any two."""
     rest, deadline = cluster.rest(), time.monotonic() + WAIT_S
-    said = ""
+    headline = ""
     while True:
         view = rest.status()
-        if said != (said := view.verdict.headline):
-            print(time.strftime("%X"), said, flush=True)
+        if headline != (headline := view.verdict.headline):
+            print(time.strftime("%X"), headline, flush=True)
         if (view.alive, view.verdict.can_lose, view.facts.joining) == (nodes, 2, ()):
             assert not view.facts.lost_blobs, view.verdict
             return
@@ -118,9 +121,12 @@ def _store_lines(cluster: RealCluster) -> list[str]:
 
 
 def _kill_two(cluster: RealCluster, job: Job) -> float:
-    """Kill the job's coordinator and another voter when a map has finished; return when."""
+    """Once a map task has finished, kill the job's coordinator and another voter.
+
+    Return the time of the kills.
+    """
     rest, deadline = cluster.rest(), time.monotonic() + WAIT_S
-    while not any(one.name == "map" and one.done for one in rest.job(job.name).stages):
+    while not any(stage.name == "map" and stage.done for stage in rest.job(job.name).stages):
         assert time.monotonic() < deadline, "no map has finished"
         time.sleep(PAUSE_S)
     view = rest.job(job.name)

@@ -1,4 +1,4 @@
-"""Asks for pages as a browser and `static/live.js` do."""
+"""Requests the web UI's pages in the same way as a browser that runs `static/live.js`."""
 
 from __future__ import annotations
 
@@ -16,18 +16,21 @@ from peerdisco_webui.pages.frame import REFRESH_HEADER
 PERIOD_S = 1.5
 TIMEOUT_S = 60.0
 NO_PAGES = ("/static/{name}", "/favicon.ico", "/job.html", "/config.html")
-"""Files and redirects."""
+"""The routes that are not pages, but static files and redirects."""
 QUERIES: Mapping[str, Sequence[str]] = {
     "/": ("nodes=table",),
     "/jobs": ("name=job7", "state=failed"),
     "/jobs/{name}/stages/{stage}": ("only=running",),
     "/data": ("prefix=flat:", "prefix=flat:&sort=size", "deleted=1"),
 }
-"""What makes a page do other work, by its route."""
+"""For each route, the query strings that make its page do different work."""
 
 
 def addresses(routes: Iterable[str], examples: Mapping[str, Sequence[str]]) -> Iterator[str]:
-    """All pages. `examples` has the values of each parameter, by the part of the path before it."""
+    """Yield the URL paths of all pages, by filling in the routes' parameters.
+
+    `examples` maps the path segment before a parameter, such as `jobs`, to the values to use.
+    """
     for route in routes:
         paths = [] if route in NO_PAGES else [route]
         for before, parameter in re.findall(r"([^/]*)/(\{[^}]*\})", route) if paths else ():
@@ -40,7 +43,7 @@ def addresses(routes: Iterable[str], examples: Mapping[str, Sequence[str]]) -> I
 
 
 class Tab:
-    """One page, with a connection of its own.
+    """A simulated browser tab, which loads one page over its own connection.
 
     Attributes:
         is_live: Whether the page refreshes itself.
@@ -54,7 +57,7 @@ class Tab:
         self.html = b""
 
     def load(self, *, refresh: bool = False) -> float:
-        """The milliseconds until the page has arrived."""
+        """Request the page, and return how many milliseconds the response took."""
         headers = {REFRESH_HEADER: "1", **self._known} if refresh else {"Accept": "text/html"}
         began = time.perf_counter()
         self._connection.request("GET", self.address, headers=headers)
@@ -69,12 +72,12 @@ class Tab:
         return took_ms
 
     def close(self) -> None:
-        """Close its connection."""
+        """Close the tab's HTTP connection."""
         self._connection.close()
 
 
 def opened(stack: ExitStack, node: str, pages: Iterable[str]) -> list[Tab]:
-    """Tabs that have loaded their pages."""
+    """Open a tab for each page, load the pages, and return the tabs."""
     tabs = [stack.enter_context(closing(Tab(node, page))) for page in pages]
     for tab in tabs:
         tab.load()
@@ -82,7 +85,7 @@ def opened(stack: ExitStack, node: str, pages: Iterable[str]) -> list[Tab]:
 
 
 def keep_fresh(tabs: Sequence[Tab], seconds: float) -> float:
-    """Refresh all tabs by the clock for so long; the milliseconds of the slowest response."""
+    """Refresh the tabs periodically for `seconds`, and return the slowest response in ms."""
     began = time.monotonic()
 
     def keep(tab: Tab) -> float:

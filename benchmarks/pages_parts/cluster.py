@@ -1,4 +1,4 @@
-"""The measured daemon among the crowd, and what it spends."""
+"""Starts the measured daemon and the other nodes (`crowd.py`), and measures the daemon's costs."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ POLL_S = 1.0
 
 @dataclass(slots=True)
 class Spent:
-    """What the daemon has spent in some time, in all of its threads.
+    """The time that the measured daemon used during an interval, in all of its threads.
 
     Attributes:
         hold_ms: The longest callback or garbage collection, which `held_by` names.
@@ -42,12 +42,12 @@ class Spent:
 
     @property
     def cpu_pct(self) -> float:
-        """Of one core."""
+        """The CPU usage as a percentage of one core."""
         return 100 * self.cpu_s / self.seconds
 
 
 class Cluster:
-    """The nodes whose data directories are in a folder."""
+    """The measured daemon and the other nodes, whose data directories are in one folder."""
 
     def __init__(self, folder: Path, size: Size) -> None:
         self._folder = folder
@@ -96,9 +96,10 @@ class Cluster:
             self._crowd.communicate()
 
     def begin_job(self) -> str:
-        """Submit the large job to the measured node; returns its name when most of it is done.
+        """Submit the large job to the measured node, and return its name once it is mostly done.
 
-        Its last task waits for `end_job`, in the crowd and also as a second attempt on this node.
+        Its last task waits for `end_job`, both on the other nodes and in a second attempt on this
+        node.
         """
         last, may_end = self._size.tasks - 1, self._may_end
 
@@ -125,31 +126,31 @@ class Cluster:
         self._until(lambda: is_archived(self.node, name), "the job does not end")
 
     def begin_count(self) -> None:
-        """Count the sizes of all tags again, unless that is being done."""
+        """Make the node count the sizes of all tags again, unless a count is already running."""
         if self._get("usage/tree?wait_s=0")["tags_read"] is None:
             self._get("usage/tree?wait_s=0&refresh=1")
 
     def finish_count(self) -> None:
-        """Wait for the sizes of all tags, which a visit of `/data` has asked for."""
+        """Wait until the node has finished counting the sizes of all tags."""
         self._until(lambda: self._get("usage/tree?wait_s=0")["tags_read"] is None, "no sizes")
 
     def finish_search(self) -> None:
-        """Search until the node has read all jobs."""
+        """Repeat a job search until the node has read all jobs."""
         self._until(lambda: not self._get("jobs?owner=nobody&wait_s=10")["unsearched"], "no end")
 
     def job(self, name: str) -> dict[str, Any]:
-        """The status of a job."""
+        """Return the status of a job, as decoded JSON."""
         return self._get(f"jobs/{name}")
 
     @contextmanager
     def spending(self) -> Iterator[Spent]:
-        """What the daemon spends during the block; known after it."""
+        """Yield a `Spent`, which is filled with the daemon's costs when the block ends."""
         spent, began, cpu_s = Spent(), time.monotonic(), self._cpu_s()
         with self._holds.open() as file:
             file.seek(0, os.SEEK_END)
             yield spent
             spent.seconds, spent.cpu_s = time.monotonic() - began, self._cpu_s() - cpu_s
-            time.sleep(0.01)  # the callback that has responded is noted after that
+            time.sleep(0.01)  # the last callback is logged only after it has sent its response
             noted = [json.loads(line) for line in file if line.startswith("[") and "\n" in line]
         holds = [(ms, what) for kind, ms, what in noted if kind == "hold"]
         spent.hold_ms, spent.held_by = max(holds, default=(0.0, ""))
@@ -162,7 +163,7 @@ class Cluster:
 
     def _knows_all(self) -> bool:
         members = self._get("members")["members"]
-        return sum(one["state"] == "alive" and one["slots"] > 0 for one in members) == (
+        return sum(member["state"] == "alive" and member["slots"] > 0 for member in members) == (
             self._size.nodes
         )
 

@@ -1,13 +1,13 @@
-"""All nodes but the measured one, in one process.
+"""Runs all nodes of the `pages` benchmark, except the measured one, in a single process.
 
     python -m pages_parts.crowd FOLDER SEED_PORT TASKS RESULT_URL
 
-They are the product's `Node`, each with its own ports, TLS and stores, but start no workers and do
-not check each other's copies, which would connect each to all. Each counts its own copies once,
-at its start, since on machines of their own they would count at the same time.
+They are real `Node` objects, each with its own ports, TLS and stores. However, they start no
+workers, and do not check each other's replicas, which would connect every node to every other. Each
+counts its own blobs only once, at startup, since on separate machines they would count in parallel.
 
-It prints the paths of all pages once the nodes are ready. A line of input ends the waiting tasks,
-and the end of input the process.
+Once the nodes are ready, the process prints the paths of all pages. A line on standard input ends
+the waiting tasks, and the end of the input ends the process.
 """
 
 from __future__ import annotations
@@ -56,17 +56,20 @@ SETTINGS = {
     "coordination.ask_timeout_s": 90.0,
     "coordination.silence_s": 30.0,
 }
-"""Of all nodes. Those of the crowd wait for one core, which is no reason to suspect them."""
+"""Long timeouts for all nodes, so that nodes that wait for the shared core are not suspected."""
 SLOTS = 8
 QUICK_SHARE = 0.85
 QUICK_S = 0.3
-"""So many of the tasks take only so long. Of shorter ones each slot would take dozens at a time."""
+"""The fraction QUICK_SHARE of the tasks take this long.
+
+If they were shorter, each slot would take dozens of them at a time.
+"""
 SLOW_S = 100.0
-"""The mean of the others. Their times are exponential, so that they end at a steady rate."""
+"""The mean duration of the other tasks. It is exponential, so that they end at a steady rate."""
 
 
 class Tasks:
-    """Takes the place of all workers."""
+    """Replaces the workers of all nodes, and pretends to run their tasks."""
 
     def __init__(self, count: int, result: str) -> None:
         self._count = count
@@ -100,7 +103,7 @@ def _override(owner: object, **attributes: object) -> None:
 
 
 class Crowd:
-    """Starts nodes that join the seed."""
+    """Starts many nodes in this process, and makes them join the measured node."""
 
     def __init__(self, seed: int, tasks: Tasks) -> None:
         self._seed = (HOST, seed)
@@ -109,9 +112,10 @@ class Crowd:
         self._have_met = asyncio.Event()
 
     async def start(self, group: asyncio.TaskGroup, roots: Sequence[Path]) -> list[Node]:
-        """The nodes, once each knows all others.
+        """Start a node for each data directory, and return the nodes once they know each other.
 
-        One core cannot spread the rumours of so many joins, so each asks the seed again instead.
+        One core cannot gossip about so many joins, so each node joins through the seed again
+        instead.
         """
         with patch.object(RumourQueue, "put", lambda *_: None):
             for root, port in zip(roots, free_ports(HOST, len(roots)), strict=True):
@@ -162,7 +166,7 @@ class Crowd:
 
 
 async def main(folder: str, seed: str, count: str, result: str) -> None:
-    """Run until the input ends."""
+    """Run the nodes until standard input ends."""
     tasks = Tasks(int(count), result)
     roots = [root for root in Path(folder).iterdir() if root.is_dir() and root.name != MEASURED]
     async with asyncio.TaskGroup() as group:
@@ -173,7 +177,7 @@ async def main(folder: str, seed: str, count: str, result: str) -> None:
         print(json.dumps([route.path for route in routes]), flush=True)
         while await asyncio.to_thread(sys.stdin.readline):
             tasks.may_end.set()
-        os._exit(0)  # a farewell of each node to all others would take long
+        os._exit(0)  # a graceful shutdown, in which each node notifies all others, would be slow
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""The data directories of a large cluster.
+"""Generates the data directories of a large cluster with many jobs and tags.
 
-One real daemon runs two small jobs and stores some files. Making thousands more that way would take
-an hour, so its rows are copied under other names, and all rows are written to the stores of the
-nodes that the layout names for them.
+One real daemon runs two small jobs and stores some files. Creating thousands more in that way would
+take an hour. Instead, the daemon's rows are copied under other names, and each row is written
+directly to the stores of the nodes that the layout assigns it to.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ FAILED_EVERY = 20
 
 
 class Size(NamedTuple):
-    """How large everything is."""
+    """The number of nodes, jobs and tags in the cluster, and of tasks in its large job."""
 
     nodes: int = 200
     jobs: int = 10_000
@@ -60,7 +60,7 @@ class Size(NamedTuple):
     tasks: int = 50_000
 
     def times(self, share: float) -> Size:
-        """A share of it, which is still a cluster."""
+        """Return these numbers multiplied by `share`, but no smaller than 4."""
         return Size(*(max(4, round(count * share)) for count in self))
 
 
@@ -72,14 +72,14 @@ def make(folder: Path, share: float) -> None:
         while not all(is_archived(node, name) for name in (ready, failed)):
             time.sleep(0.1)
         result = node.ask("GET", f"/api/v1/jobs/{ready}")["results"][0][0]
-    found = {"ready": ready, "failed": failed, "result": result}
-    (folder / "examples.json").write_text(json.dumps(found))
+    known_names = {"ready": ready, "failed": failed, "result": result}
+    (folder / "examples.json").write_text(json.dumps(known_names))
     (folder / MEASURED / "metadata" / "reserve").unlink(missing_ok=True)
     asyncio.run(_fill(folder, size, ready, failed))
 
 
 def _use(address: str, files: int, folder: Path) -> tuple[str, str]:
-    """Store files and run jobs; the names of one that succeeds and of one that fails."""
+    """Store files and run two jobs. Return the names of the successful job and the failed job."""
 
     def words(line: str, params: Any) -> Iterator[tuple[str, int]]:
         return ((word, 1) for word in line.split())
@@ -110,12 +110,12 @@ def _use(address: str, files: int, folder: Path) -> tuple[str, str]:
 
 
 def examples(folder: Path) -> dict[str, str]:
-    """The names of the jobs that are `ready` and `failed`, and the URL of a `result`."""
+    """Return the names of the `ready` and the `failed` job, and the URL of a `result`."""
     return json.loads((folder / "examples.json").read_text())
 
 
 def is_archived(node: DaemonProcess, job: str) -> bool:
-    """Whether a job has left its Raft group."""
+    """Return True if a job has been archived, and so no longer has a Raft group."""
     return job not in str(node.ask("GET", "/api/v1/raft"))
 
 
@@ -146,7 +146,7 @@ async def _fill(folder: Path, size: Size, ready: str, failed: str) -> None:
 
 
 async def _identities(folder: Path, count: int) -> dict[str, str]:
-    """The name of each node, by its id."""
+    """Create an identity for each additional node, and return all nodes' names by their IDs."""
     with closing(HostDisk(folder / MEASURED)) as disk:
         first = await load_identity(disk, os.urandom)
     names = {first.node_id: MEASURED}
@@ -162,7 +162,7 @@ def _store(root: Path, kind: str) -> SqliteStore:
 
 
 class _Rows:
-    """Collects what each store of each node is to have. `log` and `index` have the originals."""
+    """Collects the rows for each node's stores, copying the originals in `log` and `index`."""
 
     def __init__(self, layout: Layout, log: SqliteStore, index: SqliteStore) -> None:
         self._table = place(layout.placement.candidates(), layout.replicas)
@@ -173,7 +173,7 @@ class _Rows:
         self.writes: defaultdict[tuple[str, str], list[Write]] = defaultdict(list)
 
     def add_existing(self) -> None:
-        """Move the originals to their nodes; the first has them until it is written."""
+        """Move the original rows from the first node to the nodes that should store them."""
         [first] = decode_layout(self._log.get(LAYOUT_ROW) or b"").voters
         for key, _ in self._log.scan(rows.NAMES, rows.NAMES + b"\xff", limit=10**6):
             name = key.removeprefix(rows.NAMES).decode()
@@ -186,7 +186,7 @@ class _Rows:
                 self._add_blob(data, row)
 
     def add_job(self, name: str, like: str) -> None:
-        """An archived job and its job record."""
+        """Add an archived job and its job record, as a copy of the job `like`."""
         first = self._head(JOB_TAG + like).items[0]
         assert isinstance(first, Entry)
         data = self._index.get(blob_store.INLINE + blob_id(first.urls[0]).encode())
@@ -197,7 +197,7 @@ class _Rows:
         self._add_register(f"r/job/{name}", like=f"r/job/{like}")
 
     def add_tag(self, name: str, content: bytes, like: str) -> None:
-        """A tag like another one, but for its first blob."""
+        """Add a copy of the tag `like`, whose first blob is replaced by `content`."""
         blob = self._add_blob(content, encode(replace(self._new_blob, size=len(content))))
         head = self._head(like)
         head = replace(head, items=(Entry((blob_url(blob),)), *head.items[1:]))
@@ -223,7 +223,7 @@ class _Rows:
         return decode(self._original(f"t/{tag}")[1].data, TagHead)
 
     def _read(self, name: str) -> tuple[Any, Any, bytes | None]:
-        """A register's row, its value, and its entry in listings."""
+        """Return a register's stored row, its decoded value, and its entry in listings."""
         key = rows.row_key(name)
         row = rows.decode_row(key, self._log.get(key))
         return row, decode(row.value, RegisterValue), self._log.get(rows.NAMES + name.encode())

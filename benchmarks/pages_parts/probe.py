@@ -1,9 +1,9 @@
-"""The daemon, with a stopwatch on its event loop.
+"""Runs the daemon, and logs everything that blocks its event loop.
 
     python -m pages_parts.probe FILE OPTIONS_OF_THE_DAEMON
 
-Each callback, turn of the loop and garbage collection that takes more than a few milliseconds of
-CPU time becomes a line of the file. A collection holds the loop in whichever thread it runs.
+Each callback, loop iteration and garbage collection that takes more than a few milliseconds of CPU
+time is written as a line to FILE. A garbage collection blocks the loop in whichever thread it runs.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ NOTED_S = 0.002
 
 
 def _place(handle: Any) -> str:
-    """What a callback is; of a task, where it waits afterwards."""
+    """Return a callback's name, or for a task, the coroutines in which it is now waiting."""
     task = getattr(handle._callback, "__self__", None)
     if not isinstance(task, asyncio.Task):
         return getattr(handle._callback, "__qualname__", "callback")
@@ -34,7 +34,7 @@ def _place(handle: Any) -> str:
 
 
 def watch(file: TextIO) -> None:
-    """Time all event loops of this process."""
+    """Patch asyncio to write slow callbacks, loop iterations and collections to `file`."""
 
     def note(kind: str, took_s: float, what: str) -> None:
         file.write(json.dumps([kind, 1000 * took_s, what]) + "\n")

@@ -44,23 +44,23 @@ class Child:
         self._process.stdin.flush()
 
     def answer(self, timeout_s: float = ANSWER_TIMEOUT_S) -> Answer:
-        found = self.poll(timeout_s)
-        if found is None:
+        response = self.poll(timeout_s)
+        if response is None:
             raise SystemExit(f"process {self.pid} does not answer:\n{self._tail()}")
-        return found
+        return response
 
     def poll(self, timeout_s: float) -> Answer | None:
-        """A response that arrives within the timeout, or None."""
+        """Return the next response, or None if none arrives within the timeout."""
         line = self._line(time.monotonic() + timeout_s)
         if line is None:
             return None
-        found: Answer = json.loads(line)
-        if "error" in found:
-            raise SystemExit(f"process {self.pid}: {found['error']}\n{self._tail()}")
-        return found
+        response: Answer = json.loads(line)
+        if "error" in response:
+            raise SystemExit(f"process {self.pid}: {response['error']}\n{self._tail()}")
+        return response
 
     def kill(self) -> float:
-        """Send SIGKILL; returns the time of the kill."""
+        """Kill the process with SIGKILL, and return the monotonic time of the kill."""
         at = time.monotonic()
         self._process.send_signal(signal.SIGKILL)
         self._process.wait()
@@ -95,7 +95,7 @@ class Child:
 
 
 def ask_all(children: list[Child], do: str, **arguments: Any) -> list[Answer]:
-    """Ask them all at the same time."""
+    """Send the same request to all children at once, and return their responses."""
     for child in children:
         child.tell(do, **arguments)
     return [child.answer() for child in children]

@@ -1,7 +1,7 @@
-"""One node of the Raft benchmark: `Groups` over the real links, datagrams and store.
+"""One node of the Raft benchmark, which runs `Groups` on real links, datagrams and storage.
 
-Requests arrive on standard input, one JSON object per line; see the methods of `Node` whose
-names begin with `do_`. The end of standard input ends it.
+Requests arrive on standard input, as one JSON object per line, and are handled by the `do_` methods
+of `Node`. The process exits when standard input ends.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PROPOSE_TIMEOUT_S = 30.0
 
 
 class Counter:
-    """The smallest state machine."""
+    """A minimal replicated state machine, which counts the commands that it has applied."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -116,7 +116,10 @@ class Node:
             say({"error": f"{type(error).__name__}: {error}"})
 
     async def do_form(self, names: list[str], leader: int) -> dict[str, Any]:
-        """Create these groups; the node of that number stands for election, after the others."""
+        """Create Raft groups. The node with the number `leader` starts their elections.
+
+        That node must receive this request after the others.
+        """
         campaign = self.ids[leader] == self.me
         for start in range(0, len(names), FORM_AT_ONCE):
             async with asyncio.TaskGroup() as tasks:
@@ -131,7 +134,7 @@ class Node:
             await group.wait_for_leader(timeout=PROPOSE_TIMEOUT_S)
 
     async def do_load(self, prefix: str, window: int, seconds: float) -> dict[str, Any]:
-        """Keep `window` proposals outstanding in each group with that prefix that is led here."""
+        """Keep `window` proposals outstanding in each matching group that this node leads."""
         names = [name for name in self.groups.names() if name.startswith(prefix)]
         groups = [group for name in names if (group := self.groups.get(name)) and group.is_leader]
         latencies: list[float] = []
@@ -156,7 +159,7 @@ class Node:
         }
 
     async def do_commits(self, seconds: float) -> dict[str, Any]:
-        """One synced store commit after another, of what one proposal writes."""
+        """Time consecutive synced store commits, each as large as the write for one proposal."""
         latencies: list[float] = []
         end = time.monotonic() + seconds
         number = 0
@@ -168,7 +171,7 @@ class Node:
         return {"latencies_ms": percentiles(latencies)}
 
     async def do_syncs(self, count: int) -> dict[str, Any]:
-        """Bare syncs of a small append to a file beside the store."""
+        """Time `fdatasync` after small appends to a file on the same disk as the store."""
         latencies: list[float] = []
         path = self.directory / "sync"
         with path.open("ab", buffering=0) as file:
@@ -186,19 +189,22 @@ class Node:
 
     async def do_leads(self, prefix: str) -> dict[str, Any]:
         names = [name for name in self.groups.names() if name.startswith(prefix)]
-        found = [group for name in names if (group := self.groups.get(name))]
+        groups = [group for name in names if (group := self.groups.get(name))]
         return {
-            "leads": sum(group.is_leader for group in found),
-            "knows": sum(group.leader is not None for group in found),
+            "leads": sum(group.is_leader for group in groups),
+            "knows": sum(group.leader is not None for group in groups),
             "current": sum(
                 group.leader is not None and group.status().core.commit == group.status().core.last
-                for group in found
+                for group in groups
             ),
-            "terms": sum(group.term for group in found),
+            "terms": sum(group.term for group in groups),
         }
 
     async def do_await_leadership(self, name: str, timeout: float) -> dict[str, Any]:
-        """When this node has committed an entry as a new leader, or that it has not."""
+        """Wait until this node commits an entry as the new leader, and report when it did.
+
+        The reported time is None after a timeout or a `stand_down` request.
+        """
         group = self.groups.get(name)
         assert group is not None
         self.standing_down = False
@@ -223,7 +229,7 @@ class Node:
         group.subscribe(lambda _: self.watched.set())
 
     async def do_warm(self, name: str) -> dict[str, Any]:
-        """One proposal, where this node leads."""
+        """Commit one proposal to warm up the group, if this node is its leader."""
         group = self.groups.get(name)
         if group is not None and group.is_leader:
             await group.propose(PAYLOAD, timeout=PROPOSE_TIMEOUT_S)

@@ -1,9 +1,10 @@
-"""One node of PySyncObj, for comparison: default settings, or journaled and made to sync.
+"""One PySyncObj node for the Raft benchmark, with default settings or patched to sync.
 
-PySyncObj has no setting that syncs before it acknowledges. The synced variant flushes the journal's
-memory map whenever entries are added or removed, on the leader before it counts itself and on a
-follower before it responds, and syncs the file of term and vote: the same guarantees as ours.
-Removing and adding are calls for one entry each, so nothing can share a sync.
+PySyncObj has no setting that syncs before it acknowledges. The synced variant gives the same
+guarantees as peerdisco. It flushes the journal's memory map whenever entries are added or removed:
+on the leader before it counts itself, and on a follower before it responds. It also syncs the file
+that holds the term and the vote. PySyncObj adds and removes one entry per call, so entries cannot
+share a sync.
 """
 
 from __future__ import annotations

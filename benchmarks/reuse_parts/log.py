@@ -1,4 +1,4 @@
-"""The input: a web server's log whose last line is cut off, and 1 % more lines."""
+"""Generates a web server log whose last line is truncated, and 1 % more lines to append later."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CUT_LINE = "10.0.0.1 - - [10/Oct/2026:23:59"
 
 
 def make(folder: Path, gigabytes: float) -> None:
-    """Write both files, and what plain Python counts in them."""
+    """Write the log, the additional lines, and the expected counts from plain Python."""
     folder.mkdir(parents=True)
     count = round(LINES_PER_GB * gigabytes)
     lines = (f"{line}\n" for line in log_lines(count + count // 100))
@@ -31,7 +31,7 @@ def make(folder: Path, gigabytes: float) -> None:
 
 
 def expected(folder: Path) -> Any:
-    """The summaries of the right results, before and after the log has grown."""
+    """Return the summaries of the correct results, before and after the log has grown."""
     return json.loads((folder / EXPECTED).read_text())
 
 

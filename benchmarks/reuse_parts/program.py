@@ -1,4 +1,4 @@
-"""The job's map, before and after it was mended."""
+"""Two versions of the job's map function: one with a bug, and one that fixes it."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from typing import Any
 
 
 def careless(line: str, params: Any) -> Iterator[tuple[str, int]]:
-    """The page of a request; it fails at a line that is cut off."""
+    """Yield the page that a log line requests. Raises IndexError for a truncated line."""
     yield line.split(" ")[6], 1
 
 
 def page(line: str, params: Any) -> Iterator[tuple[str, int]]:
-    """The page of a request."""
+    """Yield the page that a log line requests, and skip truncated lines."""
     fields = line.split(" ")
     if len(fields) > 6:
         yield fields[6], 1

@@ -1,4 +1,4 @@
-"""Three daemons on loopback, and what they and their workers use."""
+"""Starts three daemons on loopback, and measures the CPU time of them and their workers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SYNCS = 100
 
 @contextmanager
 def three_nodes() -> Iterator[list[DaemonProcess]]:
-    """A cluster of three nodes with two slots each."""
+    """Start a cluster of three nodes with two slots each, and yield the nodes."""
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory,
         daemons(Path(directory), 3, ["--slots", "2"]) as nodes,
@@ -27,17 +27,17 @@ def three_nodes() -> Iterator[list[DaemonProcess]]:
 
 
 def peers_of(nodes: Sequence[DaemonProcess]) -> str:
-    """What a client needs to reach a cluster."""
+    """Return the nodes' HTTP addresses as a `peer=` string for clients."""
     return ",".join(node.http for node in nodes)
 
 
 def cpu_s(nodes: Sequence[DaemonProcess]) -> float:
-    """CPU seconds so far of this process, the daemons, and all that they started."""
+    """Return the CPU seconds used so far by this process, the daemons and their descendants."""
     return sum(tree_cpu_s(node.pid) for node in nodes) + time.process_time()
 
 
 def sync_ms(directory: Path) -> float:
-    """The median time that a disk takes to sync 4 KiB."""
+    """Return the median milliseconds that writing and syncing 4 KiB takes in a directory."""
     times = []
     with (directory / "sync").open("wb", buffering=0) as file:
         for _ in range(SYNCS):

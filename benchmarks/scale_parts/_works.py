@@ -1,4 +1,4 @@
-"""The smallest works. They use only the client, so that earlier releases can run them too."""
+"""Minimal workloads. They use only the client API, so that earlier releases can run them too."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from peerdisco.client import Job, result_iterator
 
 
 def run_job(peers: str) -> float:
-    """The seconds from the submission to the last record."""
+    """Run a trivial job, and return the seconds from its submission to its last record."""
     began = time.monotonic()
     job = Job("trivial", peer=peers).run(
         input=["raw://one two", "raw://two"],
@@ -20,7 +20,7 @@ def run_job(peers: str) -> float:
 
 
 def run_tasks(peers: str, tasks: int) -> None:
-    """Run a job of so many tasks."""
+    """Run a job with the given number of map tasks, which do nothing."""
     job = Job("noop", peer=peers).run(input=["raw://x"] * tasks, map=lambda entry, params: ())
     job.wait()
     [stage] = job.status().stages

@@ -1,4 +1,4 @@
-"""A job of 50,000 tasks on 200 simulated machines, whose callbacks take the time that they cost."""
+"""Simulates a job of 50,000 tasks on 200 machines, charging each callback its real CPU time."""
 
 from __future__ import annotations
 
@@ -8,10 +8,13 @@ from peerdisco_sim.measure.meter import Meter
 
 
 def measure() -> dict[str, object]:
-    """Two machines without the job's log are killed at second 3. The ideal is 8 seconds."""
+    """Simulate the job, which ideally takes 8 seconds, and return the figures.
+
+    After 3 seconds, two machines that do not store the job's log are killed.
+    """
     measured = run(Plan(), Meter())
-    for one in measured.slowest:
-        print(f"{1000 * one.cost_s:8.1f} ms  {one.node:5} {one.name}", flush=True)
+    for callback in measured.slowest:
+        print(f"{1000 * callback.cost_s:8.1f} ms  {callback.node:5} {callback.name}", flush=True)
     return {
         "sim_makespan_s": measured.makespan_s,
         "sim_terms": measured.terms,

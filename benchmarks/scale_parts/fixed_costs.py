@@ -1,4 +1,4 @@
-"""The CPU time of a small job and of a task that does nothing, beside an earlier release."""
+"""Compares the CPU time of a small job, and of an empty task, with an earlier release."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WORKS = {
 
 
 def measure() -> dict[str, object]:
-    """Two clusters take turns. What counts is the CPU time of all processes, clients included."""
+    """Run both releases alternately, and compare the CPU time of all processes and clients."""
     figures: dict[str, object] = {}
     with TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         folder = Path(directory)
@@ -32,8 +32,8 @@ def measure() -> dict[str, object]:
         ):
             for key, work in WORKS.items():
                 ours, theirs = (partial(_cpu_s, system, work) for system in (now, before))
-                found = ratios.measure(ours, theirs, usually(ratios.ROUNDS_MAX, trial=1))
-                figures |= ratios.report(f"{key}_x_before", found)
+                ratio = ratios.measure(ours, theirs, usually(ratios.ROUNDS_MAX, trial=1))
+                figures |= ratios.report(f"{key}_x_before", ratio)
     return figures
 
 

@@ -1,4 +1,4 @@
-"""Membership: detection times, false deaths, a cluster that starts at once, a busy cluster.
+"""Measures gossip's failure detection, false deaths, mass joins and traffic in a busy cluster.
 
 The protocol cores of all nodes run in one process, in virtual time, over the simulated network of
 `tests/gossip/world.py`. So the figures depend on the code alone, not on the machine.
@@ -34,7 +34,7 @@ SWIM = replace(LAN, suspicion_mult=5.0, suspicion_max_mult=1.0, confirmations=0,
 MEMBERS = 128
 BLOCKED_FOR_S = 120.0
 GRID = ((4, 32.768, 0.064), (8, 16.384, 1.024), (16, 8.192, 0.064), (32, 32.768, 4.096))
-"""Blocked members, and for how long they are blocked and then free, in turns."""
+"""The experiments: how many members are blocked, and their alternating blocked and free seconds."""
 
 SEEDS = 25
 SIZES = (2, 3, 5, 10)
@@ -43,7 +43,7 @@ BUSY_S = 20.0
 
 
 def measure() -> dict[str, object]:
-    """All figures of this part."""
+    """Run all gossip experiments, and return their figures."""
     return (
         detection()
         | false_deaths()
@@ -55,13 +55,16 @@ def measure() -> dict[str, object]:
 
 
 def letters(count: int) -> list[str]:
-    """Names of nodes."""
+    """Return `count` distinct node names of three letters each."""
     names = itertools.product("abcdefghijklmnop", repeat=3)
     return ["".join(name) for name in itertools.islice(names, count)]
 
 
 def detection() -> dict[str, object]:
-    """Seconds until all nodes on one machine know that one was killed, without and with a hint."""
+    """Measure how soon all nodes learn that one was killed, with and without a hint.
+
+    This uses the settings for a cluster on one machine. It also counts false deaths after a pause.
+    """
     plain, hinted, false = [], [], 0
     for seed, size in itertools.product(range(SEEDS), SIZES):
         plain.append(killed_s(seed, size, hint=False))
@@ -82,7 +85,7 @@ def _local(seed: int, size: int) -> tuple[World, list[str]]:
 
 
 def killed_s(seed: int, size: int, *, hint: bool) -> float:
-    """Until a killed node is dead in every view."""
+    """Kill a node, and return the seconds until all other nodes consider it dead."""
     world, names = _local(seed, size)
     world.crash(names[-1])
     if hint:
@@ -94,7 +97,7 @@ def killed_s(seed: int, size: int, *, hint: bool) -> float:
 
 
 def paused(seed: int, size: int) -> int:
-    """How many views declare a node dead that pauses for a second."""
+    """Pause a node for one second, and return how many times it is declared dead."""
     world, names = _local(seed, size)
     world.stall(names[-1], 1.0)
     world.run(6.0)
@@ -102,7 +105,7 @@ def paused(seed: int, size: int) -> int:
 
 
 def false_deaths() -> dict[str, object]:
-    """False deaths as a share of those under plain SWIM, and both counts."""
+    """Count false deaths with peerdisco's settings and with plain SWIM, and compare them."""
     ours = sum(blocked(LAN, *cell) for cell in GRID)
     plain = sum(blocked(SWIM, *cell) for cell in GRID)
     return {
@@ -112,7 +115,7 @@ def false_deaths() -> dict[str, object]:
 
 
 def blocked(config: GossipConfig, count: int, blocked_s: float, free_s: float) -> int:
-    """False deaths while some members are blocked again and again."""
+    """Block `count` members repeatedly, and return how often other members are declared dead."""
     world = World(config)
     world.introduce(letters(MEMBERS))
     world.run(5.0)
@@ -126,7 +129,7 @@ def blocked(config: GossipConfig, count: int, blocked_s: float, free_s: float) -
 
 
 def join_s(count: int) -> float:
-    """Until nodes that all join through the first one at the same moment know each other."""
+    """Start `count` nodes at once, and return the seconds until they all know each other."""
     world = World(LAN)
     world.cluster(letters(count))
     while any(len(node.core.members) < count for node in world.nodes.values()):
@@ -135,13 +138,13 @@ def join_s(count: int) -> float:
 
 
 def busy_bytes_s() -> float:
-    """What a node sends per second in a cluster where tasks start and end all the time."""
+    """Return the bytes per second that a node gossips while tasks constantly start and end."""
     world, names = World(LAN), letters(BUSY_NODES)
     world.introduce(names)
     reported: dict[str, NodeLoad] = {}
 
     def report(name: str) -> None:
-        """As `Loads.run` does."""
+        """Publish a node's load periodically, if its gossiped part changed, like `Loads.run`."""
         load = NodeLoad(slots_busy=world.rng.randrange(32), free_bytes=1 << 40, since=1)
         if reported.get(name) != gossiped_part(load):
             world.set_metadata(name, LOAD_KEY, encode(load))

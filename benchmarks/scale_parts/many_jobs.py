@@ -1,4 +1,4 @@
-"""300 small jobs at once, on real daemons and on simulated machines."""
+"""Runs 300 small jobs at once, on real daemons and on simulated machines."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ JOBS = 300
 
 
 def measure() -> dict[str, object]:
-    """All are submitted within moments, and no node suspects another meanwhile."""
+    """Submit all jobs at once, and measure the total time and how often nodes are suspected."""
     with three_nodes() as nodes:
         peers = peers_of(nodes)
         run_job(peers)

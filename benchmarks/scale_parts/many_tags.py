@@ -1,7 +1,7 @@
-"""Listing 100,000 tags, on three daemons.
+"""Measures listing 100,000 tags on three daemons.
 
-Creating as many takes minutes. So their names are written to the stores of the stopped daemons, as
-appends would have; a listing reads nothing else.
+Creating that many tags takes minutes. A listing reads only their names, so the names are written
+directly to the stores of the stopped daemons, in the form that appends would have left.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ async def add_names(root: Path) -> None:
 
 
 def measure() -> dict[str, object]:
-    """The client reads one page after the other."""
+    """List all tags page by page several times, and return the wall time and the CPU time."""
     times = []
     with three_nodes() as nodes:
         for node in nodes:

@@ -1,9 +1,9 @@
-"""How long storage blocks an event loop while it maintains a million blobs.
+"""Measures how long storage blocks an event loop while it maintains a million blobs.
 
-Five nodes in this process, with their real stores and disks, have three copies of each blob. One
-tag names all of them. A garbage collection marks them and begins to sweep; then a machine is lost,
-and another is drained, each followed for a while. What counts is the CPU time of the longest
-callback.
+Five nodes in this process, with real stores and disks, hold three replicas of each blob. One tag
+lists all blobs. A garbage collection marks them and begins to sweep. Then one machine is lost and
+another is drained, and the cluster is observed for a while after each change. The result is the CPU
+time of the longest callback.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ SHOWN = 5
 
 
 class Longest:
-    """Measures every callback of this process's loops."""
+    """Times every asyncio callback in this process, and keeps the slowest few."""
 
     def __init__(self) -> None:
         self.found: list[tuple[float, str]] = []
@@ -76,11 +76,11 @@ class Longest:
         asyncio.Handle._run = measured  # noqa: SLF001
 
     def take(self, phase: str) -> float:
-        """The longest of a phase in milliseconds; prints some."""
-        found, self.found = sorted(self.found, reverse=True), []
-        for took, name in found:
+        """Print and reset the slowest callbacks of a phase. Return the longest time in ms."""
+        slowest, self.found = sorted(self.found, reverse=True), []
+        for took, name in slowest:
             print(f"{phase}: {1000 * took:7.1f} ms  {name}", flush=True)
-        return 1000 * found[0][0] if found else 0.0
+        return 1000 * slowest[0][0] if slowest else 0.0
 
 
 def _name(handle: asyncio.Handle) -> str:
@@ -94,7 +94,7 @@ def _name(handle: asyncio.Handle) -> str:
 
 
 class Cluster:
-    """The nodes, and what they need of each other."""
+    """Five storage nodes in one process, with the layout state machine that they share."""
 
     def __init__(self, root: Path) -> None:
         self.machine = LayoutMachine(lambda _: None)
@@ -112,7 +112,7 @@ class Cluster:
             self.nodes[name].storage.adopt(self.machine.layout)
 
     async def hand_over(self) -> None:
-        """Finish a change, as the leader of the layout does."""
+        """Wait for the handover after a layout change, and finish it as the leader would."""
         while self.machine.layout.previous:
             await asyncio.sleep(0.5)
             if await self.nodes[self.up[0]].storage.is_handover_finished():
@@ -120,7 +120,7 @@ class Cluster:
 
 
 class Node:
-    """One node; it is its own Rpc and its own Members."""
+    """One storage node, which also implements the `Rpc` and `Members` interfaces in memory."""
 
     def __init__(self, cluster: Cluster, name: str, root: Path) -> None:
         self.cluster, self.name = cluster, name
@@ -189,7 +189,7 @@ def _row(size: int) -> bytes:
 
 
 async def fill(cluster: Cluster, blobs: dict[str, bytes]) -> None:
-    """Give each node its copies, as puts would have; in order, which SQLite takes quickest."""
+    """Write each blob's replicas directly to the nodes' stores, in key order for SQLite's sake."""
     writes: dict[str, list[tuple[bytes, bytes | None]]] = {name: [] for name in cluster.nodes}
     storage = next(iter(cluster.nodes.values())).storage
     for blob, data in sorted(blobs.items()):
@@ -205,11 +205,13 @@ async def fill(cluster: Cluster, blobs: dict[str, bytes]) -> None:
 
 
 async def name_all(storage: Storage, ids: Iterable[str]) -> None:
-    """One tag for all blobs, without asking for each whether it is there."""
-    segments, rest = [], iter(ids)
-    while some := tuple((f"blob:{blob}",) for blob in islice(rest, SEGMENT_ENTRIES_MAX)):
-        stored = await storage.blobs.put_bytes(encode(SegmentContent(some)))
-        segments.append(Segment(stored.id, len(some)))
+    """Create one tag that lists all blobs, without checking that each blob exists."""
+    segments, remaining_ids = [], iter(ids)
+    while entries := tuple(
+        (f"blob:{blob}",) for blob in islice(remaining_ids, SEGMENT_ENTRIES_MAX)
+    ):
+        stored = await storage.blobs.put_bytes(encode(SegmentContent(entries)))
+        segments.append(Segment(stored.id, len(entries)))
     router = storage.tags._router  # noqa: SLF001 - `replace` would ask for each blob
     await router.submit(
         PREFIX + "all", router.make_operation(encode(Replace(tuple(segments), 1.0)))
@@ -225,12 +227,12 @@ def timed(what: str) -> Iterator[None]:
 
 
 async def play(root: Path) -> float:
-    """All phases; the longest callback in milliseconds."""
+    """Run all phases, and return the duration of the longest callback in milliseconds."""
     longest, cluster = Longest(), Cluster(root)
     cluster.change(AddNodes(tuple(StorageNode(name) for name in cluster.nodes)))
     blobs = {chunk_list_of(data).id: data for data in map(b"%d".__mod__, range(BLOBS))}
     first, *_, drained, lost = cluster.nodes.values()
-    found = []
+    longest_ms = []
     async with asyncio.TaskGroup() as group:
         tasks = {
             name: group.create_task(node.storage.run()) for name, node in cluster.nodes.items()
@@ -244,24 +246,24 @@ async def play(root: Path) -> float:
         reduce_gc()  # as a daemon does when it has started
         longest.install()
         await sweep_for_a_while(first.storage)
-        found.append(longest.take("collection"))
+        longest_ms.append(longest.take("collection"))
 
         tasks[lost.name].cancel()
         cluster.up.remove(lost.name)
         cluster.change(RemoveNodes((lost.name,)))
-        found.append(await follow(cluster, first.storage, longest, "lost machine"))
+        longest_ms.append(await follow(cluster, first.storage, longest, "lost machine"))
         cluster.change(SetState(drained.name, NodeState.DRAINING))
-        found.append(await follow(cluster, first.storage, longest, "drain"))
+        longest_ms.append(await follow(cluster, first.storage, longest, "drain"))
         for task in tasks.values():
             task.cancel()
     for node in cluster.nodes.values():
         await node.log.close()
         await node.index.close()
-    return max(found)
+    return max(longest_ms)
 
 
 async def sweep_for_a_while(storage: Storage) -> None:
-    """Run a garbage collection to its end, or for a while once all is marked."""
+    """Run a garbage collection until it ends, or until it has swept for FOLLOWED_S."""
     with timed("marking"):
         await storage.collector.start()
         progress = await storage.collector.progress()
@@ -278,7 +280,7 @@ async def sweep_for_a_while(storage: Storage) -> None:
 
 
 async def follow(cluster: Cluster, storage: Storage, longest: Longest, phase: str) -> float:
-    """Watch the nodes work for a while, as the pages do."""
+    """Poll the storage's health as the web UI does, and return the longest callback in ms."""
     await cluster.hand_over()
     until = time.monotonic() + FOLLOWED_S
     while time.monotonic() < until:
@@ -292,6 +294,6 @@ async def follow(cluster: Cluster, storage: Storage, longest: Longest, phase: st
 
 
 def measure() -> dict[str, object]:
-    """See the top of this file."""
+    """Return the longest time for which storage of a million blobs blocks the event loop."""
     with tempfile.TemporaryDirectory(prefix="peerdisco-scale-") as root:
         return {"loop_ms_max_million_blobs": round(asyncio.run(play(Path(root))), 1)}

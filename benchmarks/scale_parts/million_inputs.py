@@ -1,4 +1,4 @@
-"""How soon a job begins whose tag lists a million blobs, on three simulated machines."""
+"""Measures how soon a job starts whose input tag lists a million blobs, on simulated machines."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ INPUTS = 1_000_000
 
 
 def measure() -> dict[str, object]:
-    """Event loops take the time that they cost."""
+    """Simulate the job's start on three machines, charging each callback its real CPU time."""
     begun = run(INPUTS, Meter())
-    for one in begun.slowest:
-        print(f"{1000 * one.cost_s:8.1f} ms  {one.node:5} {one.name}", flush=True)
+    for callback in begun.slowest:
+        print(f"{1000 * callback.cost_s:8.1f} ms  {callback.node:5} {callback.name}", flush=True)
     return {
         "inputs_million_start_s": begun.start_s,
         "inputs_million_listed_s": begun.listed_s,

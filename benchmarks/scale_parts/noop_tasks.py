@@ -1,4 +1,4 @@
-"""20,000 tasks that do nothing: what the system itself costs for each."""
+"""Measures the system's overhead per task, with 20,000 tasks that do nothing."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ WARM_UP_TASKS = 1_000
 
 
 def measure() -> dict[str, object]:
-    """Tasks share processes where the job allows it, and all outcomes are committed."""
+    """Run the empty tasks, and return the CPU time per task and the tasks per second.
+
+    Tasks share processes where the job allows it, and all their outcomes are committed.
+    """
     with three_nodes() as nodes:
         peers = peers_of(nodes)
         run_tasks(peers, WARM_UP_TASKS)

@@ -1,7 +1,8 @@
-"""The operations that a small job and a task cause.
+"""Counts the operations that one small job and one task cause.
 
-The simulator counts those of the product, and gives the same figures on every machine. What real
-processes ask of the kernel is counted by `perf`, and is null without it or its rights.
+The simulator counts peerdisco's own operations, and gives the same figures on every machine. `perf`
+counts the kernel events of real processes. These figures are null if `perf` is missing or lacks
+permission.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ EVENTS = {
 
 
 def measure() -> dict[str, object]:
-    """Counts for each job and for each task, on three nodes."""
+    """Return the operations and the kernel events per job and per task, on three nodes."""
     with three_nodes() as nodes:
         peers = peers_of(nodes)
 
@@ -37,20 +38,24 @@ def measure() -> dict[str, object]:
                 run_job(peers)
 
         jobs()
-        of_job, of_task = _in_kernel(jobs, JOBS), _in_kernel(lambda: run_tasks(peers, TASKS), TASKS)
+        per_job, per_task = (
+            _in_kernel(jobs, JOBS),
+            _in_kernel(lambda: run_tasks(peers, TASKS), TASKS),
+        )
     return {
-        "small_job_operations": operations.of_small_job() | of_job,
-        "task_operations": operations.of_task() | of_task,
+        "small_job_operations": operations.of_small_job() | per_job,
+        "task_operations": operations.of_task() | per_task,
     }
 
 
 def _in_kernel(work: Callable[[], None], units: int) -> dict[str, float | None]:
-    """The events of this process and all its descendants during some work, for each unit."""
+    """Count the kernel events of this process tree during `work`, divided by `units`."""
     counts: dict[str, float | None] = dict.fromkeys(EVENTS.values())
     if shutil.which("perf") is None:
         return counts
     processes = ",".join(map(str, [os.getpid(), *descendants(os.getpid())]))
-    # perf counts while its command runs: from the first line of that to the end of its input.
+    # perf counts while its command runs. The command prints a line when it starts, and ends when
+    # its input is closed.
     command = ["perf", "stat", "-x,", "-e", ",".join(EVENTS), "-p", processes]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen([*command, "sh", "-c", "echo; cat"], text=True, **pipes) as perf:

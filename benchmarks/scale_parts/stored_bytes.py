@@ -1,4 +1,4 @@
-"""The cost of a gigabyte at three copies, on three daemons."""
+"""Measures the CPU time of storing one gigabyte with three replicas, on three daemons."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ MEGABYTES = 954
 
 
 def measure() -> dict[str, object]:
-    """By the same means as `make bench NAME=ddfs`."""
+    """Run the upload part of `make bench NAME=ddfs`, and return its CPU seconds per gigabyte."""
     options = argparse.Namespace(repeat=1, megabytes=MEGABYTES)
     with tempfile.TemporaryDirectory() as root:
-        found = on_daemons(Path(root), ["put"], options)
-    per_gib = found["put_cpu_s_per_gib"]
+        figures = on_daemons(Path(root), ["put"], options)
+    per_gib = figures["put_cpu_s_per_gib"]
     assert per_gib is not None
     return {"put_gb_cpu_s": round(per_gib * REPLICAS * MEGABYTES * MIB / GIB, 2)}

@@ -1,4 +1,4 @@
-"""The same bytes as many stored files and as few: the overhead per file."""
+"""Measures the overhead per stored file, by storing the same bytes in many files and in few."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ROUNDS = 3
 
 
 def measure() -> dict[str, object]:
-    """Half a megabyte more in a file of its own, instead of in one that is there anyway."""
+    """Return the extra CPU time of storing 500 kB as its own file instead of in a larger one."""
     with three_nodes() as nodes, tempfile.TemporaryDirectory() as directory:
         ddfs = DDFS(peers_of(nodes))
 

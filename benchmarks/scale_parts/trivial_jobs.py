@@ -1,4 +1,4 @@
-"""A job of two maps and a reduce over a few words, one after the other: what a user waits for."""
+"""Measures the latency of trivial jobs, each with two map tasks and one reduce task."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ WARM_UP_JOBS = 20
 
 
 def measure() -> dict[str, object]:
-    """Each job is submitted, run, archived and read."""
+    """Run the jobs one after another, and return their latencies and their CPU time."""
     with three_nodes() as nodes:
         peers = peers_of(nodes)
         for _ in range(WARM_UP_JOBS):

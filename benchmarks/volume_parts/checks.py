@@ -1,4 +1,4 @@
-"""Compares hundreds of millions of rows without making an object of each."""
+"""Checksums hundreds of millions of rows with NumPy, without creating an object for each row."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ODD = np.uint64(0x9E3779B97F4A7C15)
 
 @dataclass(frozen=True)
 class Digest:
-    """The number of rows and the sum of their hashes, which do not depend on their order."""
+    """A checksum of rows that ignores their order: their number, and the sum of their hashes."""
 
     rows: int = 0
     hashes: int = 0
@@ -26,7 +26,10 @@ class Digest:
 
 
 def digest(*columns: np.ndarray, times: np.ndarray | None = None) -> Digest:
-    """Of columns with values of eight bytes; `times` says how often each row counts."""
+    """Return the digest of the rows in columns of 8-byte values.
+
+    `times` optionally gives the number of times that each row counts.
+    """
     hashes = np.zeros(len(columns[0]), np.uint64)
     for column in columns:
         hashes += column.view(np.uint64)
@@ -38,7 +41,7 @@ def digest(*columns: np.ndarray, times: np.ndarray | None = None) -> Digest:
 
 
 def batches(folder: Path, *columns: str) -> Iterator[list[pa.Array]]:
-    """Some columns of the Parquet files in a folder, in the order of the files' names."""
+    """Yield batches of columns from the Parquet files in a folder, in order of file name."""
     for path in sorted(folder.glob("[!._]*")):
         with parquet.ParquetFile(path) as file:
             for batch in file.iter_batches(BATCH_ROWS, columns=list(columns)):
@@ -47,7 +50,7 @@ def batches(folder: Path, *columns: str) -> Iterator[list[pa.Array]]:
 
 
 def matrix(texts: pa.Array, width: int) -> np.ndarray:
-    """The bytes of each text as a row. Raises ValueError if one has another width."""
+    """Return a byte matrix with a row per string. Raises ValueError if a length is not `width`."""
     fixed = texts.cast(pa.binary(width))
     data = np.frombuffer(fixed.buffers()[1], np.uint8, len(fixed) * width, fixed.offset * width)
     return data.reshape(-1, width)

@@ -1,4 +1,7 @@
-"""What daemons spend on feeding their tasks, beside those of the last release without movers."""
+"""Measures the CPU time that daemons spend on moving data to and from their tasks.
+
+It is compared with the last release that had no separate data transfer processes (movers).
+"""
 
 from __future__ import annotations
 
@@ -16,9 +19,10 @@ BEFORE = "af11ff38"
 
 
 def measure(run: Run) -> Figures:
-    """The CPU time of event loops, and of daemons with their movers, in a sort and a group-by.
+    """Compare the CPU time of the event loops, and of whole daemons, in a sort and a group-by.
 
-    Storing their inputs counts too, except for the cores that a daemon feeds.
+    Storing the inputs is included, except in `cores_fed`, which is the tasks' CPU time per second
+    of the event loops' CPU time.
     """
     now: Counter[str] = Counter()
     before: Counter[str] = Counter()

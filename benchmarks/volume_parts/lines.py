@@ -1,4 +1,7 @@
-"""Lines of 100 random letters, stored once: they are sorted, and saved by the client."""
+"""The `sort` and `save` parts of the volume benchmark, which use random lines of 100 bytes.
+
+The lines are stored once. They are then sorted, and saved to a file by the client.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,14 @@ from volume_parts.checks import ODD, Digest, batches, digest, matrix
 from volume_parts.run import Figures, Run, listed, ratio
 
 LINES, LINE_BYTES, KEY_BYTES = 1_000_000, 100, 10
-"""Of one file."""
+"""The number of lines in one file, and the lengths of a line and of its sort key."""
 SMALL_FILES, LARGE_FILES = usually(5, trial=1), usually(50, trial=2)
 SAVED_FILES = usually(30, trial=2)
 WEIGHTS = np.cumprod(np.full(LINE_BYTES // 4, ODD))
 
 
 def measure(run: Run) -> Figures:
-    """The figures of the parts `sort` and `save`."""
+    """Run the selected parts out of `sort` and `save`, and return their figures."""
     digests = write(run, LARGE_FILES if "sort" in run.parts else SAVED_FILES)
     figures: Figures = {}
     with run.system() as system:
@@ -36,13 +39,13 @@ def measure(run: Run) -> Figures:
 
 
 def _sort(run: Run, system: System, digests: list[Digest], stored: Figures) -> Figures:
-    """How the cost of a byte grows, and what it consists of in the large sort."""
+    """Measure how the sort's cost per byte grows with its size, and break down the large sort."""
 
     def sort(label: str, files: int) -> Figures:
         expected = sum(digests[:files], Digest()), True
         return run.measure(label, system, f"sort {files}", lambda _: read(run.output) == expected)
 
-    # What a cluster does only once would make the small sort dear, and so hide growth.
+    # Warm up, since one-time costs would inflate the small sort and so hide the growth.
     sort("sort first", 1)
     system.do("purge")
     small = sort("sort small", SMALL_FILES)
@@ -72,7 +75,7 @@ def _sort(run: Run, system: System, digests: list[Digest], stored: Figures) -> F
 
 
 def write(run: Run, files: int) -> list[Digest]:
-    """Write the input; returns the digest of each file."""
+    """Write the input files, and return the digest of each file."""
     rng = np.random.default_rng(1)
     digests = []
     for number in range(files):
@@ -84,15 +87,15 @@ def write(run: Run, files: int) -> list[Digest]:
 
 
 def read(folder: Path) -> tuple[Digest, bool]:
-    """The digest of the lines that were written as pairs, and whether their keys are in order."""
-    found, is_sorted, last = Digest(), True, b""
+    """Return the digest of the output's key-value pairs, and whether their keys are sorted."""
+    total, is_sorted, last = Digest(), True, b""
     for keys, values in batches(folder, "key", "value"):
         starts = matrix(keys, KEY_BYTES)
-        found += _digest(np.hstack([starts, matrix(values, LINE_BYTES - KEY_BYTES)]))
+        total += _digest(np.hstack([starts, matrix(values, LINE_BYTES - KEY_BYTES)]))
         texts = starts.view(f"S{KEY_BYTES}").ravel()
         is_sorted &= bool(last <= texts[0] and (texts[:-1] <= texts[1:]).all())
         last = texts[-1]
-    return found, is_sorted
+    return total, is_sorted
 
 
 def _digest(lines: np.ndarray) -> Digest:

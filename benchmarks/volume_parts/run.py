@@ -1,6 +1,6 @@
-"""Runs works on systems, and records what they use.
+"""Runs the volume benchmark's workloads on each system, and records their resource usage.
 
-The systems of a part share a folder: they read the files in `input`, and write to `output`.
+All systems share one folder per part. They read the files in `input`, and write to `output`.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from common_parts.usage import Usage
 
 Figures = dict[str, Any]
 Check = Callable[[list[Any]], bool]
-"""Whether a work was done right; gets what the work has returned."""
+"""A function that takes a workload's return value, and returns True if its result is correct."""
 
 FAR_BEYOND = 1.5
-"""A peer is stopped at this multiple of the CPU seconds of the best one."""
+"""Another system is stopped once it has used this multiple of the best system's CPU seconds."""
 
 
 class Stopped(SystemFailed):
-    """A peer can no longer be the best."""
+    """Raised to stop a competing system that has used too much CPU time to be the best."""
 
 
 @dataclass(frozen=True)
 class Run:
-    """The options and the folder of a part.
+    """The options and the working folder for one part of the volume benchmark.
 
     Attributes:
-        works: Gets the figures of each work, by its label and its system.
+        works: Collects the figures of each workload, by its label and its system.
     """
 
     folder: Path
@@ -52,16 +52,16 @@ class Run:
         return self.folder / "output"
 
     def scaled(self, count: int) -> int:
-        """A number of records at the size of this run."""
+        """Scale a number of records by this run's `--size`, to a minimum of 1."""
         return max(1, round(count * self.size))
 
     def new_input(self, number: int, suffix: str) -> Path:
-        """Where to write a file of the input."""
+        """Return the path for a new input file, creating the input folder if necessary."""
         self.input.mkdir(exist_ok=True)
         return self.input / f"{number:03}{suffix}"
 
     def system(self, name: str = "peerdisco", paths: Sequence[Path] = ()) -> closing[System]:
-        """A new cluster, whose data is deleted when it is closed."""
+        """Return a context manager for a new cluster, whose data is deleted when it closes."""
         return closing(System("volume_parts", name, self.folder, self.limit_s, paths))
 
     def measure(
@@ -72,7 +72,10 @@ class Run:
         check: Check | None = None,
         cpu_s_max: float = inf,
     ) -> Figures:
-        """What a work uses; its output is checked and deleted. Raises SystemFailed."""
+        """Run a workload, check and delete its output, and return its resource usage.
+
+        Raises SystemFailed if it fails, has a wrong result, or uses more than `cpu_s_max`.
+        """
         self.output.mkdir()
         usage = Usage(system.pid(), self.folder)
 
@@ -91,7 +94,8 @@ class Run:
             shutil.rmtree(self.output)
         by_role = usage.cpu_s()
         figures = {
-            # The first lacks processes that nobody waited for, the second the last moments of each.
+            # Both measurements may be too low. The first misses processes that were never reaped,
+            # and the second misses each process's time after its last sample.
             "cpu_s": round(max(answer["cpu_s"], by_role.total()), 2),
             "seconds": round(answer["seconds"], 2),
             "disk_mb": round(usage.disk_mb),
@@ -107,7 +111,7 @@ class Run:
         return figures
 
     def best_cpu_s(self, label: str, peers: Sequence[str], work: str, check: Check) -> float | None:
-        """The CPU seconds of the best of some peers; None if none of them does the work."""
+        """Run a workload on other systems, and return the lowest CPU seconds, or None."""
         best = inf
         for name in (name for name in self.peers if name in peers):
             cpu_s_max = round(FAR_BEYOND * best, 2)
@@ -135,10 +139,10 @@ def _verify(check: Check, returned: list[Any], subject: str) -> None:
 
 
 def listed(figures: Figures) -> str:
-    """Figures as one line."""
+    """Format figures as one line of comma-separated names and values."""
     return ", ".join(f"{key} {value}" for key, value in figures.items())
 
 
 def ratio(one: float, other: float | None, digits: int = 2) -> float | None:
-    """One cost over another, if that was measured."""
+    """Return `one / other`, rounded, or None if `other` is zero or was not measured."""
     return round(one / other, digits) if other else None

@@ -1,4 +1,4 @@
-"""A shuffle of 10 TB on 200 simulated machines, whose callbacks take the time that they cost."""
+"""Simulates a 10 TB shuffle on 200 machines, charging each callback its real CPU time."""
 
 from __future__ import annotations
 
@@ -10,14 +10,17 @@ from peerdisco_sim.measure.meter import Meter
 
 NODES, MAPS, PARTITIONS = 200, 80_000, 20_000
 NODES_MIN = 6
-"""So that there is one to kill, beside the job's voters and its client."""
+"""The fewest nodes that leave one to kill, apart from the job's voters and its client."""
 TASK_S, KILLED_AT_S = 2.0, 3.0
-"""Tasks are shorter than real ones, which is harder for the coordinator. The reduces run in four
-waves, and a machine is killed in the second."""
+"""The duration of a task, and when a machine is killed.
+
+Tasks are shorter than real ones, which is harder for the coordinator. The reduce tasks run in four
+waves, and the machine is killed during the second.
+"""
 
 
 def measure(run: Run) -> Figures:
-    """The coordinator's memory, the longest callback of any node, and the coordinators it took."""
+    """Return the coordinator's memory, the longest callback, and the number of Raft terms."""
     plan = Plan(
         nodes=max(NODES_MIN, run.scaled(NODES)),
         tasks=run.scaled(MAPS),
@@ -39,6 +42,8 @@ def measure(run: Run) -> Figures:
     }
     run.works["simulated"] = {"peerdisco": figures | others}
     print(f"{'simulated':12}{'peerdisco':10}{listed(figures | others)}", flush=True)
-    for one in measured.slowest[:3]:
-        print(f"{1000 * one.cost_s:20.1f} ms at {one.at:.1f} s: {one.name}", flush=True)
+    for callback in measured.slowest[:3]:
+        print(
+            f"{1000 * callback.cost_s:20.1f} ms at {callback.at:.1f} s: {callback.name}", flush=True
+        )
     return {f"sim_10tb_{key}": value for key, value in figures.items()}

@@ -1,4 +1,4 @@
-"""A group-by whose keys have three rows each, so that adding up early saves next to nothing."""
+"""A large group-by with about three rows per key, so that partial aggregation saves little."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FILES, FILE_ROWS, USERS = usually(30, trial=2), 6_000_000, 60_000_000
 
 
 def measure(run: Run) -> Figures:
-    """Our CPU time over that of polars alone, and over that of the best cluster."""
+    """Return peerdisco's CPU time relative to polars alone, and to the best other cluster."""
     expected = write(run)
 
     def check(_: list[Any]) -> bool:
@@ -31,7 +31,7 @@ def measure(run: Run) -> Figures:
 
 
 def write(run: Run) -> Digest:
-    """Write the input; returns the digest of the right result."""
+    """Write the input files, and return the digest of the correct result."""
     rng = np.random.default_rng(3)
     rows, users = run.scaled(FILE_ROWS), run.scaled(USERS)
     sums, maxima = np.zeros(users, np.int64), np.full(users, -1.0)
@@ -47,7 +47,7 @@ def write(run: Run) -> Digest:
 
 
 def read(folder: Path) -> Digest:
-    found = Digest()
+    total = Digest()
     for columns in batches(folder, "user", "amount_sum", "score_max"):
-        found += digest(*(column.to_numpy() for column in columns))
-    return found
+        total += digest(*(column.to_numpy() for column in columns))
+    return total

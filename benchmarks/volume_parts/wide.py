@@ -1,4 +1,4 @@
-"""A shuffle of many maps and many partitions with hardly any data: all its cost is overhead."""
+"""Measures the overhead of a shuffle with many map tasks and partitions but almost no data."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from math import isqrt
 from volume_parts.run import Figures, Run, ratio
 
 RECORDS = 1_000_000
-"""Maps times partitions."""
+"""The number of shuffled records, which is the number of map tasks times the partitions."""
 
 
 def measure(run: Run) -> Figures:
-    """Our CPU time over that of Spark, and the memory of the largest daemon."""
+    """Return peerdisco's CPU time relative to Spark, and the largest daemon's peak memory."""
     tasks = isqrt(run.scaled(RECORDS))
     work = f"wide {tasks}"
 

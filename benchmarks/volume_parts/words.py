@@ -1,4 +1,7 @@
-"""Words of eight letters by Zipf's law: more than a sixth of all are the most frequent one."""
+"""A large word count over Zipf-distributed words of eight letters.
+
+The data is heavily skewed: the most frequent word makes up more than a sixth of all words.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,14 @@ from volume_parts.run import Figures, Run
 FILES, LINES, LINE_WORDS, LETTERS = usually(50, trial=2), 1_100_000, 10, 8
 EXPONENT = 1.2
 SCATTER = 2654435761
-"""Spreads the frequent words over the alphabet."""
+"""A multiplier that spreads the frequent words over the alphabet."""
 
 
 def measure(run: Run) -> Figures:
-    """The memory of the largest worker. The files are sent with the job, as in the README."""
+    """Run the word count, and return the largest worker's peak memory.
+
+    As in the README, the input files are sent with the job.
+    """
     expected = write(run)
     with run.system() as system:
         counted = run.measure("words", system, "words")
@@ -44,10 +50,10 @@ def write(run: Run) -> Digest:
 
 
 def read(folder: Path) -> tuple[Digest, bool]:
-    """The digest of the words that were counted, and whether each has only one count."""
-    found, seen = Digest(), [np.empty(0, np.uint64)]
+    """Return the digest of the counted words, and whether each word occurs in only one row."""
+    total, seen = Digest(), [np.empty(0, np.uint64)]
     for keys, counts in batches(folder, "key", "value"):
         seen.append(matrix(keys, LETTERS).view(np.uint64).ravel())
-        found += digest(seen[-1], times=counts.to_numpy())
+        total += digest(seen[-1], times=counts.to_numpy())
     words = np.sort(np.concatenate(seen))
-    return found, bool((words[:-1] != words[1:]).all())
+    return total, bool((words[:-1] != words[1:]).all())

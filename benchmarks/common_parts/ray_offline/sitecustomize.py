@@ -2,8 +2,8 @@
 
 Even without usage statistics, Ray asks cloud metadata addresses which cloud it runs in and whether
 it has a TPU, and looks up the route to a public DNS server to learn its own address. A cluster also
-tells Ray's makers that its statistics are off. No setting turns off all of this in a cluster of
-several machines, so the code is replaced on import.
+reports to Ray's developers that its statistics are off. No setting turns off all of this in a
+cluster of several machines, so the code is replaced on import.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ REPLACEMENTS = {
 
 
 class _Finder:
-    """Replaces names as soon as their module has run, before other modules can import them."""
+    """An import hook that patches Ray's modules before other modules can import names from them."""
 
     @staticmethod
     def find_spec(name: str, path: Any, target: Any = None) -> ModuleSpec | None:

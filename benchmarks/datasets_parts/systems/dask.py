@@ -1,7 +1,8 @@
-"""Dask DataFrame with two processes on this machine, and the plans of `queries.py`.
+"""The dataset workloads on Dask DataFrame, with two worker processes on this machine.
 
-Columns and filters go to the reader. Decimals become floats, since pandas would group them as
-Python objects. A small side becomes one partition, which is how Dask's guide avoids a shuffle.
+The queries use the same plans as `queries.py`. Column selections and filters are passed to the
+Parquet reader. Decimals are converted to floats, since pandas would group them as Python objects.
+The small side of a join is put into one partition, as Dask's guide advises to avoid a shuffle.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ Read = Callable[..., dd.DataFrame]
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def answer(query: Callable[[Read], pd.DataFrame]) -> list[Any]:
         return cells(query(partial(_read, data)).itertuples(index=False))
@@ -38,8 +39,11 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 def _read(data: Path, table: str, columns: str, *filters: tuple[str, str, Any]) -> dd.DataFrame:
     stored = read_schema(path := data / f"{table}.parquet")
-    # Arrow cannot filter the string views that the files ask for.
-    fields = (f.with_type(pa.large_string()) if f.type == pa.string_view() else f for f in stored)
+    # Arrow cannot filter string views, which the files' schema specifies.
+    fields = (
+        field.with_type(pa.large_string()) if field.type == pa.string_view() else field
+        for field in stored
+    )
     rows = dd.read_parquet(
         path,
         dataset={"schema": pa.schema(fields)},
@@ -52,7 +56,10 @@ def _read(data: Path, table: str, columns: str, *filters: tuple[str, str, Any]) 
 
 def _native(rows: pd.DataFrame) -> pd.DataFrame:
     table = pa.Table.from_pandas(rows, preserve_index=False)
-    fields = (f.with_type(pa.float64()) if pa.types.is_decimal(f.type) else f for f in table.schema)
+    fields = (
+        field.with_type(pa.float64()) if pa.types.is_decimal(field.type) else field
+        for field in table.schema
+    )
     return table.cast(pa.schema(fields)).to_pandas(date_as_object=False)
 
 

@@ -1,4 +1,4 @@
-"""DuckDB alone, in one process. Its answers count as right."""
+"""The dataset workloads on DuckDB alone, in one process. Its results are taken as correct."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from datasets_parts.suites import break_ties, saved_queries
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def answer(statement: str) -> list[Any]:
         return cells(database.execute(statement).fetchall())
@@ -36,8 +36,8 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         return answer(f"from {source} select {columns} where {CONDITION} group by all order by all")
 
     def window(text: str, kept: str) -> list[Any]:
-        found = f"from '{data}/events-*.parquet' select *, {text} as result qualify {kept}"
-        return answer(f"from ({found}) select {', '.join(CHECKS.values())}")
+        subquery = f"from '{data}/events-*.parquet' select *, {text} as result qualify {kept}"
+        return answer(f"from ({subquery}) select {', '.join(CHECKS.values())}")
 
     with duckdb.connect(config={"threads": PROCESSORS}) as database:
         database.execute("set enable_progress_bar = false")

@@ -1,4 +1,7 @@
-"""Three daemons of one slot on this machine. Tables are read where they are; words are stored."""
+"""The dataset workloads on three peerdisco daemons with one slot each, on this machine.
+
+Tables are read from local files. Only the text for the word count is stored in a tag first.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ WORDS = "tag://bench:words"
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def query(name: str, hints: bool, memory: str | None = None) -> list[Any]:
         return cells(QUERIES[name](Database(data, hints=hints, peer=peers, memory=memory)))
@@ -58,12 +61,12 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
     def window(text: str, kept: str) -> list[Any]:
         urls = [path.as_uri() for path in sorted(data.glob("events-*.parquet"))]
-        found = read(urls, peer=peers).with_columns(result=text).filter(kept)
-        return cells(found.group_by().agg(**CHECKS).collect().rows())
+        rows = read(urls, peer=peers).with_columns(result=text).filter(kept)
+        return cells(rows.group_by().agg(**CHECKS).collect().rows())
 
     def words() -> dict[str, int]:
-        every = read(WORDS, "text", peer=peers).flat_map(str.split)
-        return dict(every.group_by("value").agg(n="count(*)").collect().rows())
+        all_words = read(WORDS, "text", peer=peers).flat_map(str.split)
+        return dict(all_words.group_by("value").agg(n="count(*)").collect().rows())
 
     def words_job() -> dict[str, int]:
         job = Job("words", peer=peers)
@@ -92,7 +95,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 def _sql_works(data: Path, peers: str) -> dict[str, Work]:
-    """Return three workloads for each saved query: as it is, with all stages, and without ties."""
+    """Return three workloads per saved query: as is, with all its stages, and with ties broken."""
     texts = saved_queries(data)
     paths = find_tables(data) if texts else []
     tables = {path.stem: read(path.as_uri(), peer=peers) for path in paths}

@@ -1,6 +1,6 @@
-"""Sail in its mode `local-cluster`: stages and shuffles, between workers that are threads.
+"""The dataset workloads on Sail, without join hints.
 
-Its statements have no hints.
+Sail runs in `local-cluster` mode, which has stages and shuffles but uses threads as workers.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ HINT = re.compile(r"/\*\+.*?\*/")
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def answer(statement: str) -> list[Any]:
         return cells(spark.sql(HINT.sub("", statement)).collect())

@@ -1,4 +1,4 @@
-"""Spark SQL with two processors on this machine; its statements hint at the same broadcasts."""
+"""The dataset workloads on Spark SQL with two processors, using the same broadcast hints."""
 
 from __future__ import annotations
 
@@ -14,12 +14,15 @@ from datasets_parts.statements import STATEMENTS
 from pyspark.sql import SparkSession
 
 PARTITIONS = str(3 * PROCESSORS)
-"""Its guide advises two or three tasks for each processor; the default is 200."""
+"""The number of shuffle partitions.
+
+Spark's default is 200, but its guide advises 2 or 3 per processor.
+"""
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     with TemporaryDirectory() as folder, spark_cluster() as context:
         settings = {"spark.sql.shuffle.partitions": PARTITIONS, "spark.sql.warehouse.dir": folder}
         spark = SparkSession(context, options=settings)

@@ -1,4 +1,4 @@
-"""The program on Dask."""
+"""The failure benchmark's program, written for Dask."""
 
 import sys
 from functools import partial

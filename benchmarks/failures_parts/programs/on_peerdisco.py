@@ -1,4 +1,4 @@
-"""The program on peerdisco, for `peerdisco run`."""
+"""The failure benchmark's program, written for `peerdisco run`."""
 
 import io
 import sys

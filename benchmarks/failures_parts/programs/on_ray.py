@@ -1,4 +1,4 @@
-"""The program on Ray."""
+"""The failure benchmark's program, written for Ray."""
 
 import sys
 import time

@@ -1,4 +1,7 @@
-"""The program on Spark standalone, in client mode: `--supervise` does not support Python."""
+"""The failure benchmark's program, written for Spark standalone.
+
+It runs in client mode, because Spark's `--supervise` does not support Python.
+"""
 
 import re
 import sys
@@ -25,8 +28,10 @@ def kill_predecessors(master, own_id):
     with urlopen(f"http://{master}:8080/", timeout=REQUEST_S_MAX) as response:
         page = response.read().decode()
     for form in re.findall(r'<form[^>]*"app/kill/".*?</form>', page, re.DOTALL):
-        inputs = [dict(re.findall(r'(\w+)="([^"]*)"', one)) for one in form.split("<input")[1:]]
-        fields = {one["name"]: one["value"] for one in inputs if "name" in one}
+        inputs = [dict(re.findall(r'(\w+)="([^"]*)"', tag)) for tag in form.split("<input")[1:]]
+        fields = {
+            attributes["name"]: attributes["value"] for attributes in inputs if "name" in attributes
+        }
         if fields["id"] != own_id:
             body = urlencode(fields).encode()
             urlopen(f"http://{master}:8080/app/kill/", body, REQUEST_S_MAX).close()

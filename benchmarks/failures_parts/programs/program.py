@@ -31,7 +31,7 @@ Pairs = list[tuple[int, int]]
 
 
 class Start(NamedTuple):
-    """The start of a task or of the program, at a time of the monotonic clock."""
+    """A record of when a task or the program started, by the monotonic clock, and where."""
 
     at: float
     machine: str
@@ -84,7 +84,7 @@ def run_jobs(run_job: Callable[[int, int], Iterable[tuple[int, int]]]) -> list[s
 
 
 def compute_expected_rows() -> list[str]:
-    """Return the exact result, without any system."""
+    """Compute the correct result in plain Python, without any of the systems."""
 
     def run_job(job: int, seed: int) -> Pairs:
         outputs = [dict(compute_pairs(seed, task)) for task in range(TASKS)]

@@ -1,4 +1,7 @@
-"""Dask, whose scheduler keeps no state on disk: a supervisor starts a new one."""
+"""Sets up Dask for the failure benchmark.
+
+Dask's scheduler keeps no state on disk, so a supervisor replaces it with a new, empty scheduler.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ SETTINGS = {
 
 
 class Dask(System):
-    """The scheduler is on the first machine, and the program on the second."""
+    """A Dask cluster with the scheduler on the first machine, and the program on the second."""
 
     SERVICES = ("a supervisor", "shared storage")
 

@@ -1,4 +1,4 @@
-"""peerdisco as the README sets it up, with default settings and no loop around the program."""
+"""Sets up peerdisco as the README does, with default settings and no retry loop for the program."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ JOIN_AFTER_S = 30.0
 
 
 class Peerdisco(System):
-    """Three nodes. The user starts the program with `peerdisco run` from another machine."""
+    """A cluster of three nodes, whose user calls `peerdisco run` from a fourth machine."""
 
     def start(self, machines: Sequence[Machine]) -> Service:
         first = self._start_node(machines[0], ["--http", "0.0.0.0:8989"])

@@ -1,4 +1,7 @@
-"""Ray with its head's state in Redis, and a supervisor that starts a new head, as KubeRay does."""
+"""Sets up Ray with its head's state in Redis, and a supervisor that replaces the head.
+
+KubeRay does the same.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,10 @@ SETTINGS = {
 
 
 class Ray(System):
-    """The head is on the first machine beside a worker node, and the program on the second."""
+    """A Ray cluster with the head on the first machine, and the program on the second.
+
+    Every machine, including the first, also runs a worker node.
+    """
 
     SERVICES = ("Redis", "a supervisor", "shared storage")
 

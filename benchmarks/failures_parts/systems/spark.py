@@ -1,4 +1,4 @@
-"""Spark standalone with two masters, of which ZooKeeper elects one."""
+"""Sets up Spark standalone with two masters, of which ZooKeeper elects one as the leader."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from failures_parts.system import FLOATING, System
 ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
 MASTERS = "spark://" + ",".join(f"{address}:7077" for address in FLOATING)
 JAVA_OPTIONS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData"
-"""These let ten virtual machines start quickly on few cores."""
+"""Options that let ten JVMs start quickly on a few cores."""
 SETTINGS = {
     "spark.deploy.recoveryMode": "ZOOKEEPER",
     "spark.worker.timeout": TIMEOUT_S,
@@ -22,12 +22,12 @@ SETTINGS = {
     "spark.network.timeoutInterval": "1s",
     "spark.executor.heartbeatInterval": "1s",
     "spark.shuffle.io.maxRetries": 0,
-    # These would inherit the short timeout, which a virtual machine that is starting can exceed.
+    # These would inherit the short timeout, which a JVM that is starting can exceed.
     "spark.rpc.askTimeout": "30s",
     "spark.rpc.lookupTimeout": "30s",
     "spark.rpc.io.connectionTimeout": "30s",
     "spark.rpc.io.connectionCreationTimeout": f"{TIMEOUT_S}s",
-    # No number of faults makes it give up.
+    # Never give up, however many faults there are.
     "spark.task.maxFailures": 1000,
     "spark.stage.maxConsecutiveAttempts": 1000,
     "spark.deploy.maxExecutorRetries": -1,
@@ -39,7 +39,10 @@ SETTINGS = {
 
 
 class Spark(System):
-    """The active master is on the first machine. The standby and the program are on the second."""
+    """A Spark cluster with the active master on the first machine.
+
+    The standby master and the program run on the second machine.
+    """
 
     SERVICES = ("ZooKeeper", "a supervisor", "shared storage")
 

@@ -1,4 +1,7 @@
-"""Dask's distributed scheduler, with two processes. Its guide says to put tiny calls into a bag."""
+"""The function workloads on Dask's distributed scheduler, with two worker processes.
+
+Tiny calls use a bag, as Dask's guide recommends.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ PARTITIONS = 100
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     items = Items(data)
     with dask_cluster() as client:
 

@@ -1,4 +1,4 @@
-"""joblib with its own local processes. It has no `submit`."""
+"""The function workloads on joblib's local processes, except `submit`, which joblib lacks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from joblib import Parallel, delayed
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     items, run = Items(data), Parallel(SLOTS)
     run(map(delayed(compute), range(SLOTS)))  # starts its processes
 

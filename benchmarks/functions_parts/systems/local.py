@@ -1,4 +1,4 @@
-"""A `ProcessPoolExecutor`, whose results the others must have."""
+"""The function workloads on a `ProcessPoolExecutor`, whose results are taken as correct."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from functions_parts.calls import SLOTS, Items, compute, nothing, sum_part, summ
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     items = Items(data)
     with ProcessPoolExecutor(SLOTS) as pool:
         list(pool.map(compute, range(SLOTS)))  # starts its processes

@@ -1,4 +1,4 @@
-"""Three daemons on this machine."""
+"""The function workloads on three peerdisco daemons on this machine."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import peerdisco
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     items = Items(data)
     with peerdisco_cluster("--slots", "1") as nodes:
         peer = ",".join(node.http for node in nodes)

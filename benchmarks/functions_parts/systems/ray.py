@@ -1,4 +1,7 @@
-"""Ray, with two processors on this machine. Its guide says to batch tiny calls by hand."""
+"""The function workloads on Ray, with two processors on this machine.
+
+Tiny calls are batched by hand, as Ray's guide recommends.
+"""
 
 from __future__ import annotations
 
@@ -21,23 +24,27 @@ BATCH = 1000
 def session(
     data: Path, cluster: Callable[[int], Any] = ray_cluster
 ) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     items = Items(data)
-    one, slow, part = map(ray.remote, (nothing, compute, sum_part))
-    many = ray.remote(lambda batch: [nothing(item) for item in batch])
+    remote_nothing, remote_sweep, remote_part = map(ray.remote, (nothing, compute, sum_part))
+    remote_batch = ray.remote(lambda batch: [nothing(item) for item in batch])
 
     def tiny() -> list[int]:
         batches = [items.tiny[start : start + BATCH] for start in items.tiny[::BATCH]]
-        return summary(chain.from_iterable(ray.get([many.remote(batch) for batch in batches])))
+        return summary(
+            chain.from_iterable(ray.get([remote_batch.remote(batch) for batch in batches]))
+        )
 
     def shared() -> list[int]:
         array = ray.put(items.array())
-        return summary(ray.get([part.remote(array, number) for number in items.shared]))
+        return summary(ray.get([remote_part.remote(array, number) for number in items.shared]))
 
     with cluster(STORE_BYTES):
         yield {
             "tiny": tiny,
-            "submit": lambda: summary(ray.get([one.remote(item) for item in items.submit])),
-            "sweep": lambda: summary(ray.get([slow.remote(item) for item in items.sweep])),
+            "submit": lambda: summary(
+                ray.get([remote_nothing.remote(item) for item in items.submit])
+            ),
+            "sweep": lambda: summary(ray.get([remote_sweep.remote(item) for item in items.sweep])),
             "shared": shared,
         }

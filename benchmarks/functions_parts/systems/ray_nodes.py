@@ -1,4 +1,7 @@
-"""Ray as three nodes on this machine, which get a shared value as peerdisco's do: each its copy."""
+"""The function workloads on three Ray nodes, so that each node needs a copy of a shared value.
+
+This matches peerdisco, whose three nodes also receive a copy each.
+"""
 
 from functools import partial
 

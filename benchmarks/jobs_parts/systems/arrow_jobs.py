@@ -1,4 +1,4 @@
-"""Jobs on whole tables in Parquet, whose functions use pyarrow."""
+"""The table workloads as peerdisco jobs that process Parquet files with pyarrow."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from peerdisco import Columns
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     with table_jobs(data, table_in) as run:
         yield {
             "groupby": lambda: checks(run("orders", map=by_customer, reduce=add_up)),
@@ -27,34 +27,34 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 def checks(sums: pa.Table) -> dict[str, int]:
-    """A few numbers that distinguish sums by customer."""
+    """Return the row count and a checksum of the totals by customer, for comparing results."""
     weighted = pc.sum(pc.multiply(sums["customer"], sums["amount"]))
     return {"customers": sums.num_rows, "checksum": weighted.as_py()}
 
 
 def countries(parts: pa.Table) -> dict[str, int]:
-    """The sums of all partitions by country, of which there are few."""
+    """Add up the partial totals of all partitions, and return the total for each country."""
     country, amount = sums(parts, "country").to_pydict().values()
     return dict(zip(country, amount, strict=True))
 
 
 def table_in(file: BinaryIO, size: int, url: str, params: Any) -> Iterator[pa.Table]:
-    """The content of a file as one table."""
+    """Read a Parquet file, and yield it as one Arrow table."""
     yield parquet.ParquetFile(file).read(use_threads=False)
 
 
 def by_customer(orders: Any, params: Any) -> Iterator[Columns]:
-    """What the customers have paid, as far as it is in one file."""
+    """Yield the total amount per customer in one file, partitioned by customer."""
     yield Columns(sums(orders, "customer"), "customer")
 
 
 def add_up(records: Any, params: Any) -> Iterator[Columns]:
-    """What they have paid."""
+    """Add up the partial totals of each customer in one partition."""
     yield Columns(sums(records.to_arrow(), "customer"))
 
 
 def by_table(table: Any, params: Any) -> Iterator[Columns]:
-    """Both tables by the customer; the orders are added up first, so that less travels."""
+    """Partition either table by customer. Orders are aggregated first, to shrink the shuffle."""
     if "amount" in table.schema.names:
         yield Columns(sums(table, "customer"), "customer", "orders")
     else:
@@ -62,13 +62,13 @@ def by_table(table: Any, params: Any) -> Iterator[Columns]:
 
 
 def join(records: Any, params: Any) -> Iterator[Columns]:
-    """What each country has paid, as far as its customers are in one partition."""
+    """Join one partition's orders with its customers, and yield the total for each country."""
     orders, customers = records.to_arrow("orders"), records.to_arrow("customers")
     joined = orders.join(customers, "customer", join_type="inner", use_threads=False)
     yield Columns(sums(joined, "country"))
 
 
 def sums(orders: pa.Table, key: str) -> pa.Table:
-    """The revenue of each key's orders."""
+    """Return the total amount of the orders for each value of the column `key`."""
     groups = orders.group_by(key, use_threads=False)
     return groups.aggregate([("amount", "sum")]).rename_columns([key, "amount"])

@@ -1,7 +1,7 @@
-"""Dask's distributed scheduler, with two processes on this machine.
+"""The job workloads on Dask's distributed scheduler, with two processes on this machine.
 
-Parts and results travel pickled: Dask's own serialization of large lists and dicts takes ten times
-as long.
+Partitions and results are pickled explicitly, because Dask's own serialization of large lists and
+dicts takes ten times as long.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from jobs_parts.task_graphs import PARTS, works
 
 
 class _Dask:
-    """A `task_graphs.Graph` on Dask."""
+    """Implements `task_graphs.Graph` with Dask futures."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -34,7 +34,7 @@ class _Dask:
         return [self._client.submit(getitem, packed, part, pure=False) for part in range(PARTS)]
 
     def results(self, references: Sequence[Any]) -> list[Any]:
-        packed = [self._client.submit(pickle.dumps, one, 5) for one in references]
+        packed = [self._client.submit(pickle.dumps, future, 5) for future in references]
         return list(map(pickle.loads, self._client.gather(packed)))
 
 
@@ -43,11 +43,13 @@ def _packed(function: Callable[..., Any], *arguments: Any) -> list[bytes]:
 
 
 def _unpacked(function: Callable[..., Any], *arguments: Any) -> Any:
-    return function(*[pickle.loads(one) if isinstance(one, bytes) else one for one in arguments])
+    return function(
+        *[pickle.loads(value) if isinstance(value, bytes) else value for value in arguments]
+    )
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     with tempfile.TemporaryDirectory() as directory, dask_cluster() as client:
         yield works(_Dask(client), data, Path(directory))

@@ -1,4 +1,4 @@
-"""A plain loop in one process, which no framework for Python functions can beat on one core."""
+"""The job workloads as plain loops in one process, which no Python framework can beat on a core."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from jobs_parts.programs import ROUNDS, gathered, hits, link, ranked, read_all, 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def wordcount() -> dict[str, int]:
         counts: dict[str, int] = {}

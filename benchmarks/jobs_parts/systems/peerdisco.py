@@ -1,4 +1,4 @@
-"""Three daemons on this machine, with the inputs in their storage."""
+"""The job workloads on three peerdisco daemons on this machine, with the inputs stored in tags."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Links = dict[int, list[int]]
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     with peerdisco_cluster() as nodes:
         peers = ",".join(node.http for node in nodes)
         storage = DDFS(peers)
@@ -36,7 +36,10 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 @contextmanager
 def table_jobs(data: Path, reader: Callable[..., Any]) -> Iterator[Callable[..., Any]]:
-    """Yields what runs a job over some of the stored tables; its result is an Arrow table."""
+    """Start a cluster, store the tables, and yield a function that runs a job over them.
+
+    That function takes the names of the tables, and returns the job's result as an Arrow table.
+    """
     with peerdisco_cluster() as nodes:
         peers = ",".join(node.http for node in nodes)
         for name in ("orders", "customers"):
@@ -83,8 +86,8 @@ def _works(peers: str, data: Path) -> Mapping[str, Work]:
         rounds = [("group_label", Stage(process=step, combine=True)) for step in steps]
         job = run("links", pipeline=[("split", Stage(process=_cut)), *rounds], temporary=True)
         ranks: dict[int, float] = {}
-        for _, some in job.result():
-            ranks.update(some)
+        for _, part_ranks in job.result():
+            ranks.update(part_ranks)
         job.purge()
         return ranks
 

@@ -1,4 +1,4 @@
-"""polars alone, on tables in Parquet."""
+"""The table workloads on polars alone, which reads the Parquet files directly."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from common_parts.session import Work
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     orders, customers = (pl.scan_parquet(data / name) for name in ("orders", "customers"))
 
     def groupby() -> dict[str, int]:
@@ -26,16 +26,16 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 def sums(orders: pl.LazyFrame, key: str) -> pl.LazyFrame:
-    """The revenue of each key's orders."""
+    """Return the total amount of the orders for each value of the column `key`."""
     return orders.group_by(key).agg(pl.col("amount").sum())
 
 
 def checks(sums: pl.DataFrame) -> dict[str, int]:
-    """A few numbers that distinguish sums by customer."""
+    """Return the row count and a checksum of the totals by customer, for comparing results."""
     weighted = (pl.col("customer") * pl.col("amount")).sum()
     return {"customers": len(sums), "checksum": sums.select(weighted).item()}
 
 
 def countries(sums: pl.DataFrame) -> dict[str, int]:
-    """Sums by country, of which there are few."""
+    """Convert the small table of totals by country into a dict."""
     return dict(sums.iter_rows())

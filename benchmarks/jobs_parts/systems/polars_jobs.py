@@ -1,4 +1,4 @@
-"""Jobs on whole tables in Parquet, whose functions use polars."""
+"""The table workloads as peerdisco jobs that process Parquet files with polars."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from peerdisco import Columns
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     with table_jobs(data, table_in) as run:
 
         def groupby() -> dict[str, int]:
@@ -31,22 +31,22 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 def table_in(file: BinaryIO, size: int, url: str, params: Any) -> Iterator[pl.LazyFrame]:
-    """The content of a file as one table, which is read when it is needed."""
+    """Yield a Parquet file as one lazy polars frame."""
     yield pl.scan_parquet(file)
 
 
 def by_customer(orders: pl.LazyFrame, params: Any) -> Iterator[Columns]:
-    """What the customers have paid, as far as it is in one file."""
+    """Yield the total amount per customer in one file, partitioned by customer."""
     yield Columns(sums(orders, "customer").collect(engine="streaming"), "customer")
 
 
 def add_up(records: Any, params: Any) -> Iterator[Columns]:
-    """What they have paid."""
+    """Add up the partial totals of each customer in one partition."""
     yield Columns(sums(pl.LazyFrame(records.to_arrow()), "customer").collect())
 
 
 def by_table(table: pl.LazyFrame, params: Any) -> Iterator[Columns]:
-    """Both tables by the customer; the orders are added up first, so that less travels."""
+    """Partition either table by customer. Orders are aggregated first, to shrink the shuffle."""
     if "amount" in table.collect_schema():
         yield Columns(sums(table, "customer").collect(engine="streaming"), "customer", "orders")
     else:
@@ -54,6 +54,6 @@ def by_table(table: pl.LazyFrame, params: Any) -> Iterator[Columns]:
 
 
 def join(records: Any, params: Any) -> Iterator[Columns]:
-    """What each country has paid, as far as its customers are in one partition."""
+    """Join one partition's orders with its customers, and yield the total for each country."""
     orders, customers = (pl.LazyFrame(records.to_arrow(name)) for name in ("orders", "customers"))
     yield Columns(sums(orders.join(customers, on="customer"), "country").collect())

@@ -1,4 +1,4 @@
-"""Ray, with two processors on this machine."""
+"""The job workloads on Ray, with two processors on this machine."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ STORE_BYTES = 2 << 30
 
 
 class _Ray:
-    """A `task_graphs.Graph` on Ray."""
+    """Implements `task_graphs.Graph` with Ray tasks."""
 
     def __init__(self) -> None:
         self._remote = cache(lambda function, count: ray.remote(num_returns=count)(function))
@@ -36,6 +36,6 @@ class _Ray:
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     with tempfile.TemporaryDirectory() as directory, ray_cluster(STORE_BYTES):
         yield works(_Ray(), data, Path(directory))

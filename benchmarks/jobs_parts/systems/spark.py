@@ -1,4 +1,4 @@
-"""Spark's RDDs, whose operators express these workloads, with two processors on this machine."""
+"""The job workloads written with Spark's RDD operators, with two processors on this machine."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PARTS = 4
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     with tempfile.TemporaryDirectory() as directory, spark_cluster() as context:
         yield _works(context, data, Path(directory))
 
@@ -59,16 +59,16 @@ def _works(context: SparkContext, data: Path, target: Path) -> Mapping[str, Work
         links = read("links").flatMap(link).groupByKey(PARTS).mapValues(list).cache()
         ranks = links.mapValues(lambda _: 1.0)
         for _ in range(ROUNDS):
-            given = links.join(ranks, PARTS).flatMap(
+            contributions = links.join(ranks, PARTS).flatMap(
                 lambda page: [(target, page[1][1] / len(page[1][0])) for target in page[1][0]]
             )
-            sums = given.reduceByKey(add, PARTS)
+            sums = contributions.reduceByKey(add, PARTS)
             ranks = links.leftOuterJoin(sums, PARTS).mapValues(
                 lambda page: 1 - DAMPING + DAMPING * (page[1] or 0.0)
             )
-        found = dict(ranks.collect())
+        final_ranks = dict(ranks.collect())
         links.unpersist()
-        return found
+        return final_ranks
 
     return {
         "wordcount": wordcount,

@@ -1,4 +1,4 @@
-"""Three daemons on this machine, with the log in a tag."""
+"""The steps of the `reuse` benchmark on three peerdisco daemons, with the log stored in a tag."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TAG = "bench:log"
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The steps of a round, for `common_parts.session`."""
+    """Start the cluster, store the log, and yield the steps of a round by name."""
     with peerdisco_cluster() as nodes:
         peers = ",".join(node.http for node in nodes)
         storage = DDFS(peers)

@@ -1,4 +1,4 @@
-"""Three daemons of this release or of an earlier one, and the smallest works."""
+"""The minimal workloads on three peerdisco daemons, of this release or of an earlier one."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from scale_parts._works import run_job, run_tasks
 
 @contextmanager
 def session(_data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`. Each takes a count."""
+    """Start the cluster, and yield its workloads by name. Each workload takes a count."""
     with three_nodes() as nodes:
         peers = peers_of(nodes)
 

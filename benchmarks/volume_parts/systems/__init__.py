@@ -1,6 +1,6 @@
-"""The works of each system, for `common_parts.session`; `../run.py` says where their files are."""
+"""Each system's workloads for the volume benchmark. `../run.py` describes their folders."""
 
 from common_parts.trial import usually
 
 TABLE_PARTITIONS = usually(24, trial=2)
-"""Of the group-by, for systems that want to be told: one for 128 MB of Parquet."""
+"""The group-by's partitions, for systems that need a number: one per 128 MB of Parquet."""

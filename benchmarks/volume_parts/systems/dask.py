@@ -1,4 +1,4 @@
-"""Dask's DataFrames, with `split_out` as its guide advises for many groups."""
+"""The group-by on Dask DataFrame, with `split_out` as Dask's guide advises for many groups."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from volume_parts.systems import TABLE_PARTITIONS
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def table() -> None:
         groups = dd.read_parquet(data / "input").groupby("user")

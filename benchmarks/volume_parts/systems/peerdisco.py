@@ -1,4 +1,4 @@
-"""Three daemons of one slot each."""
+"""The volume workloads on three peerdisco daemons with one slot each."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ OUTPUT_TAG = "bench:output"
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
     with peerdisco_cluster("--slots", "1") as nodes:
         works = _Works(nodes, data)
         yield {name: getattr(works, name) for name in vars(_Works) if not name.startswith("_")}
 
 
 class _Works:
-    """Each method is a work. `save`, `stages` and `purge` are about the latest job."""
+    """Each public method is a workload. `save`, `stages` and `purge` act on the latest job."""
 
     def __init__(self, nodes: list[DaemonProcess], data: Path) -> None:
         self._node = nodes[0]
@@ -74,7 +74,7 @@ class _Works:
             map=readme_program.map,
             reduce=readme_program.reduce,
             partitions="auto",
-            memory="6G",  # a failure is better than a machine without memory
+            memory="6G",  # better to fail than to exhaust the machine's memory
         )
 
     def push(self) -> None:
@@ -100,7 +100,7 @@ class _Works:
         self._job.result().save(self._output / "saved.parquet", columns=PAIR)
 
     def stages(self) -> list[tuple[str, float, int]]:
-        """The name of each stage, and its tasks' CPU seconds and bytes of output."""
+        """Return each stage's name, and the total CPU seconds and output bytes of its tasks."""
         totals = []
         for number, stage in enumerate(self._job.status().stages):
             path = f"/api/v1/jobs/{quote(self._job.name)}/stages/{number}/tasks"

@@ -1,4 +1,4 @@
-"""polars alone, whose streaming engine writes one file."""
+"""The group-by on polars alone, whose streaming engine writes a single file."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from common_parts.session import Work
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def table() -> None:
         groups = pl.scan_parquet(data / "input").group_by("user")

@@ -1,4 +1,4 @@
-"""Ray Data, with its built-in aggregations and its default shuffle."""
+"""The group-by on Ray Data, with its built-in aggregations and its default shuffle."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from volume_parts.systems import TABLE_PARTITIONS
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def table() -> None:
         groups = ray.data.read_parquet(str(data / "input")).groupby("user", TABLE_PARTITIONS)

@@ -1,4 +1,7 @@
-"""Spark: DataFrames for the table, whose partitions it chooses itself, and RDDs for pairs."""
+"""The volume workloads on Spark: DataFrames for the group-by, and RDDs for the wide shuffle.
+
+Spark chooses the group-by's partitions itself.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from pyspark.sql import SparkSession, functions
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `common_parts.session`."""
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def wide(tasks: str | int) -> list[int]:
         count = int(tasks)
