@@ -98,7 +98,7 @@ class _Storm:
 
     def __init__(self, cluster: RealCluster, appends: int, seed: int) -> None:
         self._cluster = cluster
-        self._replica_sets = appends
+        self._wanted_appends = appends
         self._seed = seed
         self._draws = random.Random(seed)
         self._endured = Endured()
@@ -135,7 +135,7 @@ class _Storm:
         rest = self._cluster.rest(first=client)
         draws = random.Random(f"{self._seed}/{client}")
         number = 0
-        while self._endured.acked < self._replica_sets:
+        while self._endured.acked < self._wanted_appends:
             number += 1
             tag = self._draw_tag(draws)
             if draws.random() < READ_SHARE:
@@ -183,7 +183,7 @@ class _Storm:
         self._cluster.add()
         self._endured.faults["join"] += 1
         drained, next_change = "", time.monotonic() + DRAIN_EVERY_S
-        while self._endured.acked < self._replica_sets:
+        while self._endured.acked < self._wanted_appends:
             if time.monotonic() >= next_change:
                 next_change = time.monotonic() + DRAIN_EVERY_S
                 drained = self._change_layout(rest, drained)

@@ -25,7 +25,10 @@ ORDERS = [{"id": n, "coupon": "SPRING" if n > 15 else None} for n in range(20)]
 
 @pytest.fixture(scope="module")
 def rows():
-    return from_items(ORDERS, tasks=3).collect(single_task=False, **HERE)
+    """A result that is read like a large one, which is not kept in memory."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("peerdisco.dataset.execution.finished.KEPT_BYTES_MAX", 0)
+        return from_items(ORDERS, tasks=3).collect(single_task=False, **HERE)
 
 
 def test_other_libraries_read_a_result_as_an_arrow_stream(rows):
