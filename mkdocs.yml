@@ -111,5 +111,6 @@ nav:
       - webui/README.md
       - common/README.md
       - simulations/README.md
+      - simulations/RULES.md
   - Benchmarks: benchmarks/README.md
   - Changelog: CHANGELOG.md
