@@ -486,5 +486,5 @@ def test_the_longest_chain_runs_and_a_longer_one_is_refused():
     for _ in range(99):
         chain = chain.with_columns(n="n + 1")
     assert [{"n": 99}] == rows(chain, cache=True)
-    with pytest.raises(BadQuery, match="can have 100 steps"):
+    with pytest.raises(BadQuery, match="can have at most 100 steps"):
         chain.filter("true")
