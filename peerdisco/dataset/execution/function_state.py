@@ -118,7 +118,7 @@ class FunctionState:
         if isinstance(value, (*_CONTAINERS, dict, partial, MethodType, SimpleNamespace)):
             return True
         if isinstance(value, np.ndarray):
-            return value.nbytes <= ARRAY_BYTES_MAX
+            return bool(value.nbytes <= ARRAY_BYTES_MAX)
         if isinstance(value, FunctionType):  # A library's decorator may wrap the user's function.
             return hasattr(value, "__wrapped__") or self._is_own(value.__module__)
         return self._is_own((value if isinstance(value, type) else type(value)).__module__)
