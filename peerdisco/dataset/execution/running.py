@@ -117,7 +117,6 @@ class Run:
         is_stored = is_reused or "output" in output
         may_stay_here = not (is_stored or self._show) and may_run_here(self._peer, self._options)
         job = Job(self._name, self._peer)
-        name = unique_job_name(job.name.partition("@")[0])
         # The inline runner calls the user's functions in this block. A run records its requests.
         with nullcontext() if self._is_inline or current_run() else reused_answers():
             prepared = self._with_limits(self._prepare(query), target)
@@ -133,10 +132,11 @@ class Run:
             arguments["query_times"] = find_times(prepared) or self._query_times or None
             arguments = collect_arguments(job, arguments)
             if may_stay_here and fits_process(optimized, plan, self.cluster):
+                name = unique_job_name(job.name.partition("@")[0])
                 result = compute_here(name, arguments, plan, label)
                 if result is not None:
                     return result
-            job._submit_as(name, arguments)  # noqa: SLF001 - for internal options
+            job._submit_job(arguments)  # noqa: SLF001 - for internal options
         self._previous_job = None if self._is_inline else job
         return build_result(job, job.cluster, self._wait(job), plan, target)
 
