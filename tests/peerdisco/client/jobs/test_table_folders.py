@@ -70,7 +70,7 @@ def test_a_pushed_column_with_digits_and_text_is_text(sales, cluster):
     DDFS(cluster).push("mixed", sales)
     assert ROWS == read("tag://mixed", peer=cluster).sort_by("n").to_pylist()
     for source in (sales, "tag://mixed"):
-        with pytest.raises(BadInput, match=r"text_partitions names 'cdoe'.* have year, code"):
+        with pytest.raises(BadInput, match=r"text_partitions names 'cdoe'.* are year, code"):
             read(source, reader=partial(parquet_reader, text_partitions=["cdoe"]), peer=cluster)
 
 
