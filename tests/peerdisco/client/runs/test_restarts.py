@@ -214,7 +214,7 @@ def test_ready_made_packs_are_reattached(start, finish, cluster):
     run = finish(
         start("""
         import peerdisco.functions
-        from peerdisco.client.jobs.packing import packed
+        from peerdisco.client.jobs.packing import build_pack
         from peerdisco.client.jobs.planning import plan_job
         from peerdisco.client.names import unique_job_name
         from peerdisco.disco.core import Disco
@@ -222,7 +222,7 @@ def test_ready_made_packs_are_reattached(start, finish, cluster):
 
         cluster = peerdisco.connect()
         plan = plan_job({"input": ["raw://a"], "map": peerdisco.functions.nop_map})
-        print(cluster.submit(packed(cluster, unique_job_name("own"), plan)[0]))
+        print(cluster.submit(build_pack(cluster, unique_job_name("own"), plan)[0]))
         fields = {"prefix": "disco", "owner": "me", "worker": "w", "pipeline": [["map", "split"]]}
         fields |= {"inputs": [[0, 0, ["raw://a"]]], "save_results": False}
         print(Disco().submit(build_disco(fields, {"w": b"#!/bin/sh"}, {})))
