@@ -23,7 +23,6 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from datetime import date, time, timedelta
 from functools import partial
 from inspect import getattr_static
-from itertools import islice
 from numbers import Number
 from pathlib import PurePath
 from random import Random
@@ -38,10 +37,12 @@ from peerdisco.program.modules import is_library_module, is_on_every_node
 from peerdisco.program.per_process import Objects, PerProcess
 
 VALUES_MAX = 500
-"""The number of values that are inspected. The inspection is repeated for each slow row."""
 ITEMS_MAX = 32
-"""Only the length of a larger container is compared."""
 ARRAY_BYTES_MAX = 4096
+"""The limits on inspected values, on the items of a container, and on the size of an array.
+
+The inspection is repeated for each slow row. Larger state therefore counts as changed.
+"""
 
 _SEEDING = frozenset({"seed", "manual_seed", "set_seed", "seed_everything"})
 _GENERATORS = frozenset({"Random", "RandomState", "default_rng", "Generator"})
@@ -86,8 +87,10 @@ class FunctionState:
         waiting = deque(roots)
         visited: dict[int, object] = {}  # It keeps the objects alive, so that their IDs are unique.
         try:
-            while waiting and len(description) < VALUES_MAX:
+            while waiting:
                 value = waiting.popleft()
+                if len(description) >= VALUES_MAX or _is_too_large(value):
+                    return None
                 if isinstance(value, _SCALARS):
                     # NaN differs from itself, but a list finds the same object equal.
                     description.append(value)
@@ -118,7 +121,7 @@ class FunctionState:
         if isinstance(value, (*_CONTAINERS, dict, partial, MethodType, SimpleNamespace)):
             return True
         if isinstance(value, np.ndarray):
-            return bool(value.nbytes <= ARRAY_BYTES_MAX)
+            return True
         if isinstance(value, FunctionType):  # A library's decorator may wrap the user's function.
             return hasattr(value, "__wrapped__") or self._is_own(value.__module__)
         return self._is_own((value if isinstance(value, type) else type(value)).__module__)
@@ -132,12 +135,12 @@ class FunctionState:
 
     def _open(self, value: Any) -> tuple[Hashable, Iterable[Any]]:
         """Return a mark that describes a value itself, and the values that it refers to."""
-        if isinstance(value, dict) and len(value) <= ITEMS_MAX:
+        if isinstance(value, dict):
             # An entry that holds a library's object is a cache, such as that of a loaded model.
             entries = [entry for entry in value.items() if not self._is_library_object(entry[1])]
             return len(entries), [part for entry in entries for part in entry]
-        if isinstance(value, (*_CONTAINERS, dict)):
-            return len(value), list(islice(value, ITEMS_MAX)) if len(value) <= ITEMS_MAX else ()
+        if isinstance(value, _CONTAINERS):
+            return len(value), list(value)
         if isinstance(value, np.ndarray):
             return value.tobytes(), ()
         if isinstance(value, partial):
@@ -168,6 +171,12 @@ class FunctionState:
                 yield from map(vars(value).get, code_names(function))
             else:
                 yield value
+
+
+def _is_too_large(value: object) -> bool:
+    if isinstance(value, np.ndarray):
+        return bool(value.nbytes > ARRAY_BYTES_MAX)
+    return isinstance(value, (*_CONTAINERS, dict)) and len(value) > ITEMS_MAX
 
 
 def _is_generator(value: object) -> bool:

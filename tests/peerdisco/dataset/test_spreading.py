@@ -208,6 +208,8 @@ STATEFUL = {
     "a closure variable": with_a_total,
     "the first row": with_a_first_row,
     "a partial": lambda: partial(count_in, Counter({0: 0, 1: 0})),
+    "a large dictionary": lambda: partial(count_in, dict.fromkeys(range(100), 0)),
+    "a large list": lambda: partial(count_in, [0] * 100),
     "an attribute": Numbering,
     "a method": lambda: Numbering().__call__,
     "an iterator": lambda: lambda _, numbers=itertools.count(): next(numbers),  # noqa: B008
