@@ -149,6 +149,7 @@ class SpreadCallee(Callee):
         hides_delay = (in_flight - 1) * pace.seconds >= DELAY_S
         if is_bottleneck and pace.is_slow and is_enough and hides_delay:
             pace.size = measure(self._argument(batch)) + measure(value)
+            pace.state_size = self._state.size
             self._is_movable = not (self._ties.exist() or self._state.has_changed())
             self._window_s = min(2 * self._window_s, spreading.PAUSE_S_MAX)
             if pace.is_slow and self._is_movable:

@@ -122,11 +122,15 @@ class TaskTies:
 
 @dataclass
 class Pace:
-    """The time that the calls for some rows took, and the pickled size of rows and results."""
+    """The time that the calls for some rows took, and the pickled size of rows and results.
+
+    `state_size` is the size of the functions' state, which is compared again for each row.
+    """
 
     rows: float = 0
     seconds: float = 0.0
     size: float = 0
+    state_size: int = 0
 
     def add(self, seconds: float, size: float) -> None:
         kept = 1 if self.rows < RECENT_ROWS else 1 / 2
@@ -136,7 +140,8 @@ class Pace:
 
     @property
     def is_slow(self) -> bool:
-        return bool(self.rows) and self.seconds >= self.rows * ROW_S_MIN + self.size / BYTES_PER_S
+        pickled = self.size + self.rows * self.state_size
+        return bool(self.rows) and self.seconds >= self.rows * ROW_S_MIN + pickled / BYTES_PER_S
 
     def count_rows(self, seconds: float) -> int:
         """Return how many rows take that long, or as many as may be read ahead."""
@@ -213,7 +218,7 @@ class SpreadCalls:
             yield self._chain.apply(quick, self._reject)
             if self._is_read:
                 return
-            pace = Pace()
+            pace = Pace(state_size=self._state.size)
             yield self._run_trial(rows, pace)
             self._window_s = min(2 * self._window_s, PAUSE_S_MAX)
             if pace.is_slow and self._is_movable:

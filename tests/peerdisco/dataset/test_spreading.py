@@ -1,12 +1,24 @@
 """Nothing that a query returns or reports depends on where its row functions are called."""
 
 import itertools
+import json
+import logging
+import os
 import random
+import re
+import sqlite3
+import sys
 import threading
+import time
 import traceback
+import uuid
+from abc import ABC
 from collections import Counter, UserList
 from contextlib import nullcontext
-from functools import partial
+from dataclasses import dataclass
+from functools import cache, partial
+from http import HTTPStatus
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -15,13 +27,22 @@ pytest.importorskip("duckdb")
 
 from peerdisco import BadQuery, from_items, increment_counter, per_process, read
 from peerdisco.dataset.execution import spreading
+from peerdisco.dataset.execution.function_state import STATE_BYTES_MAX
 from peerdisco.functions import Task
 from tests.differential.spreading import eager_spreading
 
 INLINE = {"runner": "inline"}
 ROWS = 60
-CALLS = UserList()
-"""As an object of a library, this list does not count as the state of a function."""
+
+
+class UnseenList(list):
+    """A list whose pickle is empty, so that it does not count as the state of a function."""
+
+    def __reduce_ex__(self, _):
+        return list, ()
+
+
+CALLS = UnseenList()
 
 
 @pytest.fixture
@@ -197,7 +218,76 @@ class Drawing:
         return self.generator.random()
 
 
+def with_a_frame():
+    totals = pytest.importorskip("pandas").DataFrame({"total": [0]})
+
+    def add(row):
+        totals.loc[0, "total"] += row["n"]
+        return int(totals.loc[0, "total"])
+
+    return add
+
+
+def with_a_database():
+    database = sqlite3.connect(":memory:")
+    database.execute("create table seen (n)")
+    return lambda row: database.execute("insert into seen values (?)", [row["n"]]).lastrowid
+
+
+def with_a_library_object_from_the_first_row():
+    state = {}
+    return lambda row: state.setdefault("first", UserList([row["n"]]))[0]
+
+
+def with_a_cached_list():
+    @cache
+    def seen():
+        return []
+
+    return lambda row: seen().append(row) or len(seen())
+
+
+def with_a_seeding_helper():
+    with_a_seed()
+    return lambda _: random.random()
+
+
+class Forgetful(Numbering):
+    def __getstate__(self):
+        return {}
+
+
+class Salted:
+    def __init__(self):
+        self.salt = uuid.uuid4().hex
+
+    def __call__(self, _):
+        return len(self.salt)
+
+
+def count_in_a_module(_):
+    from tests.peerdisco.dataset import test_spreading
+
+    test_spreading.Numbering.total = getattr(test_spreading.Numbering, "total", 0) + 1
+    return 0
+
+
+def append_to(items):
+    return lambda row, append=items.append: append(row["n"]) or 0
+
+
 STATEFUL = {
+    "a data frame": with_a_frame,
+    "a database for each process": lambda: per_process(with_a_database),
+    "a library's list": lambda: partial(count_in, UserList([0, 0])),
+    "a library's object from the first row": with_a_library_object_from_the_first_row,
+    "a cached list": with_a_cached_list,
+    "a helper that seeds": lambda: per_process(with_a_seeding_helper),
+    "a random value for each process": lambda: per_process(Salted),
+    "an attribute that is not pickled": Forgetful,
+    "a module that the function imports": lambda: count_in_a_module,
+    "a built-in method": lambda: append_to([]),
+    "too much to compare": lambda: lambda _, table=bytes(STATE_BYTES_MAX + 1): len(table),
     "an attribute for each process": lambda: per_process(Numbering),
     "a first row for each process": lambda: per_process(with_a_first_row),
     "an object within a function": lambda: lambda row, number=per_process(Numbering): number(row),  # noqa: B008
@@ -226,17 +316,64 @@ def test_a_function_with_state_stays_in_its_task(numbers, name):
     assert not sent
 
 
-def test_a_function_that_loads_a_model_has_no_state(numbers):
-    models = {}
+@dataclass
+class Settings(ABC):  # noqa: B024
+    factor: int = 1
 
-    def predict(row):
-        if "model" not in models:
-            models["model"] = threading.Lock()
-        return row["n"]
+    @property
+    def double(self):
+        return 2 * self.factor
 
+
+CONSTANTS = {
+    "a lookup table": lambda: {str(number): number for number in range(10_000)},
+    "a data frame": lambda: pytest.importorskip("pandas").DataFrame({"a": range(100), "b": "x"}),
+    "an array": lambda: pytest.importorskip("numpy").ones((100, 100), order="F"),
+    "a pattern": lambda: re.compile("a+"),
+    "a logger": logging.getLogger,
+    "a lock": threading.Lock,
+    "a library's enum": lambda: HTTPStatus.OK,
+    "a library's functions": lambda: (
+        json.dumps,
+        len,
+        time.sleep,
+        os.environ.get,
+        Path("x").exists,
+    ),
+    "a dataclass": Settings,
+}
+
+
+@pytest.mark.parametrize("name", CONSTANTS)
+def test_a_function_that_only_reads_its_variables_is_spread(numbers, name):
+    constant = CONSTANTS[name]()
+    query = numbers.map(lambda row: repr(constant) and row["n"])
     with eager_spreading() as sent:
-        assert list(numbers.map(predict).collect(**INLINE)) == list(range(ROWS))
+        assert list(query.collect(**INLINE)) == list(range(ROWS))
+    assert len(sent) == ROWS - 2
+
+
+def test_a_function_that_prints_is_spread(numbers):
+    query = numbers.map(per_process(lambda: partial(print, file=sys.stderr)))
+    with eager_spreading() as sent:
+        assert len(query.collect(**INLINE)) == ROWS
     assert sent
+
+
+def test_a_package_that_seeds_when_it_is_imported_stays_in_its_task(numbers, tmp_path, monkeypatch):
+    source = "import random\nrandom.seed(1)\ndef draw(row):\n    return random.random()\n"
+    (tmp_path / "seeded_at_import.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(sys.modules, "seeded_at_import", None)
+    del sys.modules["seeded_at_import"]  # The fixture now removes the module afterwards.
+    with eager_spreading() as sent:
+        assert len(numbers.map(import_module("seeded_at_import").draw).collect(**INLINE)) == ROWS
+    assert not sent
+
+
+def test_comparing_large_state_counts_as_the_cost_of_moving_a_row():
+    assert spreading.Pace(rows=10, seconds=0.1).is_slow
+    assert not spreading.Pace(rows=10, seconds=0.1, state_size=STATE_BYTES_MAX).is_slow
 
 
 def test_an_unchanged_object_for_each_process_has_no_state(numbers):
@@ -272,7 +409,7 @@ def test_a_late_question_about_the_task_is_answered_by_the_task(numbers):
     ],
 )
 def test_only_calls_that_are_slow_and_many_are_spread(numbers, seconds, first_sent):
-    now = UserList([0.0])
+    now = UnseenList([0.0])
     names = ("WINDOW_S", "ROW_S_MIN", "START_S")
     usual = {name: getattr(spreading, name) for name in names}
 
