@@ -370,7 +370,7 @@ def check_blocks(blocks: Sequence[Block]) -> None:
                 f"a block needs either a URL or at most {BLOCK_LOGGED_BYTES_MAX} bytes of data"
             )
         if not all(map(_BLOB_URL.fullmatch, block.urls)):
-            raise BadPack("the URLs of a block must be those of blobs")
+            raise BadPack("the URLs of a block must refer to blobs")
 
 
 def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:

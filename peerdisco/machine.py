@@ -244,7 +244,7 @@ StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
 def no_exporter(memory_bytes_max: int) -> AbstractAsyncContextManager[Exporter]:
     """Always raise OSError, on a machine that cannot start processes for previews or downloads."""
     del memory_bytes_max
-    raise OSError("this node makes no previews and downloads")
+    raise OSError("this node does not serve previews or downloads")
 
 
 class Installation(Protocol):
@@ -365,7 +365,7 @@ class Environments(Protocol):
 class NoEnvironments:
     """An `Environments` that builds nothing, and refuses every request with `reason`."""
 
-    def __init__(self, reason: str = "this node builds no environments") -> None:
+    def __init__(self, reason: str = "this node does not build environments") -> None:
         self._reason = reason
 
     async def run(self) -> None:

@@ -15,7 +15,7 @@ def reason_of(error: BaseException) -> str:
     """
     cause = getattr(error, "os_error", error)
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return f"the certificate there is not accepted: {cause.verify_message.rstrip('.')}"
+        return f"the server's certificate is not accepted: {cause.verify_message.rstrip('.')}"
     # TLS and DNS errors have their own error numbers: OpenSSL's 1 would be read as EPERM.
     if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError | socket.gaierror):
         number = cause.errno or 0

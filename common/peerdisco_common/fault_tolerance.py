@@ -57,7 +57,7 @@ def _caution(name: str, members: Sequence[MemberView]) -> str:
         return ""
     return (
         f"{name} sees no majority: only {alive} of {len(states)} nodes. If the network is split, "
-        f"the others are running, and see it the other way round. Check that on their machines "
+        "the other nodes are still running, and consider these nodes down. Check their machines "
         "before you remove, give up or recover anything."
     )
 

@@ -88,13 +88,13 @@ ROWS_HINTS = {
     "fetchall to_dicts to_list to_pylist": "use list(rows)",
 }
 ARGUMENT_HINTS = {
-    "columns labels axis subset by": "pass the names of the columns by themselves",
-    "frac weights": "pass the share by itself, as in sample(0.1) or split(0.8, 0.2)",
+    "columns labels axis subset by": "pass the column names as positional arguments",
+    "frac weights": "pass the fraction by position, as in sample(0.1) or split(0.8, 0.2)",
     "n": 'for a number of rows, use sort("random()").limit(n)',
     "random_state": "use seed=",
-    "ascending": 'the direction is SQL, as in sort("x desc")',
-    "suffixes lsuffix rsuffix": 'use suffix="_r", which is for the other side',
-    "inplace": "a dataset never changes: use the one that is returned",
+    "ascending": 'write the direction in SQL, as in sort("x desc")',
+    "suffixes lsuffix rsuffix": 'use suffix="_r", which applies to the right side',
+    "inplace": "a dataset never changes: use the new dataset that the method returns",
 }
 """Hints for other libraries' arguments. Lookups ignore underscores and letter case."""
 

@@ -68,7 +68,9 @@ def constants_to_sql(results: Mapping[str, Any]) -> dict[str, str | Sql]:
     expressions = {}
     for name, definition in results.items():
         if callable(definition):
-            raise TypeError(f"{name}= takes SQL, such as 'price * 2'; a function goes to map")
+            raise TypeError(
+                f"{name}= takes SQL, such as 'price * 2'; to use a Python function, call map"
+            )
         value = definition.item() if isinstance(definition, np.number | np.bool_) else definition
         is_constant = value is None or isinstance(value, _CONSTANTS)
         expressions[name] = Sql("$constant", {"constant": value}) if is_constant else value
@@ -106,8 +108,8 @@ def build_samples(rows: Node, fractions: Sequence[float], seed: int | None) -> l
     for fraction in fractions:
         if not (isinstance(fraction, Real) and 0 <= float(fraction) <= 1):
             raise ValueError(
-                f"a share of the rows is from 0 to 1; got {fraction!r:.100}. For a number of rows, "
-                'use sort("random()").limit(n)'
+                f"the fraction of rows must be from 0 to 1; got {fraction!r:.100}. For a number "
+                'of rows, use sort("random()").limit(n)'
             )
     if seed is None:
         # The query tells apart the seeds that a restarted run requests in several threads.
@@ -132,10 +134,10 @@ def build_join(
     if how not in JOINS:
         raise BadQuery(f"unknown how={how!r:.100}: use one of {', '.join(JOINS)}")
     if broadcast and how == "full":
-        raise BadQuery("a full join cannot broadcast: no task would know what has no partner")
+        raise BadQuery("a full join cannot broadcast: no task could tell which rows have no match")
     if not isinstance(suffix, str):
         raise TypeError(
-            f"suffix is one text, for the right side, such as '_r'; got {suffix!r:.100}"
+            f"suffix must be one string for the right side, such as '_r'; got {suffix!r:.100}"
         )
     if how == "cross" and (on or asof):
         raise BadQuery("a cross join pairs all rows: leave out either how=, or on= and asof=")
@@ -143,7 +145,10 @@ def build_join(
         raise TypeError("join needs at least one column as on=, or where=, asof= or how='cross'")
     condition = None if where is None else expression(where)
     if condition and (condition.is_random or condition.unnests):
-        raise BadQuery(f"cannot join where {condition.shown}: use random() and unnest() before")
+        raise BadQuery(
+            f"cannot join where {condition.shown}: compute random() and unnest() in a step before "
+            "the join"
+        )
     return Join(
         keys=_key_columns("on", on) if on else ((), ()),
         how="inner" if how == "cross" else how,
@@ -168,11 +173,11 @@ def _asof_columns(
 ) -> tuple[str, str]:
     left, right = _key_columns("asof", asof)
     if len(left) > 1 or how not in ("inner", "left"):
-        raise BadQuery("asof= names one column, in an inner or a left join")
+        raise BadQuery("asof= names one column, and works only in an inner or a left join")
     if has_condition:
         raise BadQuery(
-            "with asof=, where= could hold before or after the latest row is chosen: filter the "
-            "other side before the join, or the result after it"
+            "with asof=, where= is ambiguous, because it could apply before or after the latest "
+            "row is chosen: filter the other side before the join, or the result after it"
         )
     return left[0], right[0]
 
@@ -182,7 +187,10 @@ def pair_keys(on: object, left_on: Names | None, right_on: Names | None) -> dict
     left = flatten_arguments([left_on or []])
     right = flatten_arguments([right_on or []])
     if on is not None or len(left) != len(right) or len(set(left)) != len(left):
-        raise TypeError("join takes either on=, or as many different left_on as right_on columns")
+        raise TypeError(
+            "join takes either on=, or left_on and right_on with the same number of distinct "
+            "columns"
+        )
     return dict(zip(left, right, strict=True))
 
 

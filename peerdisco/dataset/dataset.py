@@ -173,7 +173,10 @@ class Dataset(DatasetActions):
         if callable(condition):
             return self._add_function(RowFunction("filter", condition), self._node, None, resources)
         if resources:
-            raise TypeError(f"only a function takes {min(resources)}=; values go into sql(...)")
+            raise TypeError(
+                f"only a Python function takes {min(resources)}=. To pass values to a SQL "
+                "condition, use sql(...)"
+            )
         return Dataset(plan_filter(check_depth(self._table), condition), self._peer)
 
     def select(self, /, *names: Names, **columns: Result) -> Dataset:
@@ -351,7 +354,9 @@ class Dataset(DatasetActions):
         fractions = flatten_arguments(fractions)
         total = float(sum(fractions))
         if not math.isclose(total, 1):
-            raise ValueError(f"the shares must add up to 1, as in split(0.8, 0.2); got {total:g}")
+            raise ValueError(
+                f"the fractions must add up to 1, as in split(0.8, 0.2); got {total:g}"
+            )
         return tuple(map(self._apply_sample, build_samples(self._node, fractions, seed)))
 
     def repartition(self, tasks: int) -> Dataset:
@@ -708,7 +713,7 @@ class Dataset(DatasetActions):
             for limits in (node.limits for node in walk(self._node)):
                 if limits and not limits.remember:
                     raise BadQuery(
-                        f"learning the columns would call {limits.function} for every row, and "
+                        f"inferring the columns would call {limits.function} for every row, and "
                         "drop the results. Keep them with remember= or persist(), or name the "
                         "columns with schema= in the last step that has a function"
                     )
@@ -723,7 +728,7 @@ class Dataset(DatasetActions):
     def __repr__(self) -> str:
         schema = self._table.schema
         if schema is None:
-            return "<Dataset: its columns are known when it has run>"
+            return "<Dataset: its columns are unknown until it has run>"
         columns = (f"{name} {schema.field(name).type}" for name in visible_names(schema))
         return f"<Dataset: {', '.join(columns) or 'no columns'}>"
 
@@ -747,7 +752,7 @@ class Dataset(DatasetActions):
 
         def __getitem__(self, _key: object) -> NoReturn:
             raise TypeError(
-                f"a dataset takes no []: {_IN_SQL}. To count a column's values, use "
+                f"a dataset does not support []: {_IN_SQL}. To count a column's values, use "
                 'group_by("a").count(). To get rows, use head(10)'
             )
 
@@ -854,7 +859,11 @@ class Groups:
         else:
             aggregated = self._aggregate_by_hidden_keys(results)
         if split_aggregates(tuple(results.values())) is None:
-            check_unsorted(self._rows._node, "agg", "give it its own, as in first(x order by t)")
+            check_unsorted(
+                self._rows._node,
+                "agg",
+                "give the aggregate its own order, as in first(x order by t)",
+            )
         return aggregated
 
     def count(self) -> Dataset:
@@ -912,7 +921,9 @@ class Groups:
             refuse_attribute(self, name, GROUPS_HINTS, "")
 
         def __getitem__(self, _key: object) -> NoReturn:
-            raise TypeError('groups take no []: name the column in SQL, as in agg(n="sum(x)")')
+            raise TypeError(
+                'groups do not support []: name the column in SQL, as in agg(n="sum(x)")'
+            )
 
 
 def _as_dataset(table: Any) -> Dataset:

@@ -106,7 +106,7 @@ def _tables(sources: Sources, batch_rows: int) -> Iterator[Any]:
         elif form is formats.PARQUET:
             yield from parquet_tables(file, batch_rows)
         elif any(True for _ in _records([file])):
-            raise BadRecord("some tasks have yielded Columns and others pairs")
+            raise BadRecord("some tasks have yielded Columns, and others have yielded pairs")
 
 
 def parquet_tables(file: BinaryIO, batch_rows: int) -> Iterator[Any]:
@@ -152,7 +152,7 @@ def _to_pair(record: Any) -> Any:
     if isinstance(record, tuple | list):
         return tuple(map(_to_field, record))
     if not isinstance(record, str):
-        raise BadRecord(f"the record {shown(record)} is no pair, unlike the first")
+        raise BadRecord(f"the record {shown(record)} is not a pair, although the first record is")
     return record
 
 

@@ -40,7 +40,9 @@ def download(export: Export, sources: Sources, link: Link) -> None:
         _write_without_formulas(join_blocks(contents.text_blocks(export, sources)), sink)
     elif not is_table:
         if export.form or export.columns:
-            raise BadRecord("it holds no records and no Parquet: leave out `format` and `columns`")
+            raise BadRecord(
+                "it contains neither records nor Parquet: leave out `format` and `columns`"
+            )
         sink = _Sink(link.send, "")
         for block in contents.text_blocks(export, sources):
             sink.write(block)

@@ -68,7 +68,7 @@ def preview(export: Export, sources: Sources) -> Preview:
         stored = next(sources.files())  # an archive must be seekable
         head, file = peek(formats.text_of(stored, export.name))
     if not compression.is_text(head):
-        return _no_preview("it is no text, table or image")
+        return _no_preview("it is not a text, a table or an image")
     sample = utf8(file).read(SAMPLE_BYTES + 1)
     is_cut = len(sample) > SAMPLE_BYTES
     text = sample.decode(errors="backslashreplace")

@@ -254,7 +254,7 @@ def _line(pair: tuple[Any, Any]) -> bytes:
     if end < len(line) - 1:
         raise BadRecord(
             f"the record {pair!r:.100} has a line end within it, so a command would read it as "
-            "several lines: strip or escape the line end where the record is made"
+            "several lines: strip or escape the line end where the record is created"
         )
     return line
 

@@ -77,5 +77,5 @@ def _check_new(name: object) -> None:
     if not has_room(list(RUNNING.counts)) and name not in RUNNING.counts:
         raise ValueError(
             f"too many counters: {name!r} is one more than the {NAMES_MAX} that a task can have. "
-            "To count by a value of the data, yield it as a key"
+            "To count each value in the data, yield the value as a key instead"
         )

@@ -26,8 +26,8 @@ def report_finding(key: str, data: bytes) -> None:
         )
     else:
         raise RuntimeError(
-            f"cannot read the inputs again ({key}): only a stage that reads them can, on nodes "
-            "with 0.5.0 or later"
+            f"cannot read the inputs again ({key}): this works only in a stage that reads the "
+            "job's inputs, on nodes with 0.5.0 or later"
         )
 
 

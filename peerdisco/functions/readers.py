@@ -73,7 +73,7 @@ def json_problem(error: Exception) -> tuple[str, str]:
     """Return an error message and a suggested fix for a line that could not be parsed as JSON."""
     if isinstance(error, UnicodeDecodeError):
         return "not valid UTF-8", (
-            "If the text has another encoding, give it to the job, as in encoding='latin-1'"
+            "If the text has another encoding, pass it to the job, as in encoding='latin-1'"
         )
     return f"not valid JSON: {error}", (
         "json_reader reads JSON lines, with a whole value on each line; convert an array of "

@@ -101,7 +101,7 @@ def re_reader(
         while (match := expression.match(rest, position)) and (at_end or match.end() < len(rest)):
             if match.end() == position:
                 raise ValueError(
-                    f"the expression {item!r} matches an empty text, so reading would never end"
+                    f"the expression {item!r} matches an empty string, so reading would never end"
                 )
             yield match.groups()
             position = match.end()

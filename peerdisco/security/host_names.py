@@ -53,8 +53,8 @@ def parse_patterns(text: str) -> tuple[Host, ...]:
         pattern = _parse(_PATTERN, part.strip())
         if pattern is None or ("/" in pattern.name and _network(pattern.name) is None):
             raise BadHost(
-                f"invalid pattern of hosts {part!r:.80}: use one like ada@node*.example.org or "
-                "ada@10.0.0.0/24"
+                f"invalid pattern of hosts {part!r:.80}: use a pattern such as "
+                "ada@node*.example.org or ada@10.0.0.0/24"
             )
         patterns.append(pattern)
     return tuple(patterns)

@@ -71,6 +71,6 @@ def test_people_go_on_at_the_same_place_when_their_node_dies(three, browser):
     browser.wait_for("node-3 sees no majority: only 1 of 3 nodes")
     for path in ("jobs", "data", "storage", "nodes/add", "settings"):
         browser.visit(f"http://{three[2].http}/{path}")
-        assert "the other way round" in browser.text
+        assert "consider these nodes down" in browser.text
         assert "Internal error" not in browser.text
     assert "The tokens cannot be listed now" in browser.text

@@ -151,7 +151,9 @@ class Pinner:
             if not scarce or missing_ok:
                 return
             if loop.time() >= deadline:
-                raise Unavailable(f"only one replica of {scarce} is left; retry when it has others")
+                raise Unavailable(
+                    f"only one replica of {scarce} is left; retry when it has been copied again"
+                )
             await asyncio.sleep(self._context.config.retry_s)
 
     async def _pin_on_nodes(

@@ -152,7 +152,9 @@ class TagTree:
         if prefix not in self._counts and len(self._counts) >= COUNTS_MAX:
             idle = [root for root, count in self._counts.items() if count.running is None]
             if not idle:
-                raise Unavailable(f"this node is counting {COUNTS_MAX} prefixes already; retry")
+                raise Unavailable(
+                    f"this node is already counting {COUNTS_MAX} prefixes; retry in a moment"
+                )
             self._drop(min(idle, key=lambda root: self._counts[root].tags_read))
         count = self._counts.setdefault(prefix, _Count())
         count.running = self._background.start(self._count(prefix, count))

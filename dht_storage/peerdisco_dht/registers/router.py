@@ -44,7 +44,7 @@ PAUSE_S = 0.05
 """The longest pause before all replicas are tried again."""
 BACKLOG_TIMEOUTS = 2
 """A node that resumes after days refuses writes for this multiple of the operation timeout."""
-AWAY = "this node was away for long, and a change through it may be outdated; retry"
+AWAY = "this node was disconnected for a long time, so a change through it may be outdated; retry"
 
 
 class Router:

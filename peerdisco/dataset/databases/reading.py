@@ -54,7 +54,7 @@ def database_source(
     if not isinstance(query, str) or re.match(r"\s*[\w+]+://", query):
         raise TypeError("read_sql takes a SQL string first, and then the connection")
     if isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence | Mapping | None):
-        raise TypeError("params is a list or a dictionary of values, as in params=[5]")
+        raise TypeError("params must be a list or a dictionary of values, as in params=[5]")
     declared = {
         name: common_column_type(name, [arrow_type(name, given)])
         for name, given in types_of(columns or {}).items()

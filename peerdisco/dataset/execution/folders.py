@@ -68,16 +68,19 @@ class Layout:
         fields = [find_field(stored, name) for name in self.partition_by]
         if len(fields) == len(stored):
             if UNKNOWN not in schema.names:
-                raise BadQuery("partition_by names all columns, and a file needs one of its own")
+                raise BadQuery(
+                    "partition_by names all columns, but at least one column must remain for the "
+                    "files"
+                )
             stored = stored.append(pa.field("_", pa.null()))
         for field in fields:
             if not any(check(field.type) for check in _PARTITION_TYPE_CHECKS) and (
                 has_rows or field.type != pa.null()
             ):
                 raise BadQuery(
-                    f"cannot partition by {field.name!r}, which is {field.type}: with "
-                    "with_columns, make it a text, an integer, a boolean, a date, a timestamp or "
-                    "a decimal"
+                    f"cannot partition by {field.name!r}, which is {field.type}: use with_columns "
+                    "to convert it to a string, an integer, a boolean, a date, a timestamp or a "
+                    "decimal"
                 )
         return note_of(stored, [field.name for field in fields])
 
@@ -134,8 +137,8 @@ def _folder(column: str, value: pa.Scalar) -> str:
         name = folder_of(column, value)
     except (ValueError, pa.ArrowException):
         raise BadQuery(
-            f"a value of {column!r} cannot be the name of a folder, as times beyond the year 9999 "
-            "cannot: filter it out, or partition by a text"
+            f"a value of {column!r} cannot be the name of a folder, for example because it is "
+            "after the year 9999: filter it out, or partition by a string"
         ) from None
     if len(name.encode()) > FOLDER_BYTES_MAX:
         raise BadQuery(

@@ -90,7 +90,7 @@ class Run:
         self._options = {key: value for key, value in options.items() if value is not None}
         self._options["partitions"] = self._options.get("partitions", "auto") or 1
         if not isinstance(self._options.get("single_task", True), bool):
-            raise TypeError(f"single_task is True or False; got {options['single_task']!r}")
+            raise TypeError(f"single_task must be True or False; got {options['single_task']!r}")
         self._name = self._options.pop("name", "dataset")
         self._show = self._options.pop("show", None)
         self._peer = self._options.pop("peer", peer)

@@ -65,8 +65,7 @@ RECENT_ROWS = 1000
 RECOUNT_S = 5.0
 """How often a task whose calls are spread asks whether it may use more slots."""
 NOT_MOVABLE = (
-    "a function changes its variables or uses `Task`, or its results are too large or cannot be "
-    "pickled"
+    "a function keeps state or uses `Task`, or its results are too large or cannot be pickled"
 )
 
 _END = object()

@@ -310,7 +310,10 @@ def _inference_hint(node: Node) -> Iterator[str]:
         other for other in walk(node) if isinstance(other.step, Limit) and other.step.is_final
     )
     if not all(limit.is_typed for limit in limits):
-        yield "\nAfter limit, columns and types are those of its rows, unless you pass schema=."
+        yield (
+            "\nAfter limit, columns and types are inferred from the remaining rows, unless you "
+            "pass schema=."
+        )
 
 
 def _explain_error(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> Iterator[str]:
@@ -320,14 +323,15 @@ def _explain_error(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> I
     is_own = missing and missing[1] in results and missing[1] not in step.reads(0)
     if missing and is_own and results[missing[1]].unnests:
         yield (
-            "unnest makes several columns of a struct, and each result is one: call the method, "
-            "as in unnest('home'), or take its fields one by one, as in city='home.city'"
+            "unnest turns a struct into several columns, but each expression must return one "
+            "column: call the method, as in unnest('home'), or take its fields one by one, as in "
+            "city='home.city'"
         )
     elif missing:
         known = [n for schema in inputs for n in visible_names(schema) if not n.startswith(HIDDEN)]
         yield from about_missing_column(missing[1], known, step)
     elif re.search(r"""[&|~]"?\(BOOLEAN""", message):
-        yield "SQL writes &, | and ~ of conditions as and, or and not."
+        yield "In a SQL condition, write AND, OR and NOT instead of &, | and ~."
     else:
         yield message
         yield from about_dates_in_strings(message, step, inputs)

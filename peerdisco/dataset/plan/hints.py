@@ -22,7 +22,7 @@ def about_missing_column(name: str, known: Sequence[str], step: Step) -> Iterato
     if name.lower() == "filename":
         yield "For the name of each row's file, use read(..., filename=True)."
     elif quoted(name) in str(step):
-        yield "A text needs 'single quotes'."
+        yield "A string needs 'single quotes'."
     elif alias := _ALIAS.fullmatch(name):
         yield f'''Name a result with a keyword, as in {alias["name"]}="{alias["value"]}".'''
     elif not name.replace(" ", "").isidentifier():

@@ -167,8 +167,8 @@ class Join(SqlStep):
             self.where or not self.only_filters
         ):
             raise BadQuery(
-                "one side has no rows, so its columns are unknown: pass schema= where it is read "
-                "or made"
+                "one side has no rows, so its columns are unknown: pass schema= where that side "
+                "is read or created"
             )
         added = self._right_names(left, right)
         columns = [self._left_column(name) for name in left.names]

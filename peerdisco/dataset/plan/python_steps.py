@@ -284,7 +284,10 @@ class BatchFunction(Function):
         except Exception as error:
             bisection.note_failure(len(batch))
             if isinstance(error, AttributeError) and error.obj is call.argument:
-                error.add_note(f"It gets format={self.format!r}, of {', '.join(FORMATS)}.")
+                error.add_note(
+                    f"The function receives format={self.format!r}. The formats are "
+                    f"{', '.join(FORMATS)}."
+                )
             if self.rows is None or len(batch) == 1 or not are_allowed():
                 reject(error, batch)
                 return

@@ -148,4 +148,6 @@ class Unnest(SqlStep):
                     data_type, (f"{LEFT}.{name}.{member}" for member in members), strict=True
                 )
             else:
-                raise BadQuery(f"{field.name!r} is {data_type}, and neither a list nor a struct")
+                raise BadQuery(
+                    f"{field.name!r} is {data_type}, which is neither a list nor a struct"
+                )

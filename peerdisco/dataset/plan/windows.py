@@ -73,8 +73,8 @@ def _add_columns_first(node: Node, results: Results, used: str) -> Node:
     # An input column of the same name would take precedence, so the schema must be known.
     if node.schema is None or UNKNOWN in node.names:
         raise BadQuery(
-            f"a window uses {used!r}, which may be a result of the same call or a column whose "
-            "name it takes: make the two in separate calls"
+            f"a window uses {used!r}, which could mean either a result of the same call or the "
+            "column that this result replaces: compute them in separate calls"
         )
     _check_unnested([Windows().extract(result) for result in results.values() if result])
     return plan_projection(node, results, keeps_others=True)
@@ -84,8 +84,8 @@ def _check_unnested(expressions: Sequence[Expression]) -> None:
     for expression in expressions:
         if expression.unnests:
             raise BadQuery(
-                f"cannot use {expression.shown!r} with a window: unnest in a call before or "
-                "after it"
+                f"cannot use {expression.shown!r} with a window: use unnest in a separate step, "
+                "before or after the window"
             )
 
 
@@ -121,7 +121,7 @@ def _check_unordered(node: Node, calls: Sequence[WindowCall]) -> None:
         if call.needs_order or (call.takes_order and had_order(node)):
             raise BadQuery(
                 f"cannot use {call.expression.shown!r}: after a join, a union, a group or another "
-                "window, rows have no order. Give it one, as in over (order by t)"
+                "window, rows have no order. Give the window an order, as in over (order by t)"
             )
 
 

@@ -185,7 +185,7 @@ def _typed_node(name: str, dataset: Dataset) -> Node:
         node = replace(node, schema=dataset.schema)
     if UNKNOWN in node.names:
         raise BadQuery(
-            f"the table {name!r} has no rows, so its columns are unknown: pass schema= where it is "
-            "read or made"
+            f"the table {name!r} has no rows, so its columns are unknown: pass schema= where the "
+            "table is read or created"
         )
     return node

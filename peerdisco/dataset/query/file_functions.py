@@ -311,8 +311,9 @@ class _CsvCall:
             names = read_column_names(cluster, [file], self._options.get("encoding"), dialect)
             if names and list(map(str.lower, names)) != expected:
                 raise BadQuery(
-                    f"{file.name} has other columns or another order than the first file, so names "
-                    "by position are ambiguous. Leave them out, and rename the columns in the query"
+                    f"{file.name} has different columns or a different column order than the "
+                    "first file, so names by position are ambiguous. Leave them out, and rename "
+                    "the columns in the query"
                 )
 
     def _check_count(self, option: str, entries: Sequence[str]) -> None:

@@ -59,7 +59,7 @@ def _read_schemas(cluster: Cluster, name: str, files: Sequence[File]) -> list[pa
     schemas = inspect_files(cluster, files, _read_schema)
     if isinstance(schemas, Exception):
         raise BadInput(
-            f"cannot read {name} on this machine, to find its columns: {schemas}"
+            f"cannot read {name} on this machine to find its columns: {schemas}"
         ) from schemas
     return schemas
 

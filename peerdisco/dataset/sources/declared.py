@@ -36,8 +36,8 @@ def arrow_type(name: str, declared: Any) -> pa.DataType:
         ((field, _),) = planning_engine().columns(f"SELECT CAST(NULL AS {text})", {})
     except (BadQuery, TypeError, ValueError):
         raise BadQuery(
-            f"schema= has no type for {name!r}: use one like int, 'decimal(9, 2)' or 'varchar[]', "
-            f"or one of pyarrow; got {declared!r:.100}"
+            f"schema= has no type for {name!r}: use a type such as int, 'decimal(9, 2)' or "
+            f"'varchar[]', or a PyArrow type; got {declared!r:.100}"
         ) from None
     return pa.duration("us") if pa.types.is_interval(field.type) else field.type
 
@@ -67,4 +67,4 @@ def check_declared(name: str, declared: Iterable[str], known: Sequence[str]) -> 
     for column in declared:
         if known and column not in known:
             hint = did_you_mean(column, known) or f": it has {', '.join(known)}"
-            raise BadQuery(f"schema= names {column!r}, which is no column of {name}{hint}")
+            raise BadQuery(f"schema= names {column!r}, which is not a column of {name}{hint}")

@@ -25,7 +25,7 @@ from peerdisco_common.urls import has_scheme
 def with_filename(source: Source, option: bool | str) -> Source:
     """Add a file name column to a source, raising BadQuery if that column already exists."""
     if not isinstance(option, bool | str):
-        raise TypeError(f"filename is True, or a name for the column; got {option!r:.100}")
+        raise TypeError(f"filename must be True, or a name for the column; got {option!r:.100}")
     column = option if isinstance(option, str) else "filename"
     field = pa.field(column, pa.string())
     read = replace(source.read, decode=partial(_decode, source.read.decode, column))

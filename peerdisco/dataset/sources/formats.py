@@ -122,13 +122,15 @@ def detect_format(cluster: Cluster, name: str, files: Sequence[File]) -> str:
         if contents[0].format in ("parquet", ARROW, EXCEL):
             return contents[0].format
         if contents[0].format == "json":
-            raise BadInput(f"{problem}: they look like JSON, so pass it, as in read(..., 'json')")
+            raise BadInput(
+                f"{problem}: they look like JSON, so pass the format, as in read(..., 'json')"
+            )
     for file, content in zip(examined, contents, strict=False):
         if content.format not in ("csv", "json") and content is not _MARKUP:
             raise BadInput(f"{problem}. {content.explain(file.name)}")
     raise BadInput(
-        f"{problem}: pass it, as in read(..., 'csv'). There are {', '.join(FORMATS)}; jsonl has "
-        "one row in each line"
+        f"{problem}: pass the format, as in read(..., 'csv'). The formats are "
+        f"{', '.join(FORMATS)}; jsonl has one row in each line"
     )
 
 

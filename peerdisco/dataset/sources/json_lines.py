@@ -162,7 +162,7 @@ def _problem(error: Exception, name: str) -> tuple[str, str]:
     problem, remedy = json_problem(error)
     if isinstance(error, UnicodeDecodeError):
         return problem, "If the text has another encoding, pass it to read, as in encoding='cp1252'"
-    remedy = "JSON lines have a whole value on each line"
+    remedy = "In JSON lines, each line must contain one complete value"
     is_detected = ".json." in f"{name.lower()}."  # Such a file already has the format 'json'.
     return problem, remedy if is_detected else f"{remedy}; the format 'json' also reads an array"
 

@@ -78,7 +78,9 @@ def table_id(location: str) -> str:
 def list_version(cluster: Cluster, tag: object, version: int) -> tuple[Entries, Listing]:
     """Return the job inputs and the file listing for an earlier version of a tag."""
     if isinstance(version, bool) or not isinstance(version, int):
-        raise TypeError(f"version is a number that `peerdisco ddfs history` lists; got {version!r}")
+        raise TypeError(
+            f"version must be a number that `peerdisco ddfs history` lists; got {version!r}"
+        )
     tag = _as_url(tag)
     if not (isinstance(tag, str) and is_tag(tag)):
         raise BadInput(

@@ -77,20 +77,23 @@ def collect_options(**options: Any) -> dict[str, Any]:
     if not isinstance(header, bool | list | tuple):
         hint = f". If the header is below {header} lines, pass skip={header}"
         raise TypeError(
-            f"header is a list of the columns' names, True or False; got {header!r:.100}"
+            f"header must be a list of column names, True or False; got {header!r:.100}"
             + (hint if isinstance(header, int) else "")
         )
     skip = given.get("skip", 0)
     if not hasattr(skip, "__index__") or skip < 0:
-        raise TypeError(f"skip is the number of lines above the header; got {skip!r:.100}")
+        raise TypeError(f"skip must be the number of lines above the header; got {skip!r:.100}")
     if given.get("thousands", ",") not in (",", "."):
         raise ValueError(
-            f'thousands is "," or "."; got {given["thousands"]!r:.100}. Spaces and apostrophes '
-            "between digits are recognized without it"
+            f'thousands must be "," or "."; got {given["thousands"]!r:.100}. Spaces and '
+            "apostrophes between digits are recognized without it"
         )
     sheet = given.get("sheet", 0)
     if isinstance(sheet, bool) or not isinstance(sheet, str | int):
-        raise TypeError(f"sheet is one sheet's name, or its position from 0; got {sheet!r:.100}")
+        raise TypeError(
+            "sheet must be the name of one sheet, or its position counted from 0; got "
+            f"{sheet!r:.100}"
+        )
     if "null_values" in given:
         given["null_values"] = _parse_null_values(given["null_values"])
     return given
@@ -101,8 +104,8 @@ def _parse_null_values(values: Any) -> NullValues:
     is_list = isinstance(strings, list | tuple | set | frozenset)
     if not is_list or not all(isinstance(text, str) for text in strings):
         raise TypeError(
-            'null_values is a list of strings as the file spells them, such as ["NA", "-999"]; '
-            f"got {values!r:.100}"
+            'null_values must be a list of strings as they appear in the file, such as ["NA", '
+            f'"-999"]; got {values!r:.100}'
         )
     return NullValues(tuple(sorted({text.strip() for text in strings})))
 

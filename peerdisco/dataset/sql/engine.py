@@ -304,8 +304,9 @@ class Engine:
             ):
                 raise OSError(
                     errno.ENOSPC,
-                    f"{os.strerror(errno.ENOSPC)}: the disk of {self._folder} is too full for what "
-                    "SQL spills. Free some space, or give the query more partitions= or memory=",
+                    f"{os.strerror(errno.ENOSPC)}: the disk of {self._folder} is too full for the "
+                    "temporary files of this query. Free some space, or give the query more "
+                    "partitions= or memory=",
                 ) from None
             if message.startswith("Out of Memory") or "bad_alloc" in message:
                 raise MemoryError(message.partition("\n")[0]) from None

@@ -36,7 +36,7 @@ _REFUSED = {
     "window such as x = max(x) over ()",
     "STAR": "name each column; with_columns keeps all the others",
     "POSITIONAL_REFERENCE": "call the column by its name",
-    "COLLATE": "tasks compare texts by their bytes: use lower() or strip_accents()",
+    "COLLATE": "tasks compare strings by their bytes: use lower() or strip_accents()",
 }
 _CLOCKS = re.compile(r"(get_)?current_(local)?(date|time|timestamp)|localtime(stamp)?")
 _CLOCK_FUNCTIONS = (
@@ -169,7 +169,9 @@ def order_terms(source: str | Sql) -> list[Expression]:
         "node"
     ]
     if len(node["modifiers"]) > 1:
-        raise BadQuery(f"{source.text!r} is more than an order: limit(n) gives the first rows")
+        raise BadQuery(
+            f"{source.text!r} contains more than a sort order: call limit(n) to get the first rows"
+        )
     terms = []
     for term in node["modifiers"][0]["orders"]:
         if term["expression"]["class"] in ("CONSTANT", "PARAMETER"):
@@ -214,7 +216,10 @@ def check_expression(
             problem = "each task would read its own clock: pass the time, as in sql('$t', t=now)"
         is_macro = function in function_names("aggregate") and function in function_names("macro")
         if is_macro and node["arguments"][1:] and is_random_tree(node):
-            problem = f"{function} would draw twice for a row: draw before, with with_columns"
+            problem = (
+                f"{function} would be evaluated twice for each row: compute it first with "
+                "with_columns"
+            )
         if not (problem or aggregates or is_own_window) and function in function_names("aggregate"):
             problem = (
                 "an aggregate belongs in group_by(...).agg(...), which needs no keys, or in a "
@@ -401,8 +406,9 @@ def _parse_statement(text: str, shown: str) -> Tree:
     tree: Tree = json.loads(_serialized(text))
     if tree["error"] or len(tree["statements"]) != 1 or "\0" in text:
         raise BadQuery(
-            f"{shown!r} is no expression of SQL: {tree.get('error_message', 'it has more')}. Texts "
-            "need 'single quotes', and names that are keywords or have blanks \"double quotes\""
+            f"{shown!r} is not a SQL expression: {tree.get('error_message', 'it has more')}. "
+            "Strings need 'single quotes', and names that are keywords or contain spaces need "
+            '"double quotes"'
         )
     return tree
 
@@ -424,8 +430,8 @@ def parse_tree(text: str) -> Tree:
     selected = node.get("select_list", [])
     if node != frame | {"select_list": selected} or len(selected) != 1 or selected[0]["alias"]:
         raise BadQuery(
-            f"{text!r} is not one expression: name each result by a keyword, as in "
-            "total='a + b', and put names with blanks in \"double quotes\""
+            f"{text!r} is not one expression: name each result by a keyword, as in total='a + b', "
+            'and put names with spaces in "double quotes"'
         )
     return dict(selected[0])
 

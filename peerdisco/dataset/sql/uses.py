@@ -91,8 +91,8 @@ def _problems(use: Use, field: pa.Field) -> Iterator[str]:
         return
     if WAS_ENUM in (field.metadata or {}) and words[0] in _ORDERING:
         yield (
-            f"{name!r} was an ENUM and is text now, which has another order: cast it to the ENUM "
-            "here, or to varchar"
+            f"{name!r} was an ENUM and is now a string, which sorts differently: cast it to the "
+            "ENUM here, or to varchar"
         )
     rest = [*dropwhile((_MOVING | {"min", "max"}).__contains__, words)]
     is_only_ordered = rest[:1] in ([], [ORDER])
@@ -100,8 +100,9 @@ def _problems(use: Use, field: pa.Field) -> Iterator[str]:
         if inner == JSON and not (words[0] in ("->>", "operator_cast") or "json" in words[0]):
             column = name if name.isidentifier() else "COLUMN"
             yield (
-                f"{name!r} holds JSON that has no one type, such as both strings and numbers. Use "
-                f"({column}->>'$') for its text, or try_cast({column}->>'$' as double) for a number"
+                f"{name!r} holds JSON values of mixed types, such as both strings and numbers. "
+                f"Use ({column}->>'$') for its text, or try_cast({column}->>'$' as double) for a "
+                "number"
             )
         elif is_hidden(inner) and (pa.types.is_decimal256(inner) or not is_only_ordered):
             yield (
@@ -125,6 +126,6 @@ def _inner_type(data_type: pa.DataType, key: str | None) -> pa.DataType:
 
 def _unnameable_message(name: str, keys: list[str]) -> str:
     return (
-        f"{name!r} has the key {' and '.join(map(repr, keys[:2]))}, but names in SQL are not empty "
-        "and ignore the letter case: rename such keys with map"
+        f"{name!r} has the key {' and '.join(map(repr, keys[:2]))}, but SQL names cannot be empty "
+        "and are case-insensitive: rename such keys with map"
     )

@@ -163,7 +163,7 @@ class BatchOriginals:
             )
         elif not is_table(result):
             raise BadQuery(
-                "a function of batches returns a table, a dictionary of columns or a list of rows; "
+                "a batch function must return a table, a dictionary of columns or a list of rows; "
                 f"got {shown(result)}"
             )
         elif getattr(result, "shape", None) != (0, 0):

@@ -85,7 +85,7 @@ class Evolution:
         for name in incoming:
             if name.lower() in lowercase_names(fields):
                 raise BadQuery(
-                    f"the field {name!r} of {path!r} has another letter case in the table. "
+                    f"the field {name!r} of {path!r} has a different letter case in the table. "
                     "Nothing was written. Spell the field as the table does"
                 )
         self._check_new([f"{path}.{name}" for name in incoming], [])
@@ -94,9 +94,10 @@ class Evolution:
     def _check_new(self, names: list[str], known: list[str]) -> None:
         if names and not self.is_allowed:
             raise BadQuery(
-                f"the target lacks {', '.join(map(repr, names))}"
-                f"{did_you_mean(names[0], known) or '.'} Nothing was written. Pass "
-                "evolve_schema=True to extend the table, or drop or rename what is new"
+                "the target lacks "
+                f"{', '.join(map(repr, names))}{did_you_mean(names[0], known) or '.'} Nothing was "
+                "written. Pass evolve_schema=True to extend the table, or drop or rename the new "
+                "columns"
             )
 
 

@@ -93,7 +93,7 @@ def column_values(table: pa.Table, name: str) -> list[Any]:
     except (ValueError, OverflowError) as error:
         raise BadQuery(
             f"the column {name!r} has a value that Python cannot hold ({error}): convert it in "
-            "SQL, or take tables of Arrow"
+            "SQL, or use Arrow tables instead of rows"
         ) from None
 
 
@@ -131,7 +131,7 @@ def rows_to_chunk(rows: Sequence[Any], wanted: RequiredColumns = None) -> Chunk:
     if cells > CELLS_MAX and cells > CELLS_RATIO * sum(map(len, rows)):
         raise BadQuery(
             f"{len(rows)} rows have {len(names)} different keys, such as {names[-1]!r}, and each "
-            "would be a column: put them into one with map(lambda row: {'data': row})"
+            "would be a column: put them into one column with map(lambda row: {'data': row})"
         )
     return Chunk(
         {name: without_models([row.get(name) for row in rows]) for name in names}, len(rows), bare
@@ -187,7 +187,7 @@ def convert_to_schema(
             names.append(VALUE)
         for name in (name for name in names if name not in declared.names):
             is_bare = name == VALUE and is_chunk
-            bare = f"{shown(batch.bare)} is no dictionary, and " if is_bare else ""
+            bare = f"{shown(batch.bare)} is not a dictionary, and " if is_bare else ""
             raise BadQuery(
                 f"{bare}schema= has no column {name!r}: it has {', '.join(declared.names)}"
             )
@@ -214,7 +214,9 @@ def as_mapping(row: Any) -> Mapping[str, Any]:
 def column_name(key: object) -> str:
     """Return a row's key as a column name, raising BadQuery if it is not a string."""
     if not isinstance(key, str):
-        raise BadQuery(f"the keys of a row name its columns, so they are strings; got {shown(key)}")
+        raise BadQuery(
+            f"the keys of a row name its columns, so they must be strings; got {shown(key)}"
+        )
     return key
 
 
@@ -236,8 +238,8 @@ def infer_array(name: str, values: Any) -> Any:
         return as_table(values.to_frame(VALUE))[VALUE]
     if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
         raise BadQuery(
-            f"the column {name!r} needs a value for each row; got {shown(values)}. To give one "
-            "row, return it in a list"
+            f"the column {name!r} needs a value for each row; got {shown(values)}. To produce a "
+            "single row, return it in a list"
         )
     try:
         values = without_models(list(values))
@@ -252,8 +254,9 @@ def infer_array(name: str, values: Any) -> Any:
             sorted({type(value).__name__ for value in values if value is not None})
         )
         raise BadQuery(
-            f"the column {name!r} has {kinds}, which fit no one type: {error}. Convert its values "
-            "with map, or name its type in schema=; a dictionary gives a row several columns"
+            f"the column {name!r} has {kinds}, which do not fit a single type: {error}. Convert "
+            "its values with map, or name its type in schema=; to produce several columns, return "
+            "a dictionary"
         ) from None
 
 

@@ -107,7 +107,7 @@ def common_column_type(name: str, data_types: Iterable[pa.DataType]) -> pa.DataT
         first, second = error.kinds
         raise BadQuery(
             f"the column {'.'.join(error.path)!r} is {first} in some rows and {second} in others: "
-            "convert its values to one type, or name that in schema="
+            "convert its values to one type, or name the type in schema="
         ) from None
     return common
 

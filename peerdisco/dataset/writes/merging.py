@@ -103,7 +103,9 @@ def _new_schema(request: Request, layout: Layout, rows: pa.Schema) -> pa.Schema:
         )
     for name in request.key:
         if name.lower() not in lowercase_names(schema.names):
-            raise BadQuery(f"the key {name!r} is no column. There are {', '.join(schema.names)}")
+            raise BadQuery(
+                f"the key {name!r} is not a column. The columns are {', '.join(schema.names)}"
+            )
     return schema
 
 

@@ -70,7 +70,7 @@ def build_request(
     """Validate the arguments of `Dataset.write`, and return them as a `Request`."""
     _check_mode(mode, key, replace_where)
     if not isinstance(evolve_schema, bool):
-        raise TypeError(f"evolve_schema is True or False; got {evolve_schema!r:.100}")
+        raise TypeError(f"evolve_schema must be True or False; got {evolve_schema!r:.100}")
     request = Request(
         target=target,
         format=_choose_format(target, file_format),
@@ -112,11 +112,12 @@ def _check_partition_columns(partition_by: str | Sequence[str] | None) -> tuple[
     keys = (partition_by,) if isinstance(partition_by, str) else tuple(partition_by or ())
     for key in keys:
         if not isinstance(key, str):
-            raise TypeError(f"partition_by takes names of columns; got {key!r:.100}")
+            raise TypeError(f"partition_by takes column names; got {key!r:.100}")
         if not _FOLDER_NAME.fullmatch(key):
             raise BadQuery(
                 f"cannot partition by {key!r}: name a column that begins with a letter, and has "
-                "only letters, digits, blanks and _ . -, such as with_columns(day='t::date') makes"
+                "only letters, digits, spaces and _ . -. To partition by an expression, first add "
+                "a column, as in with_columns(day='t::date')"
             )
     if len(lowercase_names(keys)) < len(keys):
         raise BadQuery(f"partition_by names a column twice: {', '.join(keys)}")
@@ -128,7 +129,7 @@ def _check_mode(mode: str, key: object, replace_where: object) -> None:
     if mode not in modes:
         meant = str(mode).replace("overwrite", REPLACE).replace("merge", UPSERT)
         hint = did_you_mean(meant, modes) or "."
-        raise BadJob(f"unknown mode {mode!r:.100}{hint} There are {', '.join(modes)}")
+        raise BadJob(f"unknown mode {mode!r:.100}{hint} The modes are {', '.join(modes)}")
     if replace_where is not None and mode != REPLACE:
         raise BadJob(f"replace_where says which rows are replaced: leave out mode={mode!r}")
     if mode == UPSERT and not key:
@@ -167,5 +168,5 @@ def _check_target(request: Request) -> None:
     if request.format != PARQUET:
         raise BadJob(
             f"{what} needs Parquet, since {request.format} does not say which types its columns "
-            "have: write Parquet, or each piece to a target of its own"
+            "have: write Parquet, or write each piece to a separate target"
         )

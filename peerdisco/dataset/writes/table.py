@@ -49,7 +49,10 @@ class Table:
         self.files = {path: File(places[path], path, places[path]) for path in self.parts}
         other = next((path for path in self.parts if not path.endswith(PARQUET)), None)
         if other:
-            raise BadJob(f"{target} has {other}, and only Parquet can be added to: replace it")
+            raise BadJob(
+                f"{target} has {other}, and rows can only be added to Parquet: replace the table "
+                "instead"
+            )
         # Files with the same schema ID (`kind`) have the same schema, so read one footer per ID.
         samples = {part.kind: path for path, part in self.parts.items()}
         notes = map(_note_in, self.footers(samples.values()))
@@ -74,7 +77,8 @@ class Table:
                     f"{type(footers).__name__}: {footers}", self._target.location
                 )
                 raise BadJob(
-                    f"cannot read the columns of {self._target}, which rows must fit: {reason}"
+                    f"cannot read the columns of {self._target}, which the new rows must match: "
+                    f"{reason}"
                 )
             yield from footers
             start += len(batch)

@@ -151,7 +151,7 @@ class EnvironmentBuild:
             if not _PIN.fullmatch(pin):
                 raise NoEnvironment(
                     f"invalid line in the job's lock: {redact(pin)!r:.100}; expected "
-                    "NAME==VERSION with hashes, of another package than peerdisco"
+                    "NAME==VERSION with hashes, for a package other than peerdisco"
                 )
         for wheel in self._environment.wheels:
             if not _WHEEL.fullmatch(wheel.name):
@@ -235,13 +235,15 @@ class EnvironmentBuild:
             skipped_host = self._settings.skip_unreachable("\n".join(result.lines))
             if not skipped_host:
                 break
-            self.report(f"uv cannot reach {skipped_host}, and goes on without it")
+            self.report(f"uv cannot reach {skipped_host}, and continues without it")
         if says_no_space(result.error_text):
             where = f"into {self._folders.home}; free some space there"
         elif is_offline:
             where = f"from the job's wheels on {sys.platform} {platform.machine()}"
         else:
-            where = "from the node's package index; with wheels=True the job brings them"
+            where = (
+                "from the node's package index; pass wheels=True to send the packages with the job"
+            )
         raise NoEnvironment(f"cannot install the packages {where}. uv said:\n{result.error_text}")
 
     async def _check(self) -> EnvironmentFacts:
@@ -254,7 +256,10 @@ class EnvironmentBuild:
         result = await run_program([self._python, "-P", "-c", _CHECK], self.folder, variables)
         advice = "Submit the job with the release of peerdisco that the node has"
         if self._environment.python != PYTHON and "msgspec==" not in self._environment.lock:
-            advice = f"The node has what workers need only for Python {PYTHON}: name an index"
+            advice = (
+                f"The node has the libraries that workers need only for Python {PYTHON}: "
+                "configure a package index"
+            )
         reports = [line for line in result.lines if line.startswith('{"python"')]
         if result.status or not reports:
             problem = result._replace(lines=result.lines[-1:]).error_text

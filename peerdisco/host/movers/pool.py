@@ -180,7 +180,7 @@ class HostMovers:
                 reason = str(error) or "no progress"
                 logger.info("event=move_failed source=%s error=%s", node, reason)
             if loan.is_out:
-                raise ConnectionResetError("a mover was lost amid the transfer")
+                raise ConnectionResetError("a mover process ended during the transfer")
 
     def _source(self, node: str) -> Source | None:
         if node == self._peers.me:

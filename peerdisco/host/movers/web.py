@@ -31,7 +31,10 @@ def download_range(wanted: WebRange, timeout_s: float) -> Generator[memoryview, 
             with connection.getresponse() as response:
                 headers = {name: response.getheader(name, "").strip() for name in wanted.expected}
                 if response.status != HTTPStatus.PARTIAL_CONTENT or headers != wanted.expected:
-                    raise OSError(f"{url.netloc} returned {response.status}, but not the range")
+                    raise OSError(
+                        f"{url.netloc} returned {response.status}, instead of the requested byte "
+                        "range"
+                    )
                 remaining = wanted.size
                 while remaining:
                     count = response.readinto(buffer[:remaining])

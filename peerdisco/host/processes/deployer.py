@@ -34,7 +34,7 @@ def host_deployer(root: Path, key: str, patterns: str) -> Iterator[HostDeployer 
     parse_patterns(patterns)
     file = os.path.abspath(os.path.expanduser(key))
     if not (os.path.isfile(file) and os.access(file, os.R_OK)):
-        raise ConfigurationError(f"--deploy-key: this user cannot read a file {file}")
+        raise ConfigurationError(f"--deploy-key: this user cannot read the file {file}")
     with closing(HostDeployer(root, file)) as deployer:
         yield deployer
 

@@ -124,8 +124,8 @@ class SecretStore:
                 stored = encode(entries)
                 if len(stored) > STORE_BYTES_MAX:
                     raise Limit(
-                        f"all secrets together can take {STORE_BYTES_MAX >> 10} KiB: remove some "
-                        "with `peerdisco secret rm`"
+                        f"the total size of all secrets is limited to {STORE_BYTES_MAX >> 10} "
+                        "KiB: remove some with `peerdisco secret rm`"
                     )
                 if await self._registers.compare_and_set(KEY, version, stored):
                     return has_existed

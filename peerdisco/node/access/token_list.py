@@ -261,7 +261,7 @@ def _add_entry(entries: list[TokenEntry], entry: TokenEntry) -> list[TokenEntry]
     is_listed = entry.strict and len(others) < len(entries)
     if count >= (REVOCATIONS_MAX if entry.revoked else ENTRIES_MAX) and not is_listed:
         raise ListFull(
-            f"the list of tokens is full: it has {count}, and revoked ones count until a day after "
-            "they expire. Wait for that, and give tokens a shorter --ttl"
+            f"the list of tokens is full: it has {count}, and revoked tokens count until a day "
+            "after they expire. Wait until some have expired, and give tokens a shorter --ttl"
         )
     return [*others, entry]

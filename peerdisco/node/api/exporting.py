@@ -227,8 +227,8 @@ class ExportRunner:
                 await self._download_slots.acquire()
         except TimeoutError:
             raise errors.Unavailable(
-                f"this node is making {self._config.downloads_max} other downloads: retry later, "
-                "or ask another node"
+                f"this node is already serving {self._config.downloads_max} other downloads: "
+                "retry later, or ask another node"
             ) from None
         try:
             yield

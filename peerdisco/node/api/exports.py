@@ -307,8 +307,8 @@ class ExportsApi:
         if not file:
             if not listing.whole:
                 raise errors.Conflict(
-                    f"the entries of tag {tag!r} make no single text or table: choose among its "
-                    f"files, which GET /api/v1/tags/{tag}/files lists"
+                    f"the entries of tag {tag!r} cannot be combined into one text or table: "
+                    f"choose among its files, which GET /api/v1/tags/{tag}/files lists"
                 )
             return listing.whole, [listing.files[key] for key in listing.ids]
         if file not in listing.files:
@@ -384,7 +384,7 @@ def _apply_format(request: web.Request, export_input: ExportInput) -> ExportInpu
         raise errors.BadRequest(f"invalid format {form[:40]!r}: use {', '.join(FORMATS)}")
     columns = tuple(printable_name(names).split(",")) if names else ()
     if len(set(columns) - {""}) < len(columns):
-        raise errors.BadRequest("invalid columns: use different names, with commas between them")
+        raise errors.BadRequest("invalid columns: use distinct names, separated by commas")
     export = replace(export_input.export, form=form, columns=columns or export_input.export.columns)
     return export_input._replace(export=export)
 

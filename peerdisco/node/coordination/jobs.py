@@ -274,7 +274,9 @@ class Jobs:
         try:
             return await self._finished.stages(status)
         except STORAGE_ERRORS as error:
-            raise JobUnreachable(f"cannot read what job {name!r} has finished: {error}") from None
+            raise JobUnreachable(
+                f"cannot read the finished tasks of job {name!r}: {error}"
+            ) from None
 
     def resume_obstacle(self, job: JobStatus) -> str:
         """Return the reason why a job's saved tasks can no longer be reused, or an empty string."""
@@ -282,7 +284,9 @@ class Jobs:
             return ""
         is_outdated = job.wire < outputs_wire(1, common_wire(self._ports.members.wires()))
         return (
-            "it ran before an upgrade to a release that makes other outputs" if is_outdated else ""
+            "it ran before an upgrade to a release that produces different outputs"
+            if is_outdated
+            else ""
         )
 
     async def _wait_until_resumable(self, name: str) -> JobStatus:

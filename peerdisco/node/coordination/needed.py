@@ -138,7 +138,7 @@ class Needed:
         except NoSuchJob:  # purged, or not accepted yet
             return
         except (ValueError, JobUnreachable) as error:
-            raise JobUnreachable(f"cannot tell what job {name} reads: {error}") from None
+            raise JobUnreachable(f"cannot determine the inputs of job {name}: {error}") from None
         jobs = [spec.reuse.resumes] if spec.reuse else []
         blobs = []
         async for urls in in_steps((*spec.inputs, *(block.urls for block in spec.blocks or ()))):

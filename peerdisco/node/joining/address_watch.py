@@ -48,7 +48,7 @@ async def stop_if_duplicate(membership: Membership) -> None:
     duplicate = await membership.wait_for_duplicate()
     where = f" at {format_address(duplicate.address)}" if duplicate.address[0] else ""
     reason = (
-        "the other one has been a member without interruption, so this one stops. To run both, "
+        "the other node has been a member without interruption, so this node stops. To run both, "
         "start this one with a new --data directory; it joins as a new node"
         if duplicate.stays
         else "the cluster cannot tell which one is the original, so both stop. Start only the "

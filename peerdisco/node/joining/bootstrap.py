@@ -108,7 +108,7 @@ class Bootstrap:
         if self._me not in founders:
             return "the node at the first seed is about to found it"
         if all(response.node == self._me for response in responses):
-            return "the seeds name no other node, which could tell whether the cluster exists"
+            return "the seeds name no other node that could tell whether the cluster exists"
         return ""
 
     async def _ask_seed(self, seed: Address) -> list[_Response]:

@@ -46,14 +46,15 @@ async def check_directory(disk: Disk, config: NodeConfig) -> None:
         return
     if not is_marked and await disk.size(KEY_PATH) is not None:
         raise ConfigurationError(
-            "this data directory belongs to a lasting node, and may hold data or votes of its "
+            "this data directory belongs to a permanent node, and may hold data or votes of its "
             "cluster. Give an ephemeral node a new directory with --data, or start this one "
             "without --ephemeral, --exit-when-idle and --exit-after."
         )
     if not config.seeds and not await known_addresses(disk):
         raise ConfigurationError(
             "an ephemeral node stores nothing, so it cannot found a cluster. Start a permanent "
-            "node first, and give this one its `peerdisco token join` with --join-file."
+            "node first, and pass the output of its `peerdisco token join` to this node with "
+            "--join-file."
         )
     if not is_marked:
         await disk.write(MARK_PATH, b"")

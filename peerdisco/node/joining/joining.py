@@ -279,8 +279,11 @@ def _build_join_error(failures: dict[str, Exception]) -> JoinFailed:
     tried = f"could not join: {tried}. "
     if any(isinstance(error, _Impostor) for error in failures.values()):
         return JoinRefused(
-            tried + "Copy a new token from a node of the cluster that you want to join; a new "
-            "cluster secret also ends all earlier tokens."
+            tried
+            + (
+                "Copy a new token from a node of the cluster that you want to join; a new cluster "
+                "secret also invalidates all earlier tokens."
+            )
         )
     if all(isinstance(error, _WrongPort) for error in failures.values()):
         return JoinRefused(
@@ -306,7 +309,7 @@ def _describe_failure(failure: Exception) -> str:
                 "program; the token was not sent"
             )
         case _RevocationUnknown():
-            return "reaches no majority to confirm that the token is valid"
+            return "cannot reach a majority of the nodes to confirm that the token is valid"
         case TimeoutError():
             return f"no TCP response within {TCP_TIMEOUT_S:.0f} s"
         case _:

@@ -50,7 +50,7 @@ JOBS_MAX = 1000
 BUILD = "the build of peerdisco"
 """The name under which a stamp lists the node's build among the libraries."""
 
-NO_LIBRARIES = "a node cannot find out the versions of its libraries"
+NO_LIBRARIES = "a node cannot determine the versions of its libraries"
 LOST = "these are lost or damaged, or cannot be reached"
 
 Installed = tuple[tuple[str, str], ...]
@@ -148,11 +148,11 @@ class OutputReuser:
         outcome = stored.outcome
         stamp = Stamp.decode(outcome.stamp)
         if assignment.missing or assignment.final == bool(outcome.digest):
-            raise _Miss("results and temporary outputs are not written alike")
+            raise _Miss("results and temporary outputs are stored in different ways")
         self._compare_facts(assignment, stamp, installed)
         for key, found in stamp.side_results:
             if hash_of(await attempt.side_result(assignment, key)) != found:
-                raise _Miss("a side result that they get has changed")
+                raise _Miss("a side result that they read has changed")
         await self._compare_versions(attempt, stamp)
         outcome = await self._restorer.restore(assignment, stored, attempt.target)
         if stamp.output.startswith(IN_FOLDER):
@@ -187,7 +187,7 @@ class OutputReuser:
         if not stamp.installed:  # when resuming, the user is responsible for versions of libraries
             return
         if stamp.task_number not in (None, assignment.task):
-            raise _Miss("their programs get the number of the task, which has changed")
+            raise _Miss("their programs receive the task number, which has changed")
         if not installed:
             raise _Miss(NO_LIBRARIES)
         # Another build may have had a bug that affected its outputs. Stamps written before 0.4.0 do
@@ -236,7 +236,7 @@ class OutputReuser:
                 _make_check_assignment(assignment, unstaged), dependencies, Check()
             )
             if not isinstance(checked, Finished):
-                raise _Miss("no worker could check whether these still count")
+                raise _Miss("no worker could check whether these are still valid")
         found = hash_of_versions(assignment.inputs, dependencies.versions)
         if found != stamp.inputs:
             raise _Miss(NO_VERSION if found == UNKNOWN else "an input has changed")

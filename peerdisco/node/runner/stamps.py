@@ -28,7 +28,7 @@ WARNINGS_MAX = 3
 """The most warnings that a stamp keeps. They are limited because the job's state stores them."""
 
 NO_VERSION = "an input has no validator, such as an ETag, or has changed just now"
-MANY_SIDE_RESULTS = f"they get more than {SIDE_RESULTS_MAX} side results"
+MANY_SIDE_RESULTS = f"they read more than {SIDE_RESULTS_MAX} side results"
 
 
 class Stamp(Message, frozen=True, array_like=True):

@@ -251,9 +251,7 @@ def warn_of_paused_nodes(living: Sequence[Member]) -> tuple[str, ...]:
     names = [f"{name} ({pause.reason})" for name, pause in found if pause and not pause.is_final]
     if not names:
         return ()
-    return (
-        f"Paused nodes get no new tasks: {few(names)}. `peerdisco nodes resume NODE` ends that.",
-    )
+    return (f"Paused nodes get no new tasks: {few(names)}. Run `peerdisco nodes resume NODE`.",)
 
 
 def _shorten(reason: str) -> str:

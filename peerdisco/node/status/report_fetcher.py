@@ -169,7 +169,7 @@ class ReportFetcher:
         except NotServed:
             return OLDER
         except (BadMessage, msgspec.DecodeError):
-            return "its response is not understood"
+            return "its response cannot be decoded"
         except OSError:
             return "it does not respond"
 

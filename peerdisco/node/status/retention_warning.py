@@ -92,4 +92,9 @@ def find_retention_warning(living: Iterable[Member]) -> tuple[str, ...]:
     if not job_bytes:
         return ()
     used = size(job_bytes)
-    return (f"Ended jobs hold {used} of the disks, and nothing purges them: `{COMMAND}`.",)
+    return (
+        (
+            f"Ended jobs hold {used} of the disks, and nothing purges them. To purge old jobs, run "
+            f"`{COMMAND}`."
+        ),
+    )

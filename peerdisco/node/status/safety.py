@@ -36,7 +36,9 @@ SETTLE_S = 4.0
 REUNION_S = 15.0
 """For this time after the last dead node has returned, reports of lost majorities are outdated."""
 ZONES_MIN = 3
-AFTER_REPLACEMENT = "more follow when silent nodes return or are replaced (`layout.dead_after_s`)"
+AFTER_REPLACEMENT = (
+    "more copies follow when unresponsive nodes return or are replaced (`layout.dead_after_s`)"
+)
 UNREPORTED = -1
 """The value of `NodeLoad.since` for a node whose release does not report that field."""
 
@@ -71,7 +73,7 @@ def zone_facts(layout: Layout, living: Sequence[Member]) -> ZoneFacts | None:
     planned = replace(placement, register_replicas=register_replicas_wanted(layout))
     obstacle = ""
     if count < ZONES_MIN:
-        obstacle = f"that takes {ZONES_MIN} zones, and there are {count}"
+        obstacle = f"that requires {ZONES_MIN} zones, and there are {count}"
     elif not placement.survives_zone and planned.survives_zone:
         obstacle = "tags and jobs are not spread over the zones yet"
     elif not placement.survives_zone:
@@ -128,7 +130,9 @@ def warn_of_limited_replicas(layout: Layout, living: Sequence[Member]) -> tuple[
     names = [name_of(member) for member in living if lacks_register_sets(member)]
     if not names or not register_replicas_wanted(layout):
         return ()
-    return (f"Tags and jobs will survive more failures when these are upgraded: {few(names)}.",)
+    return (
+        f"Tags and jobs will survive more failures when these nodes are upgraded: {few(names)}.",
+    )
 
 
 def warn_of_blocked_joins(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
@@ -136,7 +140,9 @@ def warn_of_blocked_joins(layout: Layout, living: Sequence[Member]) -> tuple[str
     names = [name_of(member) for member in living if lacks_forgetting(member)]
     if not (names and layout.forgetting.epoch and list_joining_nodes(layout, living)):
         return ()
-    return (f"No further node stores data until these are upgraded or stopped: {few(names)}.",)
+    return (
+        f"No further node stores data until these nodes are upgraded or stopped: {few(names)}.",
+    )
 
 
 def report_drained_nodes(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:

@@ -32,7 +32,7 @@ CAP_CHANCE = 0.4
 REMEMBER_CHANCE = 0.75
 KILL_CHANCE = 0.2
 CAPPED = "has reached max_calls"
-RESULTS_LOST = "are lost, and are asked again"
+RESULTS_LOST = "are lost, so their calls are repeated"
 
 
 class LimitedWork(ItemsWork):

@@ -169,7 +169,7 @@ def test_habits_with_one_meaning_are_accepted(tmp_path):
     assert "full join" in rows.join(rows, rows.columns, "outer").explain()
     with pytest.raises(AttributeError, match=r'agg\(n="count'):
         rows.group_by("2025").size()
-    with pytest.raises(TypeError, match="no argument 'ascending': the direction is SQL"):
+    with pytest.raises(TypeError, match="no argument 'ascending': write the direction in SQL"):
         rows.sort("2025", ascending=False)
     with pytest.raises(TypeError, match="named in SQL"):
         rows["2025"]

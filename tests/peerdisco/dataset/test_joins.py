@@ -111,7 +111,7 @@ def test_a_condition_chooses_partners_and_drops_no_row(broadcast):
         ({"on": "k", "how": "semi", "where": "t < t"}, "both sides have the column 't'"),
         ({"on": "k", "suffix": "_2", "where": "t < t_3"}, "no column 't_3'"),
         ({"on": "k", "suffix": "_2", "where": "user = 'x'"}, "no column 'user'"),
-        ({"on": "k", "suffix": "_2", "where": "random() < 0.5"}, r"use random\(\) and"),
+        ({"on": "k", "suffix": "_2", "where": "random() < 0.5"}, r"compute random\(\) and"),
         ({"on": "k", "how": "cross"}, "pairs all rows"),
         ({"asof": "t", "how": "full"}, "inner or a left join"),
         ({"asof": "t", "where": "k > 1"}, "before or after the latest row"),

@@ -186,7 +186,7 @@ def test_another_tables_column_adds_no_key_to_a_natural_join():
 def test_names_by_position_need_equal_headers(tmp_path):
     (tmp_path / "1.csv").write_text("a,b\n1,2\n")
     (tmp_path / "2.csv").write_text("b,a\n3,4\n")
-    with pytest.raises(BadQuery, match=r"2\.csv has other columns or another order"):
+    with pytest.raises(BadQuery, match=r"2\.csv has different columns or a different"):
         query(f"from read_csv('{tmp_path}/*.csv', header=true, names=['x', 'y'])")
 
 

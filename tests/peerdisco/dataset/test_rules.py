@@ -172,7 +172,7 @@ def test_types_come_through_sql_as_they_went_in():
 @pytest.mark.quick
 def test_nothing_runs_before_an_action():
     lazy = from_items([0]).map(lambda n: 1 / n).filter("value > 0").sort("value")
-    assert "when it has run" in repr(lazy)
+    assert "until it has run" in repr(lazy)
     assert "filter value > 0" in lazy.join(lazy, "value").explain()
     for ask in (len, bool, list):
         with pytest.raises(TypeError, match="has not been computed"):
@@ -187,10 +187,10 @@ def test_nothing_runs_before_an_action():
         ("y + 1", "no column 'y'"),
         ("z", "no column 'z'"),
         ('x = "ada"', "needs 'single quotes'"),
-        ("(x > 1) & (x < 3)", "as and, or and not"),
+        ("(x > 1) & (x < 3)", "write AND, OR and NOT"),
         ("lower(x)", "No function matches"),
         ("sum(rank() over ()) over ()", "or another window"),
-        ("unnest([x]) + rank() over ()", "unnest in a call before"),
+        ("unnest([x]) + rank() over ()", "unnest in a separate step"),
         ("x in (select 1)", "subquery would see only"),
         ("sum(x)", "belongs in group_by"),
         ("geometric_mean(x)", "belongs in group_by"),
@@ -199,7 +199,7 @@ def test_nothing_runs_before_an_action():
         ("current_date", "its own clock"),
         ("columns(*)", "name each column"),
         ("x from elsewhere", "not one expression"),
-        ("x; select 1", "no expression"),
+        ("x; select 1", "not a SQL expression"),
         ("x + $n", r"needs a value for \$n"),
     ],
 )

@@ -52,7 +52,7 @@ def test_a_field_of_several_types_is_taken_apart_but_never_compared(jsonl):
     renamed = found.map_batches(lambda some: [{"value": row["x"]} for row in some], format="rows")
     assert "[10, False, 'n/a', {'a': 9}]" == repr(rows(renamed))
     for wrong in (found.filter("x > 9"), found.sort("x"), found.group_by().agg(m="max(x.a)")):
-        with pytest.raises(BadQuery, match=r"'x(\.a)?' holds JSON that has no one type"):
+        with pytest.raises(BadQuery, match=r"'x(\.a)?' holds JSON values of mixed types"):
             rows(wrong)
 
 
@@ -172,7 +172,7 @@ def test_what_sql_makes_and_would_lose_is_refused():
         sized.group_by().agg(most="max(size)")
     with pytest.raises(BadQuery, match="would be garbled"):
         sized.select(x="['10:00:00+02'::timetz]")
-    with pytest.raises(BadQuery, match="unnest makes several columns of a struct"):
+    with pytest.raises(BadQuery, match="unnest turns a struct into several columns"):
         sized.select(x="unnest({'a': 1})")
 
 
@@ -206,7 +206,7 @@ def test_a_random_expression_is_drawn_once_for_a_row():
     assert [10] == rows(tens.group_by().agg(value="avg(x) filter (random() < 0.5)"))
     sides = tens.select(value="case floor(random() * 2) when 0 then 'a' when 1 then 'b' end")
     assert {"a", "b"} == set(rows(sides))
-    with pytest.raises(BadQuery, match="would draw twice"):
+    with pytest.raises(BadQuery, match="would be evaluated twice"):
         tens.group_by().agg(mean="weighted_avg(x, random())")
     assert {None, 1} == set(rows(tens.select(value="nullif(floor(random() * 2), 0)")))
 

@@ -260,7 +260,7 @@ async def test_credentials_of_the_index_appear_nowhere(node, silent_index, monke
     [
         (Environment("../3.11", ""), "invalid Python version"),
         (Environment(PYTHON, "one==1\n"), "invalid line"),
-        (Environment(PYTHON, f"peerdisco==1 {HASH}\n"), "of another package than peerdisco"),
+        (Environment(PYTHON, f"peerdisco==1 {HASH}\n"), "a package other than peerdisco"),
         (Environment(PYTHON, "", (Wheel("a/b-1-py3-none-any.whl", "", 0),)), "invalid name"),
         (Environment("3.99", ""), "so that python3.99 is on the node's PATH"),
     ],

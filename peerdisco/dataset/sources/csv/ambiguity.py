@@ -65,7 +65,7 @@ _STRING_HINTS = {
         "schema={{{name!r}: str}} to confirm that"
     ),
     r"\([\d.,]+\)|[\d.,]+-|-?\d\d?(,\d\d)+,\d{3}(\.\d+)?|-?(0|[1-9]\d{0,17})([.,]\d+)?": (
-        ", because its numbers, such as {text!r}, have no spelling in common that is known"
+        ", because its numbers, such as {text!r}, do not share a known number format"
     ),
 }
 """Patterns of strings that resemble typed values, mapped to the end of their warning."""
@@ -161,8 +161,8 @@ def warning_for_values(column: Column, strings: pa.Array, delimiter: str) -> str
 
 def _warning_for_odd_value(column: Column, odd: str) -> str:
     return odd and (
-        f"the column {column.name!r} is read as {column.kind}, but {odd!r:.100} may be a list or a "
-        f"code, or have more digits than that holds. Name its type in schema=, as in "
+        f"the column {column.name!r} is read as {column.kind}, but {odd!r:.100} may be a list or "
+        "a code, or have more digits than that type holds. Name its type in schema=, as in "
         f"schema={{{column.name!r}: str}}"
     )
 
@@ -247,7 +247,9 @@ def _warning_for_strings(column: Column, strings: pa.Array) -> str:
             if code:
                 return f"{start}, because of {code!r:.100}{_remedy(name, INTEGER, code)}"
             others = filterfalse(re.compile(pattern).fullmatch, strings.unique().to_pylist())
-            end = "".join(f". Unlike most, it also has {odd!r:.100}" for odd in islice(others, 1))
+            end = "".join(
+                f". Unlike most of its rows, some contain {odd!r:.100}" for odd in islice(others, 1)
+            )
             return start + rest.format(name=name, text=alike[0]) + end
     return ""
 
@@ -259,7 +261,7 @@ def _remedy(name: str, usual: Spelling, odd: str) -> str:
     """
     confirm = f"Pass schema={{{name!r}: str}} to confirm that"
     if not pa.types.is_temporal(usual.kind) and DIGITS[usual.mark].fits(odd):
-        return f", which may be a code. {confirm}, or name a type of numbers"
+        return f", which may be a code. {confirm}, or name a numeric type"
     if usual in ISO[1:] and any(
         spelling.kind.tz == usual.kind.tz and spelling.fits(odd) for spelling in ISO[1:]
     ):
@@ -285,8 +287,8 @@ def warning_for_quotes(name: str, strings: pa.Array) -> str:
         return ""
     return (
         f"the column {name!r} is read as text, because its name and values such as "
-        f"{values[0].as_py()!r:.100} have quotes, which is how `write` marks texts; empty rows of "
-        f"such a file count, too. {_NAME_IT}, as in schema={{{name!r}: str}}"
+        f"{values[0].as_py()!r:.100} have quotes, which is how `write` marks strings. Empty rows "
+        f"of such a file are kept as rows. {_NAME_IT}, as in schema={{{name!r}: str}}"
     )
 
 

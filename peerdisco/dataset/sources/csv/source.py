@@ -167,7 +167,7 @@ def _read_samples(
     inspected = inspect_files(cluster, first_chunks, partial(read_sample, len(first_chunks)))
     if isinstance(inspected, Exception):
         raise BadInput(
-            f"cannot read {name} on this machine, to find its columns: {inspected}"
+            f"cannot read {name} on this machine to find its columns: {inspected}"
         ) from inspected
     return list(filter(None, inspected))
 
@@ -183,7 +183,7 @@ def _common_dialect(samples: Sequence[Sample]) -> tuple[str, int]:
             for (delimiter, skip), file in islice(dialects.items(), 2)
         )
         raise BadInput(
-            f"{' and '.join(descriptions)}: read them one by one, and join them with union"
+            f"{' and '.join(descriptions)}: read them one by one, and combine them with union"
         )
     return next(iter(dialects), (",", 0))
 
@@ -376,5 +376,5 @@ def read_column_names(
     starts = [file for file in files if not origin_of(file.name)[1]]
     samples = inspect_files(cluster, starts, partial(_read_sample, encoding, options, len(starts)))
     if isinstance(samples, Exception):
-        raise BadInput(f"cannot read {files[0].name}, to find its columns: {samples}") from samples
+        raise BadInput(f"cannot read {files[0].name} to find its columns: {samples}") from samples
     return list(_group_by_column(list(filter(None, samples)), ()))

@@ -36,7 +36,9 @@ def is_delta_table(location: str) -> bool:
 def delta_source(location: str, version: int | None, declared: Columns) -> Source:
     """Return a source with the files of one version of a table. Raises BadInput and BadQuery."""
     if version is not None and (type(version) is not int or version < 0):
-        raise TypeError(f"the version of a Delta table is a number from 0; got {version!r:.100}")
+        raise TypeError(
+            f"the version of a Delta table must be an integer of 0 or more; got {version!r:.100}"
+        )
     perform = partial(read_snapshot, location, version)
     snapshot = _recorded("read a Delta log", location, version, perform)
     name = f"{shown(location).rstrip('/')} (version {snapshot.version})"

@@ -74,7 +74,7 @@ def open_workbook(file: BinaryIO, name: str) -> Workbook:
         file = io.BytesIO(_read_whole(file, name))
     head, file = peek(file)
     if not head:
-        raise BadRow(f"{name} is empty, so it is no workbook")
+        raise BadRow(f"{name} is empty, so it is not a workbook")
     with report_damage(name):
         if head.startswith(OLE):
             return _Xls(_read_whole(file, name))
@@ -82,7 +82,7 @@ def open_workbook(file: BinaryIO, name: str) -> Workbook:
             _check_size(file, name)
         content = describe_content(file, name)
         if content.format != EXCEL:
-            raise BadRow(content.explain(f"{name} is no Excel workbook. It"))
+            raise BadRow(content.explain(f"{name} is not an Excel workbook. It"))
         return _Xlsx(file, name)
 
 

@@ -40,10 +40,10 @@ ID_BYTES = 8
 CLIENT_LIFE_S = 3 * 3600.0
 """The lifetime of the token with which a deployment calls the cluster. It outlasts all steps."""
 SETUP = (
-    "This node has no ssh key for other machines. Make one for this purpose alone, since jobs can "
-    "read it, and authorize it on the machines to add. Then run `peerdisco deploy HOST --offer KEY "
-    "'USER@PATTERN'` for this node's host, or start the node with `--deploy-key KEY --deploy-hosts "
-    "'USER@PATTERN'`. A pattern is like node*.example.org or 10.0.0.0/24."
+    "This node has no ssh key for other machines. Create a key for this purpose alone, since jobs "
+    "can read it, and authorize it on the machines to add. Then run `peerdisco deploy HOST "
+    "--offer KEY 'USER@PATTERN'` for this node's host, or start the node with `--deploy-key KEY "
+    "--deploy-hosts 'USER@PATTERN'`. A pattern is like node*.example.org or 10.0.0.0/24."
 )
 
 
@@ -100,8 +100,8 @@ class DeploymentsApi:
         """Return the current state of the deployment whose ID is `name`. Raises NotFound."""
         if name not in self._deployments:
             raise NotFound(
-                f"this node has no deployment {name!r:.40}: another one may have begun it, or this "
-                "one has restarted. Deploying to the host again completes it"
+                f"this node has no deployment {name!r:.40}: another node may have started it, or "
+                "this node has restarted. Deploying to the host again completes it"
             )
         if run := self._runs.get(name):
             updated = self._deployments[name] = _apply_output(self._deployments[name], *run.poll())
@@ -141,14 +141,18 @@ class DeploymentsApi:
         if waiting.state is not DeployState.UNKNOWN_KEY:
             raise Conflict(f"the deployment to {waiting.host} is not waiting for a confirmation")
         if fingerprint != waiting.fingerprint:
-            raise Conflict(f"{waiting.host} has shown another key: {waiting.fingerprint}")
+            raise Conflict(
+                f"{waiting.host} has presented a different host key: {waiting.fingerprint}"
+            )
         restarted = Deployment(id=name, host=waiting.host, started=waiting.started)
         return self._launch(restarted, "--accept-host-key", waiting.fingerprint)
 
     def _launch(self, deployment: Deployment, *options: str) -> Deployment:
         assert self._machine.deployer is not None
         if len(self._runs) >= RUNNING_MAX:
-            raise Conflict(f"this node runs {RUNNING_MAX} deployments already: wait for one")
+            raise Conflict(
+                f"this node runs {RUNNING_MAX} deployments already: wait until one has finished"
+            )
         arguments = [*options, "--keep-options", "--", deployment.host]
         # The scheduling policy must be the same on all nodes.
         if self._config.policy != "priority":
@@ -184,7 +188,7 @@ def _apply_output(deployment: Deployment, status: int | None, printed: bytes) ->
             return replace(updated, state=step.state, fingerprint=step.fingerprint)
         if step.state is DeployState.FAILED:
             return replace(updated, state=step.state, error=step.detail)
-    error = last_message or f"the deployment was ended (status {status}): begin it again"
+    error = last_message or f"the deployment was ended (status {status}): start it again"
     final_steps = (
         replace(step, state=DeployState.FAILED) if step.state is DeployState.RUNNING else step
         for step in updated.steps

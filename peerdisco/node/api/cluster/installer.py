@@ -38,8 +38,8 @@ PATH = "/api/v1/installer"
 FILE = "peerdisco.pyz"
 DOWNLOADS_MAX = 4
 ON_LOOPBACK = (
-    "This node listens for peers on loopback, so only its own machine can join. For others, start "
-    "it with `--listen 0.0.0.0`."
+    "This node listens for peers on loopback, so only its own machine can join. To let other "
+    "machines join, start it with `--listen 0.0.0.0`."
 )
 
 

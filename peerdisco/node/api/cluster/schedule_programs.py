@@ -41,7 +41,10 @@ class SchedulePrograms:
         except (ValueError, MissingSecret) as error:
             raise BadRequest(str(error)) from None
         if spec.run is None:
-            raise BadRequest("a schedule needs the pack of a run, not that of another job")
+            raise BadRequest(
+                "a schedule needs the job pack of a run, but this pack belongs to another kind of "
+                "job"
+            )
         return spec
 
     async def store(self, schedule: str, pack: str, spec: JobSpec) -> str:

@@ -270,8 +270,9 @@ def _warn_of_remaining_access(entry: TokenEntry, entries: Sequence[TokenEntry]) 
     """Return warnings about the access that the holder of a revoked token may still have."""
     action = "joined" if entry.kind == TokenKind.JOIN else "joined or run a job"
     warning = (
-        f"Revoking expels nobody who has {action} with this token: they may know the cluster's "
-        'secret. To exclude them, change it: see "Revoking access" in docs/security.md.'
+        f"Revoking does not exclude anyone who has {action} with this token, because they may "
+        'know the cluster\'s secret. To exclude them, change the secret: see "Revoking access" '
+        "in docs/security.md."
     )
     notices = [warning]
     if children := [

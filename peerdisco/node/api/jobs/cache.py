@@ -145,7 +145,8 @@ class CacheApi:
         keys = {task.key: None for task in tasks if task.key}
         if not keys:
             raise errors.NotFound(
-                f"job {job} has not ended, or has stored nothing of these tasks; name one that has"
+                f"job {job} has not ended, or has stored nothing of these tasks; name a finished "
+                "job that has stored them"
             )
         return stage, keys
 

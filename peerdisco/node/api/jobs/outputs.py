@@ -65,7 +65,7 @@ class OutputsApi:
         job = request.match_info["name"]
         stage = request.match_info["stage"]
         if not stage.isdecimal() or len(stage) > 9:
-            raise errors.BadRequest("invalid stage: use its number, from 0")
+            raise errors.BadRequest("invalid stage: use its number, counted from 0")
         try:
             found = await self._outputs.outputs(job, int(stage))
         except LookupError as error:

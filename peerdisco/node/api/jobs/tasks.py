@@ -251,7 +251,7 @@ class TasksApi:
 def _parse_path_number(request: web.Request, part: str) -> int:
     text = request.match_info[part]
     if not text.isdecimal() or len(text) > 9:
-        raise errors.BadRequest(f"invalid {part}: use its number, from 0")
+        raise errors.BadRequest(f"invalid {part}: use its number, counted from 0")
     return int(text)
 
 

@@ -372,7 +372,7 @@ async def flush(request: web.Request, client: asyncio.Transport) -> None:
     async with asyncio.timeout(READER_TIMEOUT_S):
         await request.writer.drain()
     if client.is_closing() or client.get_write_buffer_size():
-        raise ConnectionResetError("the client is gone")
+        raise ConnectionResetError("the client has disconnected")
     client.set_write_buffer_limits(high, low)
 
 

@@ -184,7 +184,7 @@ class _StageAnalysis:
             f"The tasks of stage {self._stage.name} mostly wait for something outside, such as a "
             f"server, a disk or a GPU: they used {duration(cpu_us / MICROSECONDS)} of CPU in "
             f"{duration(elapsed_us / MICROSECONDS)}. While they run, `peerdisco job stack` shows "
-            "where."
+            "where they wait."
         )
         return self._to_wall_time((elapsed_us - cpu_us) / MICROSECONDS), text
 

@@ -54,7 +54,7 @@ class StoredOutputs:
             resumed = [await self._read(resume_tag(reuse.resumes, stage)) for stage in stages]
         except STORAGE_ERRORS as error:
             message = (
-                f"cannot read what job {reuse.resumes} has finished: {error}. Resume it again "
+                f"cannot read the finished tasks of job {reuse.resumes}: {error}. Resume it again "
                 "when the cluster's storage is available"
             )
             core.end(JobPhase.DEAD, TaskError(ErrorKind.NODE, message), self._ports.wall_time())

@@ -131,7 +131,7 @@ class JobQueue:
                     continue
                 self._show(f"waiting, since {JOBS_MAX} jobs with remember= are running")
             except STORAGE_ERRORS:
-                self._show("waiting, since the list of jobs with remember= is out of reach")
+                self._show("waiting, since the list of jobs with remember= is unavailable")
             await asyncio.sleep(POLL_S)
 
     async def _without_ended(self, jobs: Sequence[QueuedJob]) -> list[QueuedJob]:

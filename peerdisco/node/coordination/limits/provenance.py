@@ -84,7 +84,7 @@ class Provenance:
             )
         if changes or self._predates_notes:
             cause = changes or "Python or a library, whose earlier versions were not recorded"
-            self._show(f"{problem}{cause}. They are asked now")
+            self._show(f"{problem}{cause}. The function is now called for them")
         for library, version in request.versions:
             self._versions.setdefault(library, set())
             self._versions[library].add(version)
@@ -112,7 +112,7 @@ class Provenance:
             is_last = len(self._changed_files) == CHANGED_FILES_MAX
             self._show(
                 f"the file {file} has changed, but the old results in {self._limits.remember!r} "
-                f"are used. To ask again, {remedy}"
+                f"are used. To repeat the calls, {remedy}"
                 + (". Further changed files are not named" if is_last else "")
             )
 

@@ -277,4 +277,6 @@ class RememberedResults:
             raise
 
     def _warn_of_loss(self) -> None:
-        self._warn(f"some results in {self._limits.remember!r} are lost, and are asked again")
+        self._warn(
+            f"some results in {self._limits.remember!r} are lost, so their calls are repeated"
+        )

@@ -249,8 +249,10 @@ class CallService:
         self._fail(
             f"{name} has reached max_calls={limits.max_calls:,}: {tally.made:,} calls made{before}"
             + (f", {lost:,} granted to tasks or coordinators that were lost" if lost > 0 else "")
-            + f"; {tally.remembered:,} results remembered, {tally.failed:,} failed. To go on, "
-            "resume the job with a higher max_calls"
+            + (
+                f"; {tally.remembered:,} results remembered, {tally.failed:,} failed. To "
+                "continue, resume the job with a higher max_calls"
+            )
         )
 
     def _fail(self, message: str) -> None:
@@ -265,7 +267,7 @@ class CallService:
         elif isinstance(error, Denied | OverQuota):
             self._fail(f"cannot remember results in {name!r}: {error}")
         elif self._clock() >= self._stored_at + WARN_AFTER_S:
-            self._warn(f"no call begins while the results in {name!r} are out of reach", error)
+            self._warn(f"no call starts while the results in {name!r} are unavailable", error)
 
     def _warn(self, text: str, error: Exception | str | None = None) -> None:
         """Record a warning in the job's log, unless this coordinator has already done so."""

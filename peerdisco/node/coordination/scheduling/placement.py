@@ -115,8 +115,9 @@ def fit_stages(
         if not fitting and _is_demanding(need):
             closest = _describe_closest_node(need, nodes, capacities, name_of)
             warning = (
-                f"the job waits: {_describe_need(stage.name, need)}, and any node that has that is "
-                f"paused, down or gone{closest}. Resume or start such a node, or kill the job"
+                f"the job waits: {_describe_need(stage.name, need)}, and every node that has "
+                f"these resources is paused, down or gone{closest}. Resume or start such a node, "
+                "or kill the job"
             )
         fits.append(StageFit(need=need, nodes=dict.fromkeys(fitting), warning=warning))
     return tuple(fits)
@@ -133,8 +134,8 @@ def explain_refusal(
         if _is_demanding(need) and not filter_suitable(need, nodes, capacities):
             closest = _describe_closest_node(need, nodes, capacities, name_of)
             return (
-                f"{_describe_need(stage.name, need)}, and no node has that{closest}. Ask for less, "
-                "or first start a node that has it"
+                f"{_describe_need(stage.name, need)}, and no node has these resources{closest}. "
+                "Ask for less, or first start a node that has them"
             )
     return ""
 

@@ -104,7 +104,7 @@ class ReadinessEvents:
                     f"{names} cannot import {describe_libraries(self._find_libraries(missing))}"
                 )
         if len(nodes_by_reason) > REASONS_SHOWN_MAX:
-            reasons.append("the job's events have the reasons of the other nodes")
+            reasons.append("the job's events list the reasons for the other nodes")
         all_missing = [module for _, missing in nodes_by_reason for module in missing]
         libraries = self._find_libraries(all_missing)
         if libraries:

@@ -119,8 +119,8 @@ class Starvation:
         advice = "Wait for these jobs, kill one, or add a node"
         if spec.options.is_nested:
             advice = (
-                "A task that waits for it lends it only its own slots, and keeps its GPUs. If this "
-                "job needs more than is left, the wait cannot end: give the outer job as many "
-                "cpus and no gpus, or limit it with max_cores"
+                "A task that waits for this job lends it only the task's own slots, and keeps its "
+                "GPUs. If this job needs more, it waits forever: give the outer job as many cpus "
+                "and no gpus, or limit it with max_cores"
             )
         return (f"the job {NO_SLOT}. Slots are held {'; '.join(parts)}. {advice}",)

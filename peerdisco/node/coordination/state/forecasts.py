@@ -132,10 +132,10 @@ class Forecasts:
             return
         if spec.stages[1].grouping is Grouping.GROUP_ALL:
             yield (
-                f"the only reduce task will get too much: {self._describe_sample(0)}, about "
+                f"the only reduce task will get too much data: {self._describe_sample(0)}, about "
                 f"{_format_count(records)} records, stored in {format_size(size)}. It uses one "
-                'core, and may run out of memory. Run the job with partitions="auto", unless its '
-                "reduce must see all keys"
+                'core, and may run out of memory. Run the job with partitions="auto", unless '
+                "its reduce must see all keys"
             )
 
     def _check_skew(self, size: int, records: int) -> Iterator[str]:
@@ -158,10 +158,10 @@ class Forecasts:
                 for key, fraction in heavy
             )
             yield (
-                f"the keys are skewed: {self._describe_sample(self._stage)}, the heaviest and "
-                f"their records are {keys}. All records of a key go to one reduce task, with any "
-                "partitions. If that is too much for it, aggregate them in the map or with a "
-                "combiner, leave the key out, or split it into several"
+                f"the keys are skewed: {self._describe_sample(self._stage)}, the most frequent "
+                f"keys and their records are {keys}. All records of a key go to one reduce task, "
+                "whatever the number of partitions. If that is too much for one task, aggregate "
+                "them in the map or with a combiner, leave the key out, or split it into several"
             )
 
     def _is_too_large(self, size: float, records: float) -> bool:

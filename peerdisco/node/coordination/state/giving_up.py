@@ -177,8 +177,8 @@ def make_newer_release_error() -> TaskError:
     """Return the error for a job that needs a newer release than its coordinator has."""
     return TaskError(
         ErrorKind.NODE,
-        "the job had started again on a newer release when a node of an older one took it over; "
-        "upgrade all nodes and run it again",
+        "the job had restarted on a newer release, and then a node with an older release became "
+        "its coordinator; upgrade all nodes and run it again",
     )
 
 

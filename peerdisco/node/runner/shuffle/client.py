@@ -39,7 +39,7 @@ from peerdisco_common.codec import BadMessage, decode, encode
 
 T = TypeVar("T")
 
-UNKNOWN = "its node cannot learn from the job's coordinator which outputs these are"
+UNKNOWN = "its node cannot get the list of these outputs from the job's coordinator"
 
 
 class OutputsMissing(OSError):

@@ -87,7 +87,7 @@ def test_pairs_beside_tables_are_no_table(tmp_path):
         yield ("some", "rows") if "ada" in table["user"].to_pylist() else Columns(table)
 
     job = run(input=[tmp_path / "a.parquet"], map_reader=parquet_reader, reduce=either)
-    with pytest.raises(BadInput, match="some tasks have yielded Columns and others pairs"):
+    with pytest.raises(BadInput, match="some tasks have yielded Columns, and others"):
         job.result().to_arrow()
 
 

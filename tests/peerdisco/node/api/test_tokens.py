@@ -97,7 +97,7 @@ async def test_a_token_is_listed_until_it_is_revoked(cluster, stranger, by):
 
     which = {"id": made.id, "name": listed.name, "client": made.client}[by]
     for _ in range(2):  # as after a lost response
-        assert "expels nobody" in cluster.tokens.revoke(which).notices[0]
+        assert "not exclude anyone" in cluster.tokens.revoke(which).notices[0]
     assert made.id not in [one.id for one in cluster.tokens.list().tokens]
     with pytest.raises(Refused, match="has been revoked"):  # although this user needs no token
         connect(made.client).members()
@@ -164,7 +164,7 @@ async def test_a_join_token_lasts_as_asked_until_it_is_revoked(whole_node, clust
     token, secret = parse_token(made.command, JOIN_PREFIX), whole_node.node.identity.secret
     check_grant(secret, "join", token.grant, time.time() + 364 * 86400)
     assert (await redeem_token(token, time.time)).raw == secret.raw
-    assert "expels nobody who has joined" in cluster.tokens.revoke(made.command).notices[0]
+    assert "not exclude anyone who has joined" in cluster.tokens.revoke(made.command).notices[0]
     with pytest.raises(JoinRefused, match="has been revoked"):
         await redeem_token(token, time.time)
 

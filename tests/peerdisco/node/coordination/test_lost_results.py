@@ -34,4 +34,4 @@ def test_a_memoized_result_that_is_lost_during_a_job_is_computed_again(tmp_path,
         return before + results.claim("task", request, may_call=True)[0]
 
     assert bytes([Claim.KNOWN, Claim.CALL]) == asyncio.run(claims())
-    assert ["some results in 'name' are lost, and are asked again"] == warnings
+    assert ["some results in 'name' are lost, so their calls are repeated"] == warnings

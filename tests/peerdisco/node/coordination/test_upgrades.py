@@ -141,7 +141,7 @@ async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pac
     assert (JobPhase.ACTIVE, WIRE) == (upgraded.state.phase, upgraded.state.wire)
     for old in (by_log, by_snapshot):
         assert JobPhase.DEAD is old.state.phase
-        assert "started again on a newer release" in old.state.error.message
+        assert "restarted on a newer release" in old.state.error.message
     gate.set()
     await world.ended("n0", "job@1")
     assert {event[0] for entry in world.log() for event in cbor2.loads(entry)[0]} <= FIRST_EVENTS

@@ -138,7 +138,7 @@ def test_an_ephemeral_node_takes_only_its_own_directory(scene):
         scene.cluster.restart(name, (), scene.ready, None, EPHEMERAL)
     scene.until(lambda: scene.ended and scene.node("x"))
     assert ["b"] == [*scene.ended]
-    assert "belongs to a lasting node" in scene.ended["b"]
+    assert "belongs to a permanent node" in scene.ended["b"]
 
 
 def test_a_node_is_not_idle_while_a_job_needs_its_outputs(scene):

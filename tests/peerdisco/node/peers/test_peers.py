@@ -528,6 +528,6 @@ async def test_a_node_that_took_over_an_address_gets_nothing_meant_for_another()
         pair.peers[1].serve_push("take", take)
         await pair.peers[0].call_address(address, "echo", b"", timeout=5)
         pair.peers[0].address_of = lambda _: address
-        with pytest.raises(OSError, match="certificate there is not accepted: Hostname mismatch"):
+        with pytest.raises(OSError, match="certificate is not accepted: Hostname mismatch"):
             await pair.peers[0].push(gone, "take", b"", source(), timeout=5)
     assert [] == taken

@@ -164,7 +164,7 @@ async def test_results_and_side_results_belong_to_the_new_job(jobs, one, world):
 @pytest.mark.parametrize("final", [False, True])
 async def test_final_results_and_intermediate_outputs_are_not_interchangeable(jobs, one, final):
     await jobs.run(one, final=final)
-    assert "not written alike" in why(await jobs.run(one, final=not final))
+    assert "stored in different ways" in why(await jobs.run(one, final=not final))
 
 
 async def test_a_task_without_outputs_is_restored(jobs, one):

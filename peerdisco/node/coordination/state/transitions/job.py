@@ -33,7 +33,7 @@ COORDINATORS_MAX = 100
 ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
 RESTARTED = (
     "WARNING: no node of the job's release is left to run it; all tasks run again on the newer "
-    "release, so that the result is no mixture of both"
+    "release, so that the result does not mix the two releases"
 )
 
 

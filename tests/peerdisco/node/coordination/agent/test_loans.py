@@ -150,7 +150,7 @@ async def test_memory_and_gpus_are_not_lent_and_the_job_says_so_after_a_minute(s
     assert 1 == len(site.runs)
     (warning,) = (await site.status("gpu")).lacks
     assert "on n0 by job outer (1 slot, memory=3072M, gpus=1, waiting for this job)" in warning
-    assert "the wait cannot end" in warning
+    assert "it waits forever" in warning
     shown = [f"WARNING: {warning}"]
     for job in ("gpu@7:a", "middle@7:b"):  # each client in a task prints it for the job above
         show_new(job, shown, ())

@@ -196,7 +196,7 @@ async def test_a_job_that_no_node_fits_is_refused_with_what_it_lacks(site):
     with pytest.raises(NoNodeFits) as raised:
         await site.submit("a", 2, stages)
     assert str(raised.value).startswith(
-        "each task of stage 'embed' needs cpus=4 and gpus=2, and no node has that; "
+        "each task of stage 'embed' needs cpus=4 and gpus=2, and no node has these resources; "
         "the closest is n1, with 4 slots, 1 GPU and the labels ssd."
     )
     assert await site.world.records.read("a") is None

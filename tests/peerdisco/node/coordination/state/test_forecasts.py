@@ -68,7 +68,8 @@ async def test_the_heaviest_keys_of_a_later_stage_are_named(world, pack):
     stages = MANY[0], StageSpec("join", Grouping.SPLIT), MANY[1]
     await world.nodes["n0"].jobs.submit(pack(inputs=["raw://a"], stages=stages))
     (warning,) = await warnings(world, "n0")
-    assert "1 of 1 join tasks, the heaviest and their records are 'bot' (100 million" in warning
+    assert "1 of 1 join tasks, the most frequent keys" in warning
+    assert "their records are 'bot' (100 million" in warning
 
 
 @pytest.mark.parametrize(("stages", "records"), [(SINGLE, 100_000), (MANY, 1_000_000)])
