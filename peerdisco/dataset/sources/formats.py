@@ -128,9 +128,11 @@ def detect_format(cluster: Cluster, name: str, files: Sequence[File]) -> str:
     for file, content in zip(examined, contents, strict=False):
         if content.format not in ("csv", "json") and content is not _MARKUP:
             raise BadInput(f"{problem}. {content.explain(file.name)}")
+    is_single_url = "://" in name and [file.name for file in files] == [name]
+    folder_hint = ". If this URL is a folder, end it with a slash" if is_single_url else ""
     raise BadInput(
         f"{problem}: pass the format, as in read(..., 'csv'). The formats are "
-        f"{', '.join(FORMATS)}; jsonl has one row in each line"
+        f"{', '.join(FORMATS)}; jsonl has one row in each line{folder_hint}"
     )
 
 

@@ -29,4 +29,6 @@ def check_partitions_and_appends(url):
     for mode, by, written, expected in steps:
         peerdisco.from_items(written).write(url, partition_by=by, mode=mode, runner="inline")
         assert expected == list(peerdisco.read(f"{url}/").sort("n").collect(runner="inline"))
+    with pytest.raises(peerdisco.PeerdiscoError, match="If this URL is a folder, end it with"):
+        peerdisco.read(url)
     assert 1 == peerdisco.read(f"{url}/").filter("shop = 'a/b %'").count(runner="inline")
