@@ -97,7 +97,7 @@ class Remembered:
             raise BadInput(f"there are no remembered results in {folder_of(name)}")
         if remote.runs and remote.code != local.code:
             raise BadInput(
-                f"the tag {name!r} was not made by the same function as {folder_of(name)}: to "
+                f"the tag {name!r} was not created by the same function as {folder_of(name)}: to "
                 f"replace it, first run `peerdisco ddfs rm {name}`"
             )
         if not remote.runs:

@@ -7,8 +7,8 @@ from decimal import Decimal
 from typing import Any
 
 BOOL_WARNING = (
-    "the sum of a key's only value True or False is that value, as in 0.2.0, where 0.3.0 made 1 or "
-    "0 of it: to count, yield int(flag)"
+    "the sum of a key's only value True or False is that boolean, as in 0.2.0, although 0.3.0 "
+    "returned 1 or 0: to count, yield int(flag)"
 )
 
 

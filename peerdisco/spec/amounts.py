@@ -63,7 +63,7 @@ def share(name: str, value: Any) -> float:
     """Check that a value is a fraction that is at least 0 and less than 1, and return it."""
     if not _is_number(value) or not 0 <= value < 1:
         raise BadOption(
-            f"{name} must be a share from 0 to below 1, such as 0.01; got {value!r:.100}"
+            f"{name} must be a fraction from 0 to below 1, such as 0.01; got {value!r:.100}"
         )
     return float(value)
 
@@ -75,8 +75,8 @@ def count_or_share(name: str, value: Any) -> float:
     """
     if not _is_number(value) or not 0 <= value < (COUNT_MAX if is_integer(value) else 1):
         raise BadOption(
-            f"{name} must be an integer such as 100, or a share below 1 such as 0.01; "
-            f"got {value!r:.100}"
+            f"{name} must be an integer such as 100, or a fraction below 1 such as 0.01; got "
+            f"{value!r:.100}"
         )
     return float(value)
 

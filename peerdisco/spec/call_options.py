@@ -59,12 +59,14 @@ def checked_limits(given: Mapping[str, Any]) -> dict[str, Any]:
     accepts = given.get("accept_remembered")
     if accepts is not None and boolean("accept_remembered", accepts):
         if tag is None:
-            raise BadOption("accept_remembered is for the results of remember=NAME: pass that too")
+            raise BadOption("accept_remembered has no effect without remember=NAME: pass that too")
         fields["accepts_old"] = True
     waits = given.get("wait_for_remembered")
     if waits is not None and not boolean("wait_for_remembered", waits):
         if tag is None:
-            raise BadOption("wait_for_remembered is for jobs with remember=NAME: pass that too")
+            raise BadOption(
+                "wait_for_remembered has no effect without remember=NAME: pass that too"
+            )
         fields["waits"] = False
     return fields
 

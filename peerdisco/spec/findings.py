@@ -15,8 +15,8 @@ Findings = tuple[tuple[str, bytes], ...]
 BYTES_MAX = 1 << 20
 """The most bytes in a job's distinct findings, since every later assignment carries them."""
 TOO_LARGE = (
-    f"what the tasks have found out about their inputs takes more than {BYTES_MAX >> 20} MiB: "
-    "declare it instead, as with schema="
+    f"the schema that the tasks have inferred from their inputs takes more than {BYTES_MAX >> 20} "
+    "MiB: declare it with schema= instead"
 )
 
 

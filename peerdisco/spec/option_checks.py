@@ -163,8 +163,9 @@ def cache(name: str, value: Any) -> bool | str | None:
     switches = ("true", "false", "yes", "no", "on", "off", "1", "0", "none")
     if isinstance(value, str) and value.strip().lower() in switches:
         raise BadOption(
-            f"{name}={value!r} would be a word that stands in for the code, so that changes to it "
-            "go unnoticed: pass True, False or a word such as 'v3'"
+            f"{name}={value!r} would be taken as a version string that replaces the code in the "
+            "cache key, so changes to the code would go unnoticed: pass True, False or a word "
+            "such as 'v3'"
         )
     return str(value) if isinstance(value, str) else value or None
 

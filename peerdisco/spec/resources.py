@@ -163,7 +163,8 @@ def checked_labels(labels: str | Iterable[str]) -> tuple[str, ...]:
     for label in unique:
         if not _LABEL.fullmatch(label):
             raise ValueError(
-                f"{label!r:.100} is no label: use name or name=value, made of A-Z a-z 0-9 _ - . /"
+                f"{label!r:.100} is not a valid label: use name or name=value, made of A-Z a-z "
+                "0-9 _ - . /"
             )
     if (size := len(",".join(unique))) > LABELS_BYTES_MAX:
         raise ValueError(f"they have {size} characters together: use at most {LABELS_BYTES_MAX}")

@@ -38,8 +38,8 @@ REPLACING = "0000"
 FOLDERS_MAX = 10_000
 """The most partitions of one write. Each is a file to move, or an output in the job's log."""
 TOO_MANY_FOLDERS = (
-    f"one write can make {FOLDERS_MAX:,} partitions, and this one has more: partition by columns "
-    "with fewer values, such as a month in place of a day"
+    f"one write can create at most {FOLDERS_MAX:,} partitions, and this one has more: partition "
+    "by columns with fewer values, such as a month in place of a day"
 )
 
 _TRAILING_ZEROS = re.compile(r"(\.\d*[1-9])0+(?=Z?$)|\.0+(?=Z?$)")

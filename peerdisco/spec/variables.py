@@ -19,7 +19,7 @@ ENV_BYTES_MAX = 16 << 10
 SECRET_BYTES_MAX = 16 << 10
 JOB_SECRETS_MAX = 16
 SECRET_NAME = re.compile(r"\w[\w.-]{0,127}", re.ASCII)
-SECRET_NAME_RULE = "the name of a secret has up to 128 letters, digits and _ . -"  # noqa: S105
+SECRET_NAME_RULE = "the name of a secret can have up to 128 letters, digits and _ . -"  # noqa: S105
 MASK_ONLY = "PEERDISCO_MASK_"
 """Begins the variable of a secret that is masked in a job's output, but that tasks do not receive.
 
@@ -55,7 +55,8 @@ def checked_env(option: str, given: Any) -> Variables | None:
         variables[name] = text
     if sum(len(f"{name}={text}".encode()) for name, text in variables.items()) > ENV_BYTES_MAX:
         raise BadOption(
-            f"{option} can have {ENV_BYTES_MAX >> 10} KiB: send larger values in required_files"
+            f"{option} can have at most {ENV_BYTES_MAX >> 10} KiB: send larger values in "
+            "required_files"
         )
     return tuple(sorted(variables.items())) or None
 
@@ -79,7 +80,9 @@ def checked_secrets(option: str, given: Any) -> Variables | None:
         if not (isinstance(name, str) and SECRET_NAME.fullmatch(name)):
             raise BadOption(f"{option} takes names, not values: {SECRET_NAME_RULE}")
     if len(pairs) > JOB_SECRETS_MAX:
-        raise BadOption(f"a job can have {JOB_SECRETS_MAX} secrets: name only those that it needs")
+        raise BadOption(
+            f"a job can have at most {JOB_SECRETS_MAX} secrets: name only those that it needs"
+        )
     return tuple(sorted(dict(pairs).items())) or None
 
 

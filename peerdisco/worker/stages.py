@@ -183,8 +183,8 @@ class StageTask(Task):
             if (before := self._assignment.partitioned_into) not in (0, partitions):
                 raise BadFunctions(
                     f"the resumed job has called partitioned_output({before}), and this one got "
-                    f"{partitions}, so equal keys would not meet. Make them the same, or pass "
-                    f"recompute_from={self._assignment.stage_name!r}"
+                    f"{partitions}, so equal keys would go to different partitions. Make them the "
+                    f"same, or pass recompute_from={self._assignment.stage_name!r}"
                 )
             self.partitioned_into = -1 if self.partitioned_into else partitions
         return partial(self._add_by_key, partitions, sparse)

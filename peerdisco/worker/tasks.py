@@ -517,6 +517,6 @@ def _check_store(output: str) -> None:
 
     if is_folder(output) and cannot_move(output):
         raise BadFunctions(
-            f"cannot write the output {shown(output)}: its store cannot copy or rename, which "
-            "making the parts visible needs. Name a folder in another bucket or store"
+            f"cannot write the output {shown(output)}: its store can neither copy nor rename "
+            "files, so the parts cannot be committed. Name a folder in another bucket or store"
         )

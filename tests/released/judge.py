@@ -28,7 +28,14 @@ JUDGES = (
     "tests/peerdisco/disco/test_programs.py",
     "tests/examples/test_*.py",
 )
-PROGRAMS = ("README.md", "docs", "examples", "benchmarks", "tests/peerdisco/disco/programs")
+PROGRAMS = (
+    "README.md",
+    "deploy",
+    "docs",
+    "examples",
+    "benchmarks",
+    "tests/peerdisco/disco/programs",
+)
 """What these run and read, as the release had it."""
 SAMPLE = 12
 """The sample has one test in so many, always the same ones."""
@@ -70,8 +77,7 @@ def set_up(released, stage):
     unwanted = shutil.ignore_patterns("test_*.py", "__pycache__", "programs")
     shutil.copytree(ROOT / "tests", stage / "tests", ignore=unwanted)
     shutil.copy(ROOT / "pyproject.toml", stage)
-    for name in ("deploy", ".git"):
-        os.symlink(ROOT / name, stage / name)
+    os.symlink(ROOT / ".git", stage / ".git")
     for name in PROGRAMS:
         if (released / name).exists():
             shutil.move(released / name, stage / name)

@@ -24,7 +24,7 @@ def given(line, params):
 @pytest.mark.parametrize("combiner", [None, sum_combiner, partial(sum_combiner)])
 def test_the_sum_of_one_value_is_that_value(combiner):
     pairs = [("long", LONG), ("one", True), ("two", True), ("two", True)]
-    with pytest.warns(UserWarning, match=r"0\.3\.0 made 1"):
+    with pytest.warns(UserWarning, match=r"0\.3\.0 returned 1"):
         sums = dict(run(map=given, params=pairs, combiner=combiner, reduce=sum_reduce))
     assert [str(LONG), "True", "2"] == [str(sums[key]) for key in ("long", "one", "two")]
     run(map=given, params=pairs[2:], combiner=combiner, reduce=sum_reduce)

@@ -206,8 +206,8 @@ class Backups:
             cluster_id = self._choose_cluster(history, cluster, self._own_cluster, must_know=True)
             if cluster is None and cluster_id and self._own_cluster() not in ("", cluster_id):
                 raise BadInput(
-                    f"the backups in {self._target.name} are those of another cluster than the one "
-                    f"that is reached here; to prune them, pass --cluster {cluster_id}"
+                    f"the backups in {self._target.name} belong to a different cluster than the "
+                    f"one you are connected to; to prune them, pass --cluster {cluster_id}"
                 )
             own = history.surely_of(cluster_id)
             outdated, large = find_expired(
@@ -235,8 +235,8 @@ class Backups:
             backup.id for backup in history.backups if not backup.cluster and backup not in known
         ]:
             message = (
-                f"the newest backup, {chosen}, is of another cluster, and {unknown[-1]} may be of "
-                "this one: choose with --backup; see `peerdisco backup list`"
+                f"the newest backup, {chosen}, belongs to another cluster, and {unknown[-1]} may "
+                "belong to this cluster: choose with --backup; see `peerdisco backup list`"
             )
             if overwrite:
                 raise BadInput(message)

@@ -67,7 +67,7 @@ def verify_blocks(blob: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
         yield block
     hashes.finish()
     if hashes.chunk_list().id != blob:
-        raise WrongContent(f"the bytes that were read are not those of blob {blob}")
+        raise WrongContent(f"the bytes that were read do not match blob {blob}")
 
 
 def describe_damage(target: BackupTarget, blob: str, size: int) -> str:

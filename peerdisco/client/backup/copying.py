@@ -256,8 +256,8 @@ class Copier:
         self._present.clear()
         if not self._needed.items() <= whole_blobs(self.target).items():
             raise PeerdiscoError(
-                f"files have vanished from {self.target.name} meanwhile, so no backup was made; "
-                "run it again"
+                f"files have disappeared from {self.target.name} during the backup, so no backup "
+                "was made; run it again"
             )
         claim.check()
         self.target.sync()

@@ -171,7 +171,7 @@ class Manifest:
             for line in lines:
                 tag = msgspec.json.decode(line, type=SavedTag)
                 if tag.blobs.keys() != set(blobs_in(tag.urls)):
-                    raise ValueError(f"the blobs of tag {tag.name} are not those of its entries")
+                    raise ValueError(f"the blobs of tag {tag.name} do not match its entries")
                 remaining -= 1
                 yield tag
             if remaining:

@@ -163,8 +163,8 @@ def _check_length(iterables: Iterable[Iterable[Any]]) -> None:
 
     if all(is_too_long(items) for items in iterables):
         raise BadJob(
-            f"a map takes at most {ITEMS_MAX:,} items, and this one has more: make several maps, "
-            "or pass ranges or the names of files as items"
+            f"a map takes at most {ITEMS_MAX:,} items, and this one has more: split it into "
+            "several maps, or pass ranges or file names as items"
         )
 
 

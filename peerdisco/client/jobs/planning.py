@@ -278,7 +278,7 @@ def _plan_pipeline(
         if stage.grouping is Grouping.GROUP_LABEL and stage.concurrent:
             raise BadJob(
                 f"stage {stage.name!r} cannot be concurrent: partitions='auto' sizes its tasks by "
-                "all that the stage before has written"
+                "the complete output of the previous stage"
             )
         if stage.grouping is Grouping.GROUP_LABEL:
             by_stage[stage.name]["reads_range"] = True

@@ -384,8 +384,9 @@ def why_nothing_resumed(job: JobView) -> str:
     if not job.resumes or job.items or not reused_nothing:
         return ""
     return (
-        f"nothing was taken over from {job.resumes}: that needs inputs with the same content and "
-        "names, outputs that still exist, and a release that makes the same ones"
+        f"nothing was taken over from {job.resumes}: a task is reused only if its inputs have the "
+        "same content and names, its outputs still exist, and this release would produce the same "
+        "outputs"
     )
 
 

@@ -193,8 +193,8 @@ class Records:
         for batch in chain([first], stored):
             if batch is None:
                 raise BadInput(
-                    "some tasks have yielded Columns and others pairs, so the results cannot form "
-                    "one table. Iterate over them instead"
+                    "some tasks have yielded Columns, and others have yielded pairs, so the "
+                    "results cannot form one table. Iterate over them instead"
                 )
             yield batch.table
 

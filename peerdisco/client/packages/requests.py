@@ -76,8 +76,8 @@ def _own_script() -> str:
     file = getattr(sys.modules.get("__main__"), "__file__", None)
     if not file or not os.path.isfile(file):
         raise BadJob(
-            'packages="script" reads the header of the running program, but that is no file: '
-            "pass a list of requirements"
+            'packages="script" reads the header of the running program, but the program is not '
+            "a file: pass a list of requirements"
         )
     return os.path.abspath(str(file))
 

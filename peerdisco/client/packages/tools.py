@@ -87,7 +87,7 @@ class Tools:
                     raise
                 self.warnings.append(
                     f"the job's packages were chosen without {site}, which could not be reached. "
-                    f"To choose anew, delete {cache.folder()}. uv said:\n{error}"
+                    f"To choose them again, delete {cache.folder()}. uv said:\n{error}"
                 )
 
     def clone(self, url: str, commit: str, folder: Path) -> None:

@@ -212,7 +212,10 @@ def _resources(name: str, stage: Stage) -> dict[str, Any]:
     asked = stage._resources or {}  # noqa: SLF001 - of this module's class
     for key in ("cpus", "gpus"):
         if key not in asked and isinstance(getattr_static(stage, key, None), int | float):
-            warn(f"the attribute {key} of stage {name!r} reserves nothing: use Stage({key}=...)")
+            warn(
+                f"the attribute {key} of stage {name!r} has no effect on resources: use "
+                f"Stage({key}=...)"
+            )
     return check_resources(asked, f" of stage {name!r}")
 
 

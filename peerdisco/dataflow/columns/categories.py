@@ -36,7 +36,7 @@ def align_categories(name: str, arrays: Sequence[Any]) -> list[Any]:
     ]:
         if not all(map(_is_ascending, lists)):
             raise BadRecord(
-                f"the column {name!r} has ordered categories that do not fit together, "
+                f"the column {name!r} has ordered categories that are incompatible, "
                 f"{common!r:.100} and {conflicting[0]!r:.100}: give all tables the same categories"
             )
         all_values = [value for categories in lists for value in categories]

@@ -70,7 +70,9 @@ def with_pandas_types(table: pa.Table) -> pa.Table:
     try:
         import pandas.core.arrays.arrow.extension_types  # noqa: F401 - registers the types
     except ImportError as error:
-        raise ImportError("a table with periods or intervals needs pandas, here too") from error
+        raise ImportError(
+            "a table with periods or intervals needs pandas on this machine too"
+        ) from error
     written = pa.BufferOutputStream()
     with pa.ipc.new_stream(written, table.schema) as stream:
         for batch in batches_of(table):

@@ -131,7 +131,9 @@ def _remove_encodings(name: str, column: Any) -> Any:
         return decode_dictionary(column) if pa.types.is_dictionary(kind) else column
     if isinstance(kind.value_type, pa.BaseExtensionType):  # Arrow cannot store these as categories
         if have_own_order(column):
-            raise ValueError(f"the categories of {name!r} would lose their order: make them text")
+            raise ValueError(
+                f"the categories of {name!r} would lose their order: convert them to strings"
+            )
         return decode_dictionary(column)
     arrays = [
         pa.DictionaryArray.from_arrays(
@@ -285,8 +287,8 @@ def for_parquet(table: pa.Table) -> pa.Table:
         if is_ordered(field.type) and field.type.value_type not in _TEXTS:
             if have_own_order(table[place]):
                 raise ValueError(
-                    f"Parquet would lose the order of the categories in the column {field.name!r}: "
-                    "make them text"
+                    "Parquet would lose the order of the categories in the column "
+                    f"{field.name!r}: convert them to strings"
                 )
             table = table.set_column(place, field.name, decode_dictionary(table[place]))
         elif (kind := _without_empty_structs(field.type)) != field.type:

@@ -86,7 +86,7 @@ def with_columns(table: Any, columns: Sequence[str]) -> Any:
             raise BadRecord(
                 f"the result has no column {unknown!r}, and renaming its columns "
                 f"({', '.join(own)}) in order would call {old!r} {new!r}, like another of them. "
-                "Correct the name to select columns, or rename them where the table is made"
+                "Correct the name to select columns, or rename them where the table is created"
             )
     return table.rename_columns(list(columns))
 

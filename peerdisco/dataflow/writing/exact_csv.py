@@ -29,7 +29,7 @@ _IS_NO_TEXT = re.compile(_NO_TEXT)
 _SPECIAL = re.compile(r'[,"\r\n]')
 _SPECIAL_AT_FIRST = re.compile(r'[,;\t|"\r\n]|^\s|\s$')
 """In a header and in a single column, readers look for other delimiters, too."""
-_EMPTY = "its empty texts as nulls: write Parquet to keep them"
+_EMPTY = "its empty strings as nulls: write Parquet to keep them"
 
 
 @dataclass
@@ -178,11 +178,11 @@ def _warn_of_changes(names: Sequence[str], tables: Iterable[Any]) -> None:
                     like_values.add(name)
     for name in names:
         if name != name.strip():
-            _warn(name, "its name without the blanks around it: rename it, or write Parquet")
+            _warn(name, "its name without the spaces around it: rename it, or write Parquet")
         elif name in empty:
             _warn(name, _EMPTY)
         elif name in like_values - surely_text:
-            _warn(name, f"its texts as other values: pass it schema={{{name!r}: str}}")
+            _warn(name, f"its strings as other values: pass it schema={{{name!r}: str}}")
 
 
 def _has_empty_text(column: Any) -> bool:

@@ -42,5 +42,6 @@ class Formulas:
             return ""
         return (
             f"a spreadsheet would run {self._count} of its cells as formulas, such as "
-            f"{self._first!r:.60}; if it is for one, pass spreadsheet=True to make them text"
+            f"{self._first!r:.60}; if the file is meant for a spreadsheet, pass spreadsheet=True "
+            "to make them text"
         )

@@ -98,7 +98,8 @@ class _Source:
         if self._is_encoded and self.size > ENCODED_BYTES_MAX:
             raise OSError(
                 f"it has a Content-Encoding and more than {ENCODED_BYTES_MAX >> 20} MiB, so it "
-                "cannot be read in ranges; remove that from its metadata: gzip is recognised anyway"
+                "cannot be read in ranges; remove the Content-Encoding from its metadata, because "
+                "gzip is recognised without it"
             )
         # The open files of fsspec end at the listed size, whatever the content has.
         is_small = self._before.get("size") is not None and self.size < STREAMED_BYTES_MIN

@@ -144,10 +144,10 @@ class ChangedFolder(Folder):
             return Plan(set(), [], objections[0] or self._cannot(str(error)))
         committed = {name.partition("-")[0] for name in ledger.records}
         objections += (
-            f"{CONFLICT}: "
-            f"job {other.write.job} is committing to {shown(self._url)}, and both writes "
-            "cannot last. Nothing was written: run this one again when that has ended. If "
-            f"it has died, resume or purge it, or delete {TEMPORARY}/{mark} in the folder"
+            f"{CONFLICT}: job {other.write.job} is committing to {shown(self._url)}, and only one "
+            "of the two writes can succeed. Nothing was written: run this job again when the "
+            "other job has ended. If the other job has died, resume or purge it, or delete "
+            f"{TEMPORARY}/{mark} in the folder"
             for mark, other in claims.items()
             if mark not in committed and claim.excludes(other)
         )

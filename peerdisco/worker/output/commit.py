@@ -24,7 +24,8 @@ from peerdisco_common.codec import decode, encode
 
 REWRITTEN = (
     "tasks have written columns of different types, such as integers and floats or nothing but "
-    "nulls, so one task has rewritten their parts: yield Columns with the same types to save that"
+    "nulls, so one task has rewritten their parts: yield Columns with the same types to avoid "
+    "this work"
 )
 _NOTHING = PartsManifest((), ())
 
@@ -97,7 +98,7 @@ class CommitTask(Task):
                     first[manifest].parts[0][0].split("-")[0] for manifest in (other, shapes[0])
                 )
                 raise BadRecord(
-                    f"task {task} has written other types than the tasks before it, from task "
+                    f"task {task} has written different types than the tasks before it, from task "
                     f"{earliest} on: {error}. Convert the values to one type before you yield them"
                 ) from error
         data = encode_shape(shape)

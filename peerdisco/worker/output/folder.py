@@ -95,7 +95,7 @@ class Folder:
             if errors:
                 raise errors[source]
             if self._store.size(target) != size:
-                raise OSError(f"{theirs} has another size than it was written with")
+                raise OSError(f"{theirs} has a different size than when it was written")
 
     def abort_uploads(self) -> None:
         """Abort this job's unfinished uploads; its complete files stay."""

@@ -48,8 +48,8 @@ PART_BYTES = 128 << 20
 FULL_STORE = re.compile(r"quota ?exceeded|StorageFull|minimum free drive", re.IGNORECASE)
 """How object stores say that they have no space."""
 FORMULAS = (
-    "a spreadsheet would run some cells of the output as formulas; if it is for one, save the "
-    "results with spreadsheet=True instead"
+    "a spreadsheet would run some cells of the output as formulas; if the output is meant for a "
+    "spreadsheet, save the results with spreadsheet=True instead"
 )
 
 

@@ -96,8 +96,8 @@ def test_empty_bytes_come_back(again):
     ("columns", "warning"),
     [
         ({"x": ["1", "2"]}, "'x' .* as other values"),
-        ({"x": ["a", ""]}, "'x' .* empty texts as nulls"),
-        ({" a": [1], "b": [2]}, "' a' .* without the blanks"),
+        ({"x": ["a", ""]}, "'x' .* empty strings as nulls"),
+        ({" a": [1], "b": [2]}, "' a' .* without the spaces"),
     ],
 )
 def test_write_names_what_a_file_does_not_hold(tmp_path, columns, warning):
@@ -107,7 +107,7 @@ def test_write_names_what_a_file_does_not_hold(tmp_path, columns, warning):
 
 @pytest.mark.quick
 def test_write_names_the_empty_texts_of_a_single_column_in_parts(tmp_path):
-    with pytest.warns(UserWarning, match="'x' .* empty texts as nulls"):
+    with pytest.warns(UserWarning, match="'x' .* empty strings as nulls"):
         from_items([{"x": ""}]).write(f"file://{tmp_path}/t", "csv", runner="inline")
 
 

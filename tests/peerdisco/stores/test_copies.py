@@ -63,5 +63,5 @@ def test_a_copy_that_takes_too_long_keeps_its_source(monkeypatch):
 def test_a_store_that_cannot_copy_is_refused_before_the_first_stage_works():
     fsspec.register_implementation("nocopies", NoCopies, clobber=True)
     options = {"output": "nocopies://out", "output_format": "text", "runner": "inline"}
-    with pytest.raises(Exception, match="cannot copy"):
+    with pytest.raises(Exception, match="neither copy nor rename"):
         Job("j").run(input=["raw://a"], map=lambda *_: 1 / 0, reduce=max, **options).wait()

@@ -110,5 +110,5 @@ def test_a_cluster_does_not_act_on_the_backups_of_the_only_other_one(backups, ma
     make(3, "aa", a=b"2")
     with pytest.raises(BadInput, match="to prune them, pass --cluster aa"):
         backups.prune(keep=1)
-    with pytest.raises(BadInput, match=f"of another cluster, and {ours} may be of this one"):
+    with pytest.raises(BadInput, match=f"another cluster, and {ours} may belong to this cluster"):
         backups.restore(overwrite=True)

@@ -281,7 +281,7 @@ def test_reused_tasks_bring_their_bad_records_along(cluster):
 @pytest.mark.quick
 @pytest.mark.parametrize("limit", [-1, 1.0, True, "1%", float("nan"), 10**400])
 def test_an_unclear_limit_is_refused(inline, limit):
-    with pytest.raises(BadJob, match="an integer such as 100, or a share"):
+    with pytest.raises(BadJob, match="an integer such as 100, or a fraction"):
         inline("", max_bad_records=limit)
 
 

@@ -52,7 +52,7 @@ def asked(*stages, **options):
         ("labels", 7, "must be a list of strings"),
         ("labels", [1, 2], "must be a list of strings"),
         ("labels", {"ssd": True}, "must be a list of strings"),
-        ("labels", ["big disk"], "'big disk' is no label: use name or name=value"),
+        ("labels", ["big disk"], "'big disk' is not a valid label: use name or name=value"),
         ("labels", ["a,b"], "'a,b' is no label"),
         ("labels", "gpu=", "'gpu=' is no label"),
         ("labels", ["x" * 201], "they have 201 characters together: use at most 200"),
@@ -139,7 +139,9 @@ def test_subclasses_of_stage_keep_their_attributes_of_these_names():
 def test_an_attribute_that_looks_like_a_request_is_warned_of():
     stage = Stage("embed", process=process)
     stage.gpus = 1
-    with pytest.warns(Warning, match=r"gpus of stage 'embed' reserves nothing: use Stage\(gpus="):
+    with pytest.warns(
+        Warning, match=r"gpus of stage 'embed' has no effect on resources: use Stage\(gpus="
+    ):
         assert [Resources()] == asked(stage)
 
 

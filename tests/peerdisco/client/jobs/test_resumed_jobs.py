@@ -272,7 +272,7 @@ def test_what_would_not_fit_is_refused_before_any_upload(run, puts, tmp_path, mo
 
 def test_a_job_that_has_taken_over_nothing_says_what_that_needs(run, capsys):
     run(resume=run.failed(), input=["raw://other"]).wait(show=False)
-    assert "needs inputs with the same content and names" in capsys.readouterr().err
+    assert "its inputs have the same content and names" in capsys.readouterr().err
     run(resume=run.failed()).wait(show=False)
     assert "nothing was taken over" not in capsys.readouterr().err
 

@@ -90,7 +90,7 @@ def test_categories_of_several_tables_get_one_order(frames, categories):
 @pytest.mark.parametrize(
     ("tables", "reason"),
     [
-        ([ordered(["S"], ["S", "L"]), ordered(["S"], ["L", "S"])], "do not fit together"),
+        ([ordered(["S"], ["S", "L"]), ordered(["S"], ["L", "S"])], "are incompatible"),
         ([ordered(["S"], ["S", "L"]), pa.table({"a": ["S"]})], "in some tables only"),
         ([pa.table({"a": [Decimal("0.1")]}), pa.table({"a": [0.5]})], "decimals and floats"),
         ([pa.table({"a": ["x"]}), pa.table({"a": [b"x"]})], "bytes and text"),
