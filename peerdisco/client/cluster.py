@@ -8,14 +8,26 @@ import secrets
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from numbers import Integral
 from types import NoneType
-from urllib.parse import quote
 
 from peerdisco.client.earlier_nodes import filter_job_page, newer_release, newer_route
-from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
+from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.local_jobs import LOCAL_JOBS
-from peerdisco.client.names import owner, unique_job_name
+from peerdisco.client.names import unique_job_name
+from peerdisco.client.request_parts import (
+    attribute_path,
+    blob_path,
+    check_durability,
+    check_version,
+    job_path,
+    node_path,
+    own_user_header,
+    raft_path,
+    tag_path,
+    token_header,
+    user_header,
+    without_none,
+)
 from peerdisco.client.reused_answers import ask_once
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.schedules import ProgramUpload, Schedules
@@ -48,14 +60,11 @@ from peerdisco_common.rest.jobs import (
 )
 from peerdisco_common.rest.messages import (
     OPERATION_HEADER,
-    PROOF_HEADER,
-    USER_HEADER,
     Append,
     Attributes,
     AttributeValue,
     BlobView,
     ClusterView,
-    Durability,
     MemberList,
     MemberView,
     PauseRequest,
@@ -176,11 +185,11 @@ class Cluster:
     def pause_node(self, node: str, reason: str = "") -> MemberView:
         """Stop assigning new tasks to the node with the given name or ID."""
         body = PauseRequest(reason=reason)
-        return self.session.call("POST", f"{_node_path(node)}/pause", MemberView, value=body)
+        return self.session.call("POST", f"{node_path(node)}/pause", MemberView, value=body)
 
     def resume_node(self, node: str) -> MemberView:
         """Allow a paused node to receive tasks again."""
-        return self.session.call("POST", f"{_node_path(node)}/resume", MemberView)
+        return self.session.call("POST", f"{node_path(node)}/resume", MemberView)
 
     @property
     def secrets(self) -> Secrets:
@@ -221,7 +230,7 @@ class Cluster:
 
     def raft_group(self, name: str) -> GroupDetail:
         """Return the state and the members of one Raft group."""
-        return self.session.call("GET", _raft_path(name), GroupDetail)
+        return self.session.call("GET", raft_path(name), GroupDetail)
 
     def recover(self, name: str, keep: str, *, confirmed: bool) -> Recovery:
         """Recover a Raft group that has lost its majority, with `keep` as its only member.
@@ -229,7 +238,7 @@ class Cluster:
         Unless `confirmed` is True, the call only returns the plan and changes nothing.
         """
         body = Recover(keep=keep, confirmed=confirmed)
-        return self.session.call("POST", f"{_raft_path(name)}/recover", Recovery, value=body)
+        return self.session.call("POST", f"{raft_path(name)}/recover", Recovery, value=body)
 
     def submit(self, pack: bytes) -> str:
         """Submit a serialized job and return its name. A retry never creates a second job.
@@ -455,7 +464,7 @@ class Cluster:
 
         Pass `job` or `owner` to list only the stages of matching jobs.
         """
-        query = _without_none(job=job, owner=owner)
+        query = without_none(job=job, owner=owner)
         return self.session.call("GET", CACHE, CacheList, query=query, timeout_s=COUNT_TIMEOUT_S)
 
     def drop_cache(
@@ -479,7 +488,7 @@ class Cluster:
             owner: Delete only the outputs of this owner's jobs.
             everything: Whether to delete the cached outputs of all jobs.
         """
-        query = _without_none(job=job, stage=stage, task=task, input=input, owner=owner)
+        query = without_none(job=job, stage=stage, task=task, input=input, owner=owner)
         query |= {"all": 1} if everything else {}
         return self.session.call("DELETE", CACHE, Dropped, query=query, timeout_s=COUNT_TIMEOUT_S)
 
@@ -497,8 +506,8 @@ class Cluster:
 
         If the job reads protected tags, pass their `token`. The default is `DDFS_READ_TOKEN`.
         """
-        headers = _token_header(default_token(write=False) if token is None else token)
-        headers |= _user_header()
+        headers = token_header(default_token(write=False) if token is None else token)
+        headers |= own_user_header()
         prefix = name.partition("@")[0].replace(":", "-")[:100]
         # A restarted run receives the same name, so it does not create a second copy.
         query = {"name": Steps.current.read(f"rerun {name}", dict, lambda: unique_job_name(prefix))}
@@ -517,12 +526,12 @@ class Cluster:
     def kill(self, name: str) -> None:
         """Stop a job."""
         Steps.current.work.excuse_job(name)
-        self.session.command("POST", f"{self._locate_job(name)}/kill", headers=_user_header())
+        self.session.command("POST", f"{self._locate_job(name)}/kill", headers=own_user_header())
 
     def purge(self, name: str) -> None:
         """Stop a job, and delete it and its results."""
         Steps.current.work.excuse_job(name)
-        self.session.command("DELETE", self._locate_job(name), headers=_user_header())
+        self.session.command("DELETE", self._locate_job(name), headers=own_user_header())
 
     def purge_all(self, names: Sequence[str]) -> None:
         """Delete several jobs and their results, much faster than calling `purge` for each job.
@@ -543,7 +552,7 @@ class Cluster:
                     path,
                     NoneType,
                     value=batch,
-                    headers=_user_header(),
+                    headers=own_user_header(),
                     timeout_s=COUNT_TIMEOUT_S,
                 )
             except NotFound:  # a node of an earlier release
@@ -697,7 +706,7 @@ class Cluster:
             "/api/v1/blobs",
             BlobView,
             query={name: value for name, value in given.items() if value},
-            headers=_as_user(user) or _user_header(),
+            headers=user_header(user) or own_user_header(),
             body=body,
             resumable=True,
         )
@@ -707,18 +716,18 @@ class Cluster:
 
         `start` and `stop` select a byte range, which must lie within the blob.
         """
-        return RemoteFile(self.session, _blob_path(blob), start=start, stop=stop)
+        return RemoteFile(self.session, blob_path(blob), start=start, stop=stop)
 
     def blob_size(self, blob: str) -> int:
         """Return the size of a blob in bytes."""
-        with self.session.stream("HEAD", _blob_path(blob)) as response:
+        with self.session.stream("HEAD", blob_path(blob)) as response:
             response.read()  # empty; reading it lets the connection be reused
             return int(response.headers.get("Content-Length", "0"))
 
     def has_blob(self, blob: str) -> bool:
         """Return True if any reachable node stores the blob."""
         try:
-            self.session.call("HEAD", _blob_path(blob), type(None), total_timeout_s=FIND_TIMEOUT_S)
+            self.session.call("HEAD", blob_path(blob), type(None), total_timeout_s=FIND_TIMEOUT_S)
         except (NotFound, Unavailable):
             return False
         return True
@@ -729,18 +738,18 @@ class Cluster:
         Raises:
             NotFound: The tag does not exist, or the version is no longer retained.
         """
-        path = _tag_path(name)
-        headers = _token_header(token)
+        path = tag_path(name)
+        headers = token_header(token)
         if version is None:
             return self.session.call("GET", path, TagView, headers=headers)
-        path += f"/versions/{_check_version(version)}"
+        path += f"/versions/{check_version(version)}"
         with newer_route("versions of tags"):
             return self.session.call("GET", path, TagView, headers=headers)
 
     def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:
         """Return all attributes of a tag, without fetching its entries."""
-        path = f"{_tag_path(name)}/attributes"
-        return self.session.call("GET", path, Attributes, headers=_token_header(token)).attributes
+        path = f"{tag_path(name)}/attributes"
+        return self.session.call("GET", path, Attributes, headers=token_header(token)).attributes
 
     def tags(
         self, *, prefix: str = "", after: str = "", limit: int = PAGE_SIZE, deleted: bool = False
@@ -761,8 +770,8 @@ class Cluster:
         With `complete=True`, the result also contains all older retained versions, including those
         of deleted tags with the same name.
         """
-        path = f"{_tag_path(name)}/history"
-        headers = _token_header(token)
+        path = f"{tag_path(name)}/history"
+        headers = token_header(token)
         page = self.session.call("GET", path, TagHistory, headers=headers)
         events = list(page.events)
         while complete and (before := page.next):
@@ -782,20 +791,20 @@ class Cluster:
     ) -> TagView:
         """Restore a version of a tag as a new change. By default, undo the last change."""
         if version is not None:
-            version = _check_version(version)
+            version = check_version(version)
         elif if_version is None:
             # A request that is delayed or repeated must not undo somebody's later change.
             events = self.tag_history(name, token=token).events
             if_version = events[0].version if events else None
         change = Revert(version=version, if_version=if_version)
-        path = f"{_tag_path(name)}/revert"
+        path = f"{tag_path(name)}/revert"
         headers = self._change_headers(token)
         with newer_route("versions of tags"):
             return self.session.call("POST", path, TagView, value=change, headers=headers)
 
     def drop_tag_versions(self, name: str, *, token: str | None = None) -> None:
         """Permanently delete the earlier versions of a tag."""
-        path = f"{_tag_path(name)}/versions"
+        path = f"{tag_path(name)}/versions"
         headers = self._change_headers(token)
         with newer_route("versions of tags"):
             self.session.command("DELETE", path, headers=headers)
@@ -839,7 +848,7 @@ class Cluster:
             sequence=sequence,
         )
         headers = self._change_headers(token, sequence)
-        return self.session.call("POST", _tag_path(name), TagView, value=change, headers=headers)
+        return self.session.call("POST", tag_path(name), TagView, value=change, headers=headers)
 
     def replace(
         self,
@@ -863,19 +872,19 @@ class Cluster:
                 The default is True if `if_version` names an existing version.
         """
         change = Replace(urls=tuple(map(tuple, urls)), if_version=if_version, as_append=as_append)
-        headers = self._change_headers(token) | _as_user(user)
-        return self.session.call("PUT", _tag_path(name), TagView, value=change, headers=headers)
+        headers = self._change_headers(token) | user_header(user)
+        return self.session.call("PUT", tag_path(name), TagView, value=change, headers=headers)
 
     def delete_tag(self, name: str, *, now: bool = False, token: str | None = None) -> None:
         """Delete a tag, if it exists. With `now=True`, the tag cannot be restored."""
         query = {"now": int(now)}
         self.session.command(
-            "DELETE", _tag_path(name), query=query, headers=self._change_headers(token)
+            "DELETE", tag_path(name), query=query, headers=self._change_headers(token)
         )
 
     def undelete_tag(self, name: str, *, token: str | None = None) -> TagView:
         """Restore a deleted tag."""
-        path = f"{_tag_path(name)}/undelete"
+        path = f"{tag_path(name)}/undelete"
         headers = self._change_headers(token)
         return self.session.call("POST", path, TagView, headers=headers)
 
@@ -883,25 +892,25 @@ class Cluster:
         """Set an attribute of a tag."""
         body = AttributeValue(value=value)
         self.session.command(
-            "PUT", _attribute_path(name, key), value=body, headers=self._change_headers(token)
+            "PUT", attribute_path(name, key), value=body, headers=self._change_headers(token)
         )
 
     def delete_attribute(self, name: str, key: str, *, token: str | None = None) -> None:
         """Delete an attribute of a tag."""
         self.session.command(
-            "DELETE", _attribute_path(name, key), headers=self._change_headers(token)
+            "DELETE", attribute_path(name, key), headers=self._change_headers(token)
         )
 
     def token(self, name: str, kind: TagTokenKind, *, token: str | None = None) -> str | None:
         """Return a tag's read token or write token, or None if that token is not set."""
-        path = f"{_tag_path(name)}/tokens/{kind.value}"
-        return self.session.call("GET", path, TagToken, headers=_token_header(token)).token
+        path = f"{tag_path(name)}/tokens/{kind.value}"
+        return self.session.call("GET", path, TagToken, headers=token_header(token)).token
 
     def set_token(
         self, name: str, kind: TagTokenKind, value: str | None, *, token: str | None = None
     ) -> None:
         """Set a tag's read token or write token. Pass None as `value` to remove the token."""
-        path = f"{_tag_path(name)}/tokens/{kind.value}"
+        path = f"{tag_path(name)}/tokens/{kind.value}"
         headers = self._change_headers(token)
         if value is None:
             self.session.command("DELETE", path, headers=headers)
@@ -911,7 +920,7 @@ class Cluster:
     def _locate_job(self, name: str) -> str:
         """Return the path of a job's routes. A job that ran in this process is published first."""
         self._publish([name])
-        return f"/api/v1/jobs/{quote(name, safe='')}"
+        return job_path(name)
 
     def _publish(self, names: Iterable[str]) -> None:
         if self.session.is_embedded:
@@ -926,57 +935,7 @@ class Cluster:
     def _change_headers(self, token: str | None, sequence: int | None = None) -> dict[str, str]:
         """Return the headers of a tag change, whose operation id makes retries idempotent."""
         return {
-            **_token_header(token),
-            **_user_header(),
+            **token_header(token),
+            **own_user_header(),
             OPERATION_HEADER: f"{self._client_id}/{sequence or self._next_sequence()}",
         }
-
-
-def check_durability(durability: str | None) -> None:
-    """Raise BadInput if `durability` is not a known durability level."""
-    if durability is not None and durability not in list(Durability):
-        raise BadInput(f"invalid durability {durability!r}: use {', '.join(Durability)}")
-
-
-@functools.cache
-def _user_header() -> dict[str, str]:
-    """Return the header that names this process's user and host; cached to save system calls."""
-    return {USER_HEADER: quote(owner(), safe="@")}
-
-
-def _as_user(user: str) -> dict[str, str]:
-    return {USER_HEADER: quote(user, safe="@")} if user else {}
-
-
-def _token_header(token: str | None) -> dict[str, str]:
-    return {} if token is None else {PROOF_HEADER: quote(token, safe="", errors="surrogatepass")}
-
-
-def _node_path(name: str) -> str:
-    return f"/api/v1/nodes/{quote(name, safe='')}"
-
-
-def _without_none(**values: object) -> dict[str, object]:
-    return {name: value for name, value in values.items() if value is not None}
-
-
-def _blob_path(blob: str) -> str:
-    return f"/api/v1/blobs/{quote(blob, safe='')}"
-
-
-def _raft_path(name: str) -> str:
-    return f"/api/v1/raft/{quote(name, safe='')}"
-
-
-def _check_version(version: object) -> int:
-    if isinstance(version, bool) or not isinstance(version, Integral) or int(version) < 1:
-        raise BadInput(f"invalid version {version!r}: use a number from the tag's history")
-    return int(version)
-
-
-def _tag_path(name: str) -> str:
-    return f"/api/v1/tags/{quote(name, safe='')}"
-
-
-def _attribute_path(name: str, key: str) -> str:
-    return f"{_tag_path(name)}/attributes/{quote(key, safe='')}"

@@ -8,30 +8,30 @@ tag names, `storage/` turns inputs into blobs, and `async_ddfs.py` provides the 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, nullcontext
-from dataclasses import replace
+from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Self, cast
+from typing import IO, TYPE_CHECKING, Self
 
 import msgspec
 
-from peerdisco.client.cluster import check_durability
 from peerdisco.client.errors import BadInput, NotFound, TokenNeeded, Unavailable
+from peerdisco.client.request_parts import check_durability
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, Piece
 from peerdisco.client.storage.entries import as_listed, as_stored, blob_name, entry_of, name_in
-from peerdisco.client.storage.folders import with_tables
+from peerdisco.client.storage.file_arguments import (
+    as_file_list,
+    list_chunk_sources,
+    list_push_sources,
+)
 from peerdisco.client.storage.sources import (
-    COPY_BYTES,
     FILES_AT_ONCE,
     File,
     NamedFile,
-    SpooledInput,
     UploadSource,
     rejoin_chunks,
-    source_of,
     sources_of,
 )
 from peerdisco.client.storage.updating import Update
@@ -47,24 +47,18 @@ from peerdisco.client.tagging.tagnames import (
 from peerdisco.client.tagging.walking import Visit, expand, find_tags, walk
 from peerdisco.client.transport.remote_file import RemoteFile
 from peerdisco_common.rest.disco_urls import as_disco
-from peerdisco_common.rest.file_names import file_name, printable_name, safe_name
+from peerdisco_common.rest.file_names import file_name, safe_name
 from peerdisco_common.rest.messages import BlobView, TagHistory, TagTokenKind, TagView
 from peerdisco_common.urls import (
     BLOB,
-    DISCO,
     DISCO_RESULTS_TAG,
     OOB_TAG,
-    WEB,
     blob_id,
-    has_scheme,
 )
 
 if TYPE_CHECKING:
     from peerdisco.client.storage.chunk_contents import Reader
 
-REMOTE_SCHEMES = (BLOB, DISCO, *WEB)
-"""The prefixes of URLs that refer to the same data on every machine."""
-GZIP_LEVEL = 2
 RETRIES = 10
 """Disco's default for `retries`."""
 LIST_PAGE = 10_000
@@ -177,7 +171,7 @@ class DDFS:
         del forceon, retries
         check_durability(durability)
         ref = parse_tag(tag)
-        sources = _sources(files, distinct=update)
+        sources = list_push_sources(files, distinct=update)
         changes = self._update(ref, token) if update else None
         if changes is not None:
             sources = changes.missing(sources)
@@ -262,7 +256,8 @@ class DDFS:
         check_durability(durability)
         ref = parse_tag(tag)
         chunking = parse_chunking(format, reader, chunk_size, max_record_size, encoding)
-        sources = rejoin_chunks(self._expand_tags(_as_file_list(files)), chunking.has_rows)
+        inputs = list_chunk_sources(files, partial(self.blobs, ignore_missing=False))
+        sources = rejoin_chunks(inputs, chunking.has_rows)
         changes = self._update(ref, token) if update else None
         if changes is not None:
             former = partial(former_urls, self.cluster, chunking=chunking)
@@ -361,21 +356,6 @@ class DDFS:
         entries = self.blobs_of(self.get(tag, sent_token), ignore_missing=False, token=sent_token)
         return download(self.cluster, ref.name, entries, Path(folder), overwrite, progress)
 
-    def _expand_tags(self, files: list[File | NamedFile]) -> list[UploadSource]:
-        """Return the inputs as upload sources, with each tag replaced by its blobs."""
-        expanded: list[UploadSource] = []
-        for file in files:
-            if isinstance(file, str) and istag(file):
-                for replicas in map(as_stored, self.blobs(file, ignore_missing=False)):
-                    known = file_name(replicas)
-                    blob = source_of(
-                        (_require_remote(replicas[0], file), known.name if known else "")
-                    )
-                    expanded.append(replace(blob, part=known.part if known else None))
-            else:
-                expanded.append(source_of(file))
-        return expanded
-
     def save(
         self,
         jobname: str,
@@ -392,7 +372,7 @@ class DDFS:
         tag = self.job_tag(jobname)
         named = [
             (source.file, source.blob_name and self.job_blob(jobname, source.blob_name))
-            for source in sources_of(_as_file_list(files))
+            for source in sources_of(as_file_list(files))
         ]
         self.push(tag, named, update=True, token=token)
         return tag
@@ -681,23 +661,11 @@ class DDFS:
         Raises:
             BadInput: The file is not a tar archive, or is damaged or truncated.
         """
-        import tarfile
+        from peerdisco.client.storage.tarballs import read_members  # loads the decompressors
 
-        from peerdisco.dataflow.texts.compression import is_damage
-
-        try:
-            with tarfile.open(tarball) as archive:
-                for member in archive:
-                    wanted = include in member.name and not (exclude and exclude in member.name)
-                    content = archive.extractfile(member) if member.isfile() and wanted else None
-                    if content is not None:
-                        name = member.name + (".gz" if compress else "")
-                        name = safe_name(name) if safe_names else name
-                        yield name, _spool(content, name, compress=compress), member.size
-        except Exception as error:
-            if not isinstance(error, tarfile.TarError) and not is_damage(error):
-                raise
-            raise BadInput(f"{tarball} is not a tar archive, or is damaged or truncated") from error
+        yield from read_members(
+            tarball, compress=compress, include=include, exclude=exclude, safe_names=safe_names
+        )
 
     @classmethod
     def safe_name(cls, name: str) -> str:
@@ -785,70 +753,3 @@ def entry_batches(entries: list[list[str]]) -> list[list[list[str]]]:
 
 def _without_token(url: str) -> str:
     return canonizetag(url) if istag(url) else url
-
-
-def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Iterator[UploadSource]:
-    """Convert the `files` argument of `push` to an iterator of upload sources.
-
-    A list is checked completely before anything is stored.
-
-    An iterator is consumed lazily, since it may yield more open files than a process may have.
-    """
-    check = _check_distinct_names if distinct else iter
-    if isinstance(files, Iterator) and not hasattr(files, "read"):
-        return check(map(source_of, files))
-    return iter(list(check(sources_of(with_tables(_as_file_list(files))))))
-
-
-def _check_distinct_names(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
-    """Yield the upload sources, raising BadInput if two of them have the same blob name.
-
-    A push with `update=True` would otherwise silently skip the second file.
-    """
-    seen: dict[str, str] = {}
-    for source in sources:
-        if source.blob_name in seen:
-            raise BadInput(
-                f"{seen[source.blob_name]} and {source.name} would both be stored as "
-                f"{printable_name(source.blob_name)}, and an update compares names: pass "
-                "(file, name) pairs or --keep-paths, or push without update"
-            )
-        if source.blob_name:
-            seen[source.blob_name] = source.name
-        yield source
-
-
-def _require_remote(url: str, tag: str) -> str:
-    """Return a tag entry's URL unchanged, or raise BadInput if it could refer to a local file.
-
-    Otherwise anyone who may change the tag could make us upload any file that we can read.
-    """
-    if url.startswith(REMOTE_SCHEMES) and has_scheme(url):
-        return url
-    raise BadInput(
-        f"{tag} contains {url}, but only URLs that begin with {', '.join(REMOTE_SCHEMES)} "
-        "are read from a tag; to use a file on this machine, pass its path"
-    )
-
-
-def _as_file_list(files: File | Iterable[File | NamedFile]) -> list[File | NamedFile]:
-    is_many = isinstance(files, Iterable) and not isinstance(files, str | bytes)
-    single = not is_many or hasattr(files, "read")
-    return [cast("File", files)] if single else list(cast("Iterable[File | NamedFile]", files))
-
-
-def _spool(content: IO[bytes], name: str, *, compress: bool) -> IO[bytes]:
-    import gzip
-
-    spool = SpooledInput.make()
-    try:
-        with (
-            gzip.GzipFile(name, "wb", GZIP_LEVEL, spool) if compress else nullcontext(spool) as file
-        ):
-            while block := content.read(COPY_BYTES):
-                file.write(block)
-    except BaseException:
-        spool.close()
-        raise
-    spool.seek(0)
-    return spool
