@@ -25,7 +25,7 @@ async def test_pages_and_commands_show_bad_records(web, whole_node, tmp_path):
     name = await asyncio.to_thread(run)
     assert "done, 2 bad records" in await get(web, "/jobs")
     for tab in ("", "/results"):
-        assert "they lack 2 bad records" in await get(web, f"/jobs/{name}{tab}")
+        assert "the job skipped 2 bad records" in await get(web, f"/jobs/{name}{tab}")
     page = await get(web, f"/jobs/{name}/errors")
     assert f"line 3 of {path}" in page
     assert HOSTILE not in page

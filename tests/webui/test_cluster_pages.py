@@ -14,7 +14,7 @@ from peerdisco.node.api.cluster.cluster import ClusterApi
 from peerdisco_common.rest.activity import Agreement, Disagreement, History, Point
 from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.charts import charts
+from peerdisco_webui.charts import build_charts
 
 HOSTILE = "<img src=x onerror=alert(2)>"
 
@@ -43,7 +43,7 @@ async def page(web, path, **headers):
 def test_a_chart_leaves_out_the_steps_without_samples():
     busy = {255: 4, 270: 4, 300: 1}
     points = tuple(Point(at=at, nodes=1, slots=4, slots_busy=count) for at, count in busy.items())
-    slots = charts(History(step_s=15, until=300, points=points))[0]
+    slots = build_charts(History(step_s=15, until=300, points=points))[0]
     assert (slots.minutes, slots.steps, slots.top) == (10, 40, "4")
     curve = slots.curves[0]
     assert (curve.line, curve.latest, curve.mean, curve.peak) == (
@@ -52,7 +52,7 @@ def test_a_chart_leaves_out_the_steps_without_samples():
         "3",
         "4",
     )
-    assert charts(History(step_s=15, until=600, points=points))[0].curves[0].latest == ""
+    assert build_charts(History(step_s=15, until=600, points=points))[0].curves[0].latest == ""
 
 
 async def test_the_charts_of_ten_minutes_leave_out_what_is_older(whole_node, web, monkeypatch):

@@ -74,7 +74,7 @@ async def test_a_tag_with_a_write_token_says_so_and_has_no_button(web):
     async with web.put("/api/v1/tags/kept/tokens/write", json={"token": "s"}) as response:
         assert response.status == 204
     html = await page(web, "/data/kept")
-    assert "takes its write token" in html
+    assert "requires its write token" in html
     assert ">Delete<" not in html
 
 

@@ -23,7 +23,7 @@ from peerdisco_common.rest.tasks import (
     TaskView,
 )
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.task_timeline import timeline_of
+from peerdisco_webui.task_timeline import build_timeline
 from peerdisco_webui.timeline import Bar, Look, Mark
 
 HOSTILE = "</script><img src=x onerror=alert(2)>\"'"
@@ -113,7 +113,7 @@ async def read(web, path, status=200):
 
 
 def test_a_timeline_has_a_row_for_each_node_and_marks_what_went_wrong():
-    found = timeline_of(TIMES, JOB)
+    found = build_timeline(TIMES, JOB)
     ada, bob, eve = found.rows
     assert ["ada", "bob", "eve"] == [row.name for row in found.rows]
     assert (Bar(1.0, 3.0, Look.FAILED, f"map 1 failed: {HOSTILE}"),) == ada.bars
@@ -227,7 +227,7 @@ async def test_a_task_lists_the_attempts_that_did_not_help(job, web):
 @pytest.mark.parametrize(
     ("path", "words"),
     [
-        ("/jobs/j/stages/1", "this stage has not begun"),
+        ("/jobs/j/stages/1", "this stage has not started"),
         ("/jobs/j/stages/0?only=running", "No task of this stage is running."),
         ("/jobs/j/stages/0?only=failed", "No attempt of this stage has failed."),
         ("/jobs/j/stages/0?first=70000", "There is no task 70,000."),

@@ -162,8 +162,8 @@ async def test_results_that_lack_an_input_say_so_and_lead_to_its_task(cluster, w
     job.wait()
     here = f"/jobs/{quote(job.name)}"
     for tab in ("", "/results"):
-        assert "they lack the input of 1 failed task" in await get(web, here + tab)
-    assert "1 failed and left out" in await get(web, "/jobs?name=lacking")
+        assert "the job skipped the input of 1 failed task" in await get(web, here + tab)
+    assert "1 failed and skipped" in await get(web, "/jobs?name=lacking")
     assert f'href="{here}/stages/0/tasks/1"' in await get(web, f"{here}/errors")
     [events] = re.findall('href="([^"]*/events[^"]*)"', await get(web, f"{here}/stages/0/tasks/1"))
     page = await get(web, events)
@@ -196,7 +196,7 @@ async def test_a_job_that_has_written_a_tag_shows_that_tag(cluster, web):
     assert f'"{path}"' not in page
     assert "walrus,'=1" in await (await web.get(f"{path}?format=csv")).text()
     assert "key,value\nwalrus,=1\n" == await (await web.get(path)).text()
-    await eventually(web, "/data/zoo", "downloads the stored file")
+    await eventually(web, "/data/zoo", "download the file unchanged")
 
 
 async def test_refreshes_do_not_render_an_ended_job_again(retried, web, monkeypatch):

@@ -78,7 +78,7 @@ def test_a_machine_is_added_by_its_name(net, remote):
     add(remote, host.name)
     remote.wait_for(host.fingerprint)
     remote.click("It matches: continue")
-    remote.wait_for("needs a running sshd")
+    remote.wait_for("needs Python and an ssh server")
     assert remote.violations() == []
 
     (host.folder / "later").rename(keys)

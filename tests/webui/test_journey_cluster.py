@@ -50,7 +50,7 @@ def test_charts_begin_by_themselves(browser, monkeypatch):
         browser.wait_for("2 in all")
         assert browser.violations() == []
         browser.click("All events")
-        browser.wait_for("has heard of")
+        browser.wait_for("has received since")
         assert browser.violations() == []
 
 
@@ -67,7 +67,7 @@ def test_people_go_on_at_the_same_place_when_their_node_dies(three, browser):
     assert browser.address == f"http://{three[2].http}/?nodes=tiles"
     browser.wait_for("node-1 is dead")
     browser.click("node-1", "#feed")
-    browser.wait_for("What node-1 does now is unknown")
+    browser.wait_for("The current activity of node-1 is unknown")
     browser.wait_for("node-3 sees no majority: only 1 of 3 nodes")
     for path in ("jobs", "data", "storage", "nodes/add", "settings"):
         browser.visit(f"http://{three[2].http}/{path}")

@@ -182,7 +182,7 @@ def test_people_collect_garbage_and_set_a_quota(site, browser, tmp_path):
     urlopen(Request(f"{site}/api/v1/blobs", b"x" * 7000, {"X-Peerdisco": "1"}), timeout=60).close()
     browser.visit(f"{site}/storage")
     browser.click("Dry run")
-    browser.wait_for("some copies would go")
+    browser.wait_for("some copies would be removed")
     browser.click("Collect")
     browser.click("Collect", "dialog")
     browser.wait_for("Moved to the trash")

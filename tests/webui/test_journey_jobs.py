@@ -68,7 +68,7 @@ def test_people_download_a_result(three, cluster, browser, tmp_path):
     browser.wait_for("Zoë, the 3.")
     assert browser.violations() == []
     browser.click("Results")
-    browser.wait_for("Read them in a terminal")
+    browser.wait_for("Read the results in a terminal")
     assert browser.violations() == []
     browser.call("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
     browser.click("CSV")

@@ -83,7 +83,7 @@ def test_people_drain_a_node_undo_that_and_remove_it(browser):
         press(browser, second, "Drain")
         browser.click("Drain", "dialog")
         until(lambda: member(cluster, "node-b").drain == "drained")
-        browser.wait_for("It holds no data, and can be stopped")
+        browser.wait_for("This node holds no data, and can be stopped")
         assert "until you stop it" in press(browser, second, "Remove")
         browser.click("Remove", "dialog")
         browser.wait_for("Store data again")

@@ -61,11 +61,11 @@ def test_a_refresh_keeps_focus_scroll_position_and_selection(whole_node, listed,
 
     browser.script(f"getSelection().selectAllChildren({link})")
     names.insert(0, "later")
-    browser.wait_for("is not updated meanwhile")
+    browser.wait_for("is not being updated")
     assert browser.script("getSelection().toString()").strip() == "job-40"
     browser.script("getSelection().empty()")
     browser.wait_for("later")
-    assert "is not updated" not in browser.text
+    assert "is not being updated" not in browser.text
     assert browser.violations() == []
 
 

@@ -225,7 +225,7 @@ async def test_a_list_of_jobs_keeps_no_results_in_memory(jobs):
     page = await jobs.list()
     progress = StageLoader(jobs)
     for _ in range(2):
-        (shown,) = await progress.of(page.jobs)
+        (shown,) = await progress.add_stages(page.jobs)
         assert (JobSummary, stages) == (type(shown), shown.stages)
 
 
@@ -235,7 +235,7 @@ async def test_a_list_shows_the_new_job_of_a_name_that_was_purged():
     for at, state in ((1.0, JobState.DEAD), (2.0, JobState.READY)):
         listed = JobSummary(name="j", owner="", state=state, submitted_at=at)
         jobs.status.return_value = listed
-        assert [listed] == await progress.of([listed])
+        assert [listed] == await progress.add_stages([listed])
 
 
 async def test_the_page_of_a_job_says_how_to_read_its_results(jobs, web):

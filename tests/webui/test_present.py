@@ -7,7 +7,16 @@ from hypothesis import strategies as st
 from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, StageView
 from peerdisco_common.units import UNKNOWN, size, span
-from peerdisco_webui.present import BAR_WIDTH, bar, clock, lasted, percent, place, tally, time_left
+from peerdisco_webui.present import (
+    BAR_WIDTH,
+    bar,
+    clock,
+    duration,
+    percent,
+    place,
+    tally,
+    time_left,
+)
 
 pytestmark = pytest.mark.quick
 
@@ -52,8 +61,8 @@ def test_moments():
 
 def test_a_job_lasts_until_it_ends():
     job = JobSummary(name="j", owner="o", state=JobState.READY, submitted_at=10, finished_at=15)
-    assert lasted(job, 100) == "5.0 s"
-    assert lasted(JobSummary(name="j", owner="o", state=JobState.ACTIVE), 100) == UNKNOWN
+    assert duration(job, 100) == "5.0 s"
+    assert duration(JobSummary(name="j", owner="o", state=JobState.ACTIVE), 100) == UNKNOWN
 
 
 COUNTS = st.integers(0, 10**6)

@@ -12,7 +12,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from peerdisco_webui import Access, InsecureListener, OwnUser, Policy, by_token, public_policy
 from peerdisco_webui.app import ROUTES
-from peerdisco_webui.http.security import check_exposure, is_discos, token_of
+from peerdisco_webui.http.security import check_exposure, is_disco_path, token_of
 from peerdisco_webui.http.wire import read_body
 
 LOGIN, LOGOUT = "/api/v1/login", "/api/v1/logout"
@@ -150,7 +150,7 @@ async def test_a_link_on_another_website_opens_a_page_but_no_data(web):
 async def test_discos_routes_answer_a_browser_only_if_its_user_asks(web, whole_node):
     browser = {"User-Agent": "Mozilla/5.0 (X11) Gecko"}
     for route in whole_node.app()[ROUTES]:
-        if is_discos(address_of(route).replace("/proxy/x/x/", "/proxy/x/GET/")):
+        if is_disco_path(address_of(route).replace("/proxy/x/x/", "/proxy/x/GET/")):
             async with web.request(route.method, address_of(route), headers=browser) as response:
                 assert response.status == 403, route
     async with web.get("/ddfs/tags", headers={**browser, "Sec-Fetch-Site": "none"}) as response:

@@ -41,7 +41,7 @@ from peerdisco_webui.http.security import (
     Guard,
     Policy,
     check_exposure,
-    is_discos,
+    is_disco_path,
     public_policy,
 )
 from peerdisco_webui.http.wire import IS_LAST, problem_response
@@ -98,12 +98,12 @@ def make_app(
     all_routes = (
         *pages.routes,
         *api,
-        *(login_routes(logins, pages.frame) if logins else ()),
+        *(_make_login_routes(logins, pages.frame) if logins else ()),
     )
     table = tuple(route for route in all_routes if serves(route.path))
     guard = Guard(hosts, authorize, MemberOrigins(views.cluster.members))
     access = {(route.method, route.path): route.access for route in table}
-    app = web.Application(middlewares=[_gatekeeper(views, guard, access, pages.frame)])
+    app = web.Application(middlewares=[_make_middleware(views, guard, access, pages.frame)])
     app[GUARD] = guard
     app[ROUTES] = table
     app[UNAUTHENTICATED] = UnauthenticatedConnections()
@@ -112,7 +112,7 @@ def make_app(
     app.cleanup_ctx.append(pages.newest.serve)
     app.cleanup_ctx.extend(services)
     app.cleanup_ctx.append(pages.readings.serve)
-    app.on_response_prepare.extend((_isolate, _close_after_last))
+    app.on_response_prepare.extend((_add_isolating_headers, _close_after_last))
     for route in table:
         head_methods = (hdrs.METH_HEAD,) if route.method == hdrs.METH_GET else ()
         for method in (route.method, *head_methods):
@@ -120,7 +120,7 @@ def make_app(
     return app
 
 
-def login_routes(logins: Logins, frame: Frame) -> tuple[Route, ...]:
+def _make_login_routes(logins: Logins, frame: Frame) -> tuple[Route, ...]:
     """Return the routes of the login page and of the request that creates a browser session."""
     return (
         Route("GET", "/login", frame.login, Access.PUBLIC),
@@ -162,7 +162,7 @@ async def serving(
         await runner.cleanup()
 
 
-async def _isolate(_: web.Request, response: web.StreamResponse) -> None:
+async def _add_isolating_headers(_: web.Request, response: web.StreamResponse) -> None:
     response.headers.update(ISOLATING_HEADERS)
 
 
@@ -171,7 +171,7 @@ async def _close_after_last(request: web.Request, response: web.StreamResponse) 
 
     Disco always closed the connection, and some of its clients wait for that.
     """
-    if request.get(IS_LAST) or is_discos(request.path):
+    if request.get(IS_LAST) or is_disco_path(request.path):
         response.headers[hdrs.CONNECTION] = "close"
         response.force_close()
 
@@ -183,7 +183,7 @@ async def _defer_continue(_: web.Request) -> None:
     """
 
 
-def _gatekeeper(
+def _make_middleware(
     views: Views, guard: Guard, access: dict[tuple[str, str], Access], frame: Frame
 ) -> Middleware:
     """Make the middleware that authorizes requests, and turns every failure into a response."""
@@ -191,21 +191,23 @@ def _gatekeeper(
 
     @web.middleware
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
-        needed = _needed(request, access)
+        required = _find_required_access(request, access)
+        is_protected = required is not None and required > Access.PUBLIC
         try:
-            await guard.admit(request, needed)
-            if needed is not None and needed > Access.PUBLIC:
-                request.app[UNAUTHENTICATED].authorized(request)
+            await guard.admit(request, required)
+            if is_protected:
+                request.app[UNAUTHENTICATED].mark_authorized(request)
             response = await handler(request)
         except web.HTTPException as error:
-            response = await _error_response(request, _translate(error), guard, frame)
-            response.headers.update(
-                {name: value for name, value in error.headers.items() if name == hdrs.ALLOW}
+            response = await _build_error_response(
+                request, _convert_http_exception(error), guard, frame
             )
+            if hdrs.ALLOW in error.headers:
+                response.headers[hdrs.ALLOW] = error.headers[hdrs.ALLOW]
             return response
         except Exception as error:
-            return await _error_response(request, _as_api_error(request, error), guard, frame)
-        if needed is not None and needed > Access.PUBLIC and not response.prepared:
+            return await _build_error_response(request, _as_api_error(request, error), guard, frame)
+        if is_protected and not response.prepared:
             response.headers[CLUSTER_HEADER] = cluster
         if guard.is_probe(request):
             response.headers[hdrs.ACCESS_CONTROL_ALLOW_ORIGIN] = request.headers[hdrs.ORIGIN]
@@ -214,7 +216,9 @@ def _gatekeeper(
     return middleware
 
 
-def _needed(request: web.Request, access: dict[tuple[str, str], Access]) -> Access | None:
+def _find_required_access(
+    request: web.Request, access: dict[tuple[str, str], Access]
+) -> Access | None:
     """Return the access level that the request's route requires, or None if no route matched."""
     resource = request.match_info.route.resource
     if resource is None:
@@ -223,12 +227,13 @@ def _needed(request: web.Request, access: dict[tuple[str, str], Access]) -> Acce
     return access.get((method, resource.canonical))
 
 
-def _translate(error: web.HTTPException) -> ApiError:
+def _convert_http_exception(error: web.HTTPException) -> ApiError:
     """Convert an HTTP exception that aiohttp raised into an ApiError with the same status."""
     if error.status == 404:
         return NotFound("page not found")
     translated = ApiError(error.reason)
-    translated.status, translated.title = error.status, error.reason
+    translated.status = error.status
+    translated.title = error.reason
     return translated
 
 
@@ -242,20 +247,22 @@ def _as_api_error(request: web.Request, error: Exception) -> ApiError:
         return Unavailable(str(error) or type(error).__name__)
     log.error(f"request_failed method={request.method} path={request.path}", exc_info=error)
     unexpected = ApiError("internal error in peerdisco; see the node's log for details")
-    unexpected.status, unexpected.title = 500, "Internal error"
+    unexpected.status = 500
+    unexpected.title = "Internal error"
     return unexpected
 
 
-async def _error_response(
+async def _build_error_response(
     request: web.Request, error: ApiError, guard: Guard, frame: Frame
 ) -> web.Response:
     """Render an error as HTML for browsers, text for Disco's clients, or else problem+json."""
-    if is_discos(request.path):
+    if is_disco_path(request.path):
         return disco_error_response(error)
     is_page = not request.path.startswith("/api/") or request.path.endswith("/download")
     wants_page = is_page and "text/html" in request.headers.get(hdrs.ACCEPT, "")
     if wants_page and isinstance(error, Unauthorized):
         return await frame.login_needed(request)
+    # The error page has the common layout, which shows data about the cluster.
     may_read = request.get(GRANTED, Access.PUBLIC) >= Access.READ or (
         not isinstance(error, Unauthorized | Forbidden) and guard.authorize(request) >= Access.READ
     )

@@ -41,18 +41,21 @@ class Assets:
         The revision is appended to the `import` URLs in scripts. A browser runs a module once per
         URL, so a script that was imported both with and without the revision would run twice.
         """
-        revised = rf'\1?{self.revision}"'
+        replacement = rf'\1?{self.revision}"'
         return {
-            name: StaticFile(_IMPORT.sub(revised, text).encode(), _TYPES[name.rpartition(".")[2]])
-            for name, text in _texts("static").items()
+            name: StaticFile(
+                _IMPORT.sub(replacement, text).encode(), _TYPES[name.rpartition(".")[2]]
+            )
+            for name, text in _read_folder("static").items()
         }
 
     @cached_property
     def revision(self) -> str:
         """A hash of all static files. It is part of their URLs, so browsers can cache them."""
-        return hashlib.sha256("".join(_texts("static").values()).encode()).hexdigest()[:12]
+        return hashlib.sha256("".join(_read_folder("static").values()).encode()).hexdigest()[:12]
 
     def render(self, template: str, **context: object) -> str:
+        """Render a template with the given values, and return the HTML."""
         return self._environment.get_template(template).render(revision=self.revision, **context)
 
     @cached_property
@@ -60,7 +63,7 @@ class Assets:
         from jinja2 import DictLoader, Environment, StrictUndefined
 
         environment = Environment(
-            loader=DictLoader(_texts("templates")),
+            loader=DictLoader(_read_folder("templates")),
             autoescape=True,
             undefined=StrictUndefined,
             trim_blocks=True,
@@ -72,7 +75,7 @@ class Assets:
         return environment
 
 
-def _texts(folder: str) -> dict[str, str]:
+def _read_folder(folder: str) -> dict[str, str]:
     """Read the files in a folder of this package, and return their text by file name."""
     root = resources.files("peerdisco_webui") / folder
     files = sorted(root.iterdir(), key=lambda file: file.name)

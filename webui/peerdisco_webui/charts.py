@@ -50,60 +50,70 @@ class Chart:
 
 
 @dataclass(frozen=True, slots=True)
-class _Plan:
+class _ChartSpec:
     """The specification of one chart.
 
     Attributes:
         curves: For each curve, the field of `Point` that it shows, its label and its kind.
-        words: Formats a value for display.
-        least: The minimum for the top of the vertical scale.
+        format_value: Formats a value for display.
+        top_min: The minimum for the top of the vertical scale.
         factor: Multiplies the values, for example to turn a rate per second into one per minute.
     """
 
     title: str
     curves: tuple[tuple[str, str, str], ...]
-    words: Callable[[float], str]
-    least: float
+    format_value: Callable[[float], str]
+    top_min: float
     factor: float = 1.0
 
 
-def amount(value: float) -> str:
+def _format_number(value: float) -> str:
     """Format a number with only as many decimals as are useful: `0.04`, `2.5`, `1,200`."""
     if value >= 9.95:
         return f"{value:,.0f}"
     return f"{round(value, 2 if value < 0.1 else 1):g}"
 
 
-def _bytes(value: float) -> str:
+def _format_bytes(value: float) -> str:
     return size(round(value)).replace(".0 ", " ")
 
 
-_PLANS = (
-    _Plan(
-        "Slots, on average",
-        (("slots_busy", "busy", "main"), ("slots", "in all", "limit")),
-        amount,
-        1,
+_SPECS = (
+    _ChartSpec(
+        title="Slots, on average",
+        curves=(("slots_busy", "busy", "main"), ("slots", "in total", "limit")),
+        format_value=_format_number,
+        top_min=1,
     ),
-    _Plan(
-        "Tasks a minute",
-        (("tasks_done", "done", "done"), ("tasks_failed", "failed", "failed")),
-        amount,
-        10,
+    _ChartSpec(
+        title="Tasks per minute",
+        curves=(("tasks_done", "done", "done"), ("tasks_failed", "failed", "failed")),
+        format_value=_format_number,
+        top_min=10,
         factor=60,
     ),
-    _Plan(
-        "Bytes a second",
-        (("read_bytes", "read", "main"), ("written_bytes", "written", "second")),
-        _bytes,
-        1000,
+    _ChartSpec(
+        title="Bytes per second",
+        curves=(("read_bytes", "read", "main"), ("written_bytes", "written", "second")),
+        format_value=_format_bytes,
+        top_min=1000,
     ),
-    _Plan("CPU", (("cpus_used", "cores", "main"),), amount, 1),
-    _Plan("Memory", (("memory_bytes", "used", "main"),), _bytes, 1e6),
+    _ChartSpec(
+        title="CPU",
+        curves=(("cpus_used", "cores", "main"),),
+        format_value=_format_number,
+        top_min=1,
+    ),
+    _ChartSpec(
+        title="Memory",
+        curves=(("memory_bytes", "used", "main"),),
+        format_value=_format_bytes,
+        top_min=1e6,
+    ),
 )
 
 
-def charts(history: History, minutes: int = 0) -> tuple[Chart, ...]:
+def build_charts(history: History, minutes: int = 0) -> tuple[Chart, ...]:
     """Build the five charts for the last `minutes` of a history, or none if there is no data.
 
     If `minutes` is 0, the shortest time span that includes all data points is used.
@@ -116,29 +126,40 @@ def charts(history: History, minutes: int = 0) -> tuple[Chart, ...]:
         return ()
     steps = round(minutes * 60 / history.step_s)
     ends = [steps - round((history.until - point.at) / history.step_s) for point in points]
-    return tuple(_chart(plan, points, ends, steps, minutes) for plan in _PLANS)
+    return tuple(_build_chart(spec, points, ends, steps, minutes) for spec in _SPECS)
 
 
-def _chart(
-    plan: _Plan, points: Sequence[Point], ends: Sequence[int], steps: int, minutes: int
+def _build_chart(
+    spec: _ChartSpec, points: Sequence[Point], ends: Sequence[int], steps: int, minutes: int
 ) -> Chart:
+    """Build one chart. `ends` holds the x coordinate at which each point's time step ends."""
     series = [
-        [getattr(point, name) * plan.factor for point in points] for name, _, _ in plan.curves
+        [getattr(point, name) * spec.factor for point in points] for name, _, _ in spec.curves
     ]
-    highest = max(plan.least, *map(max, series))
-    top = highest if plan.curves[-1][2] == "limit" else _round_up(highest)
+    highest = max(spec.top_min, *map(max, series))
+    # A limit, such as the number of slots, is drawn along the top edge, so it is not rounded up.
+    has_limit = any(kind == "limit" for _, _, kind in spec.curves)
+    top = highest if has_limit else _round_up(highest)
     curves = []
-    for (_, label, kind), values in zip(plan.curves, series, strict=True):
-        line, area = _paths(ends, [round(HEIGHT * (1 - value / top)) for value in values])
+    for (_, label, kind), values in zip(spec.curves, series, strict=True):
+        line, area = _build_paths(ends, [round(HEIGHT * (1 - value / top)) for value in values])
         if kind == "failed" and not any(values):  # a red line at zero would look like trouble
             line = area = ""
-        latest = plan.words(values[-1]) if ends[-1] >= steps - 1 else ""
-        mean, peak = plan.words(sum(values) / len(values)), plan.words(max(values))
-        curves.append(Curve(label, kind, line, area, latest, mean, peak))
-    return Chart(plan.title, plan.words(top), steps, minutes, tuple(curves))
+        is_current = ends[-1] >= steps - 1
+        curve = Curve(
+            label=label,
+            kind=kind,
+            line=line,
+            area=area,
+            latest=spec.format_value(values[-1]) if is_current else "",
+            mean=spec.format_value(sum(values) / len(values)),
+            peak=spec.format_value(max(values)),
+        )
+        curves.append(curve)
+    return Chart(spec.title, spec.format_value(top), steps, minutes, tuple(curves))
 
 
-def _paths(ends: Sequence[int], heights: Sequence[int]) -> tuple[str, str]:
+def _build_paths(ends: Sequence[int], heights: Sequence[int]) -> tuple[str, str]:
     """Build the SVG paths of a curve's line and area. Each value is drawn flat over its time step.
 
     `ends` holds the x coordinate at which each step ends, and `heights` holds its y coordinate.

@@ -33,7 +33,9 @@ class Refused(ApiError):
 
 def disco_error_response(error: ApiError) -> web.Response:
     """Convert an error into a plain-text response for Disco's clients, which retry only a 503."""
-    status, text, headers = error.status, error.detail, {"Cache-Control": "no-store"}
+    status = error.status
+    text = error.detail
+    headers = {"Cache-Control": "no-store"}
     if isinstance(error, TagTokenNeeded):
         text = "Incorrect or missing token."
         headers[hdrs.WWW_AUTHENTICATE] = 'Basic realm="tag"'

@@ -36,7 +36,7 @@ class Offer(NamedTuple):
     probe: str
 
 
-def offers(request: web.Request, members: Sequence[MemberView]) -> list[Offer]:
+def choose_offers(request: web.Request, members: Sequence[MemberView]) -> list[Offer]:
     """Return up to OFFERS_MAX other live nodes that the browser can reach, ephemeral nodes last."""
     me = next((member for member in members if member.me), None)
     if me is None:
@@ -44,11 +44,15 @@ def offers(request: web.Request, members: Sequence[MemberView]) -> list[Offer]:
     alive = [
         member for member in members if member.state is MemberState.ALIVE and member.http != me.http
     ]
-    alive.sort(key=lambda one: one.ephemeral)
-    return list(islice(_reachable(me, alive, is_here=_is_on_this_machine(request)), OFFERS_MAX))
+    alive.sort(key=lambda member: member.ephemeral)
+    return list(
+        islice(_offer_reachable(me, alive, is_here=_is_on_this_machine(request)), OFFERS_MAX)
+    )
 
 
-def _reachable(me: MemberView, others: Sequence[MemberView], *, is_here: bool) -> Iterator[Offer]:
+def _offer_reachable(
+    me: MemberView, others: Sequence[MemberView], *, is_here: bool
+) -> Iterator[Offer]:
     """Yield an offer for each of `others` that the browser can reach.
 
     A loopback URL works only if the browser runs on this machine (`is_here`), and the other node
@@ -62,6 +66,7 @@ def _reachable(me: MemberView, others: Sequence[MemberView], *, is_here: bool) -
             other_machine = host_of(f"//{other.address}")
             if not (is_here and (other_machine == machine or is_loopback(other_machine))):
                 continue
+        # A node of another release may refuse the cross-origin request, and would then look dead.
         can_probe = other.version == me.version and _IN_POLICY.fullmatch(other.url)
         yield Offer(other.name, other.url, other.url + PROBE_PATH if can_probe else "")
 
@@ -81,15 +86,15 @@ class MemberOrigins:
     def __init__(self, members: Callable[[], Sequence[MemberView]]) -> None:
         self._members = members
         self._origins: frozenset[str] = frozenset()
-        self._until = -math.inf
+        self._expires_at = -math.inf
 
     def __call__(self, origin: str) -> bool:
         now = asyncio.get_running_loop().time()
-        if now >= self._until:
+        if now >= self._expires_at:
             self._origins = frozenset(
                 member.url.lower() for member in self._members() if member.url
             )
-            self._until = now + ORIGINS_FRESH_S
+            self._expires_at = now + ORIGINS_FRESH_S
         return not self._origins.isdisjoint(
             (origin, origin.replace("//localhost:", "//127.0.0.1:"))
         )

@@ -22,7 +22,7 @@ LEVELS = {
 PRINTED = "MSG:"
 """The prefix of the events that hold a task's printed output."""
 
-_WORDS = {
+_LEVEL_BY_PREFIX = {
     "ERROR": "error",
     "FATAL": "error",
     "WARNING": "warning",
@@ -33,7 +33,7 @@ _WORDS = {
 
 def level_of(event: EventView) -> str:
     """Return an event's level: `error`, `warning`, `info`, or `printed` for a task's output."""
-    return _WORDS.get(event.text.partition(":")[0], "info")
+    return _LEVEL_BY_PREFIX.get(event.text.partition(":")[0], "info")
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +56,7 @@ class EventFilter:
         return cls(query.get("text", ""), query.get("node", ""), level)
 
     def selects(self, event: EventView) -> bool:
+        """Return True if the event matches all fields of the filter."""
         return (
             self.node in ("", event.node)
             and (not self.level or level_of(event) in LEVELS[self.level])

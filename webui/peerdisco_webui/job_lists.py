@@ -45,23 +45,25 @@ class StageLoader:
         """Finished jobs by name and submission time, since a purged job's name may be reused."""
         self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
 
-    async def of(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
+    async def add_stages(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
         """Return the jobs in the same order, adding the stages that can be fetched in time."""
         filled = list(jobs)
 
-        async def fill(place: int, job: JobSummary) -> None:
-            filled[place] = await self._fill(job)
+        async def fill(index: int, job: JobSummary) -> None:
+            filled[index] = await self._fill(job)
 
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STAGES_TIMEOUT_S), asyncio.TaskGroup() as group:
-                for place, job in enumerate(jobs):
-                    group.create_task(fill(place, job))
+                for index, job in enumerate(jobs):
+                    group.create_task(fill(index, job))
         return filled
 
     async def _fill(self, job: JobSummary) -> JobSummary:
+        """Return the job with its stages, or unchanged if they cannot be fetched."""
         if job.stages:
             return job
-        if (ended := self._ended.get((job.name, job.submitted_at))) is not None:
+        ended = self._ended.get((job.name, job.submitted_at))
+        if ended is not None:
             return ended
         try:
             async with self._semaphore:
@@ -92,12 +94,13 @@ class Newest:
 class NewestJobs:
     """Fetches the newest jobs in the background. Concurrent page loads share one request."""
 
-    def __init__(self, jobs: Jobs, progress: StageLoader) -> None:
+    def __init__(self, jobs: Jobs, stage_loader: StageLoader) -> None:
         self._jobs = jobs
-        self._progress = progress
+        self._stage_loader = stage_loader
         self._group: asyncio.TaskGroup | None = None
         self._fetching: asyncio.Task[Exception | None] | None = None
-        self._known, self._known_at = Newest(), -math.inf
+        self._latest = Newest()
+        self._fetched_at = -math.inf
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
         """Run the background requests while the application serves."""
@@ -108,24 +111,25 @@ class NewestJobs:
 
     async def get(self) -> Newest:
         """Return the newest jobs, or the last known ones if the cluster is slow."""
-        assert self._group is not None, "requests come while the application serves"
+        assert self._group is not None, "the application is not serving"
         fetching = self._fetching
         if fetching is None or fetching.done():
             fetching = self._fetching = self._group.create_task(self._fetch())
         done, _ = await asyncio.wait([fetching], timeout=NEWEST_TIMEOUT_S)
         if not done:
-            is_outdated = asyncio.get_running_loop().time() > self._known_at + OUTDATED_S
-            return replace(self._known, incomplete=self._known.incomplete or is_outdated)
+            is_outdated = asyncio.get_running_loop().time() > self._fetched_at + OUTDATED_S
+            return replace(self._latest, incomplete=self._latest.incomplete or is_outdated)
         if (error := fetching.result()) is not None:
             raise error
-        return self._known
+        return self._latest
 
     async def _fetch(self) -> Exception | None:
+        """Fetch and cache the newest jobs. Return any error, so that the task group survives."""
         try:
             page = await self._jobs.list(limit=SHOWN_MAX, with_stages=True, is_periodic=True)
-            jobs = await self._progress.of(page.jobs)
+            jobs = await self._stage_loader.add_stages(page.jobs)
         except Exception as error:  # raised in the waiting page; the next page retries
             return error
-        self._known = Newest(jobs, bool(page.next), page.incomplete)
-        self._known_at = asyncio.get_running_loop().time()
+        self._latest = Newest(jobs, bool(page.next), page.incomplete)
+        self._fetched_at = asyncio.get_running_loop().time()
         return None

@@ -28,7 +28,7 @@ _TOKEN_BYTES = 18
 
 @dataclass(slots=True)
 class _Link:
-    made_at: float
+    created_at: float
     session: str
     life_s: float
     used: bool = False
@@ -69,8 +69,9 @@ class Logins:
         token = token_of(request)
         link = self._links.get(token)
         session = await self._confirm(link.session if link else token)
+        # A valid cluster token needs no link. For an invalid one, `_consume` raises the error.
         if link or not session:
-            self._use(link, is_valid=bool(session))
+            self._consume(link, is_valid=bool(session))
         response = web.Response(status=204, headers={"Cache-Control": "no-store"})
         response.set_cookie(
             session_cookie(request),
@@ -82,7 +83,7 @@ class Logins:
         )
         return response
 
-    def _use(self, link: _Link | None, *, is_valid: bool) -> None:
+    def _consume(self, link: _Link | None, *, is_valid: bool) -> None:
         """Mark a link as used. Raises Forbidden if it is unknown, already used or expired."""
         if link is None:
             reason = (
@@ -91,7 +92,7 @@ class Logins:
             )
         elif link.used:
             reason = "has already been used"
-        elif self._now() > link.made_at + LINK_LIFE_S or not is_valid:
+        elif self._now() > link.created_at + LINK_LIFE_S or not is_valid:
             reason = f"has expired: it is valid for {LINK_LIFE_S / 60:.0f} minutes"
         else:
             link.used = True

@@ -27,17 +27,17 @@ class Trouble(NamedTuple):
     words: str
 
 
-_NONE = Trouble(5, "", "")
-_STATES = {
+_NO_TROUBLE = Trouble(5, "", "")
+_STATE_TROUBLES = {
     MemberState.DEAD: Trouble(0, "danger", "✕ dead"),
     MemberState.SUSPECT: Trouble(1, "warning", "▲ suspect"),
     MemberState.LEFT: Trouble(6, "gone", "\N{FIGURE DASH} left"),
 }
-_SPACES = {
+_DISK_TROUBLES = {
     "read-only": Trouble(2, "danger", "✕ disk full"),
     "low": Trouble(3, "warning", "▲ disk low"),
 }
-_DRAINS = {words: Trouble(4, "", words) for words in ("draining", "drained")}
+_DRAIN_TROUBLES = {words: Trouble(4, "", words) for words in ("draining", "drained")}
 _PAUSED = Trouble(4, "warning", "paused")
 
 
@@ -53,48 +53,61 @@ class Tile(NamedTuple):
     free: str
 
 
-def tiles(members: Iterable[MemberView]) -> list[Tile]:
+def build_tiles(members: Iterable[MemberView]) -> list[Tile]:
     """Build the members' tiles, sorted by the severity of their problems and then by name.
 
     Numbers in names are compared by value, so `node9` comes before `node10`.
     """
-    return sorted(map(tile, members), key=lambda one: (one.trouble.rank, _natural(one.member.name)))
+    return sorted(
+        map(build_tile, members),
+        key=lambda tile: (tile.trouble.rank, _make_sort_key(tile.member.name)),
+    )
 
 
-def tile(member: MemberView) -> Tile:
+def build_tile(member: MemberView) -> Tile:
     """Build the tile of one member."""
     is_living = member.state in (MemberState.ALIVE, MemberState.SUSPECT)
-    trouble = _STATES.get(member.state) or _SPACES.get(member.space)
-    trouble = trouble or (_PAUSED if member.paused else _DRAINS.get(member.drain, _NONE))
-    paths = slot_paths(member.slots_busy, member.slots if is_living else 0)
-    address = f"/nodes/{quote(member.id, safe='')}"
-    return Tile(member, label(member.name), address, trouble, is_living, *paths)
+    trouble = _STATE_TROUBLES.get(member.state) or _DISK_TROUBLES.get(member.space)
+    trouble = trouble or (
+        _PAUSED if member.paused else _DRAIN_TROUBLES.get(member.drain, _NO_TROUBLE)
+    )
+    busy, free = _build_slot_paths(member.slots_busy, member.slots if is_living else 0)
+    return Tile(
+        member=member,
+        label=_shorten_name(member.name),
+        address=f"/nodes/{quote(member.id, safe='')}",
+        trouble=trouble,
+        is_living=is_living,
+        busy=busy,
+        free=free,
+    )
 
 
 @lru_cache(CACHED_MAX)
-def label(name: str) -> str:
+def _shorten_name(name: str) -> str:
     """Shorten a long node name for its tile by dropping the domain."""
     host = name.partition(".")[0]
+    # A first part that consists of digits belongs to an IP address, which is kept whole.
     return name if len(name) <= LABEL_MAX or host.isdigit() else host or name
 
 
 @lru_cache(CACHED_MAX)
-def _natural(name: str) -> str:
+def _make_sort_key(name: str) -> str:
     """Return a sort key in which the numbers in a name compare by value."""
     return re.sub(r"[0-9]+", lambda digits: digits[0].zfill(12), name)
 
 
 @lru_cache(CACHED_MAX)
-def slot_paths(busy: int, slots: int) -> tuple[str, str]:
+def _build_slot_paths(busy: int, slots: int) -> tuple[str, str]:
     """Build the SVG paths of a node's busy and free slots, side by side over WIDTH."""
     busy = min(busy, slots)
     if slots > SQUARES_MAX:
         edge = max(WIDTH * busy / slots, 2) if busy else 0
-        return _box(0, edge), _box(edge, WIDTH - edge)
+        return _draw_box(0, edge), _draw_box(edge, WIDTH - edge)
     pitch = (WIDTH + 2) / max(slots, 1)
-    boxes = [_box(slot * pitch, pitch - 2) for slot in range(slots)]
+    boxes = [_draw_box(slot * pitch, pitch - 2) for slot in range(slots)]
     return "".join(boxes[:busy]), "".join(boxes[busy:])
 
 
-def _box(x: float, width: float) -> str:
+def _draw_box(x: float, width: float) -> str:
     return f"M{x:.4g} 0h{width:.3g}v8h-{width:.3g}z" if width else ""

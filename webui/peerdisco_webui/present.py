@@ -71,13 +71,13 @@ def symbol(state: MemberState | JobState | TaskState | AttemptState) -> str:
 
 def current_stage(stages: Sequence[StageView]) -> StageView | None:
     """Return the first stage with unfinished tasks, or else the last stage that has tasks."""
-    begun = [stage for stage in stages if stage.total]
+    started = [stage for stage in stages if stage.total]
     return next(
-        (stage for stage in begun if stage.done < stage.total), begun[-1] if begun else None
+        (stage for stage in started if stage.done < stage.total), started[-1] if started else None
     )
 
 
-def lasted(job: JobSummary, now: float) -> str:
+def duration(job: JobSummary, now: float) -> str:
     """Format how long a job ran, or how long it has been running so far."""
     if job.submitted_at <= 0:
         return UNKNOWN
@@ -90,15 +90,15 @@ def time_left(job: JobSummary, now: float) -> str:
     The estimate covers only the current stage. If other stages follow, the text names the stage, as
     in `about 3 min left in map`.
     """
-    undone = (stage for stage in job.stages if stage.done < stage.total or stage.ends_at)
-    stage = next(undone, None)
+    unfinished = (stage for stage in job.stages if stage.done < stage.total or stage.ends_at)
+    stage = next(unfinished, None)
     if job.state.is_final or stage is None or now >= min(stage.ends_at, stage.estimate_expires_at):
         return ""
     where = "" if stage is job.stages[-1] else f" in {stage.name}"
-    return f"about {_roughly(stage.ends_at - now)} left{where}"
+    return f"about {_format_rough_duration(stage.ends_at - now)} left{where}"
 
 
-def _roughly(seconds: float) -> str:
+def _format_rough_duration(seconds: float) -> str:
     if seconds < 55:
         return f"{5 * math.ceil(seconds / 5)} s"
     if seconds < 90 * 60:
@@ -130,17 +130,17 @@ def bar(stage: StageView) -> list[Piece]:
         "waiting": stage.waiting,
         "": stage.pending - stage.failed_tasks,
     }
-    return _pieces(counts)
+    return _build_pieces(counts)
 
 
 def item_bar(job: JobSummary) -> list[Piece]:
     """Split a job's progress bar into returned and failed items. Failed tasks count as failed."""
     failed = failed_items(job) + sum(stage.failed_tasks for stage in job.stages)
     returned = job.items_done - failed_items(job)
-    return _pieces({"done": returned, "failed": failed, "": job.items - returned - failed})
+    return _build_pieces({"done": returned, "failed": failed, "": job.items - returned - failed})
 
 
-def _pieces(counts: dict[str, int]) -> list[Piece]:
+def _build_pieces(counts: dict[str, int]) -> list[Piece]:
     """Turn counts into bar segments. Small segments are widened at the expense of the largest.
 
     The count with the key "" takes up space but is not drawn.
@@ -149,7 +149,8 @@ def _pieces(counts: dict[str, int]) -> list[Piece]:
     total = sum(counts.values())
     widths = {kind: max(BAR_WIDTH * count // total, PIECE_MIN) for kind, count in counts.items()}
     if widths:
-        widths[max(widths, key=widths.__getitem__)] += BAR_WIDTH - sum(widths.values())
+        widest = max(widths, key=widths.__getitem__)
+        widths[widest] += BAR_WIDTH - sum(widths.values())
     starts = accumulate(widths.values(), initial=0)
     return [Piece(kind, x, widths[kind]) for kind, x in zip(widths, starts, strict=False) if kind]
 
@@ -159,16 +160,16 @@ def tally(stage: StageView) -> str:
     if stage.total == 0:
         return "no tasks"
     tasks = f"{many(stage.total)} task{'s' * (stage.total != 1)}"
-    words = [f"{many(stage.done - stage.skipped)} of {tasks} done"]
+    phrases = [f"{many(stage.done - stage.skipped)} of {tasks} done"]
     if stage.reused:
-        words[0] += f" ({many(stage.reused)} reused)"
+        phrases[0] += f" ({many(stage.reused)} reused)"
     if stage.running:
-        words.append(f"{many(stage.running)} running")
+        phrases.append(f"{many(stage.running)} running")
     if failed := stage.failed_tasks + stage.skipped:
-        words.append(f"{many(failed)} failed")
+        phrases.append(f"{many(failed)} failed")
     elif stage.failed:
-        words.append(plural(stage.failed, "failed attempt"))
-    return ", ".join(words)
+        phrases.append(plural(stage.failed, "failed attempt"))
+    return ", ".join(phrases)
 
 
 def place(error: ErrorView) -> str:
@@ -176,16 +177,16 @@ def place(error: ErrorView) -> str:
 
     Records are shown counting from 1, as editors count lines.
     """
-    words = [f"{error.stage} task {error.task}"] if error.stage else []
+    phrases = [f"{error.stage} task {error.task}"] if error.stage else []
     if error.node:
-        words.append(f"on {error.node}")
+        phrases.append(f"on {error.node}")
     if error.place:
-        words.append(f"at {error.place}")
+        phrases.append(f"at {error.place}")
     elif error.record >= 0:
-        words.append(f"at record {error.record + 1}")
+        phrases.append(f"at record {error.record + 1}")
     elif error.input:
-        words.append("in an input")
-    return " ".join(words)
+        phrases.append("in an input")
+    return " ".join(phrases)
 
 
 def task_state(task: TaskView, job: JobSummary) -> str:
@@ -194,9 +195,10 @@ def task_state(task: TaskView, job: JobSummary) -> str:
         if task.made_by:
             return "reused"
         attempt_states = {attempt.state for attempt in task.history}
+        # A task that was skipped after its failures is DONE, but has no successful attempt.
         has_failed = (
             AttemptState.FAILED in attempt_states and AttemptState.DONE not in attempt_states
-        )  # a skipped task
+        )
         return "failed" if has_failed else "done"
     is_unfinished = job.state.is_final and task.state is not TaskState.FAILED
     return "unfinished" if is_unfinished else task.state.value
@@ -219,7 +221,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "failed_items": failed_items,
     "with_failures": with_failures,
     "current_stage": current_stage,
-    "lasted": lasted,
+    "duration": duration,
     "time_left": time_left,
     "bar": bar,
     "tally": tally,

@@ -24,13 +24,12 @@ T = TypeVar("T")
 
 KEPT_MAX = 64
 WAIT_S = 0.2
-POLLED_REST, ASKED_REST = 200, 20
-"""A value stays fresh for these multiples of the time that it took to read.
-
-The first applies to automatic refreshes, and the second to counts on a newly opened page.
-"""
-REST_S_MAX, COUNT_REST_S_MAX = 15.0, 3600.0
-"""The longest time for which an ordinary value, and a count, stay fresh."""
+POLLED_FRESH_FACTOR = 200
+"""Automatic refreshes reuse a value for this multiple of the time that it took to read."""
+COUNT_FRESH_FACTOR = 20
+"""A newly opened page reuses a count for this multiple of the time that it took to read."""
+FRESH_S_MAX = 15.0
+COUNT_FRESH_S_MAX = 3600.0
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +48,7 @@ class Reading(Generic[T]):
 
 
 @dataclass(slots=True)
-class _Slot:
+class _Entry:
     latest: Reading[Any] = field(default_factory=Reading)
     running: asyncio.Future[None] | None = None
 
@@ -58,7 +57,7 @@ class Readings:
     """Caches what pages read from other nodes, by key, and renews it in the background."""
 
     def __init__(self) -> None:
-        self._slots: BoundedDict[Hashable, _Slot] = BoundedDict(KEPT_MAX)
+        self._entries: BoundedDict[Hashable, _Entry] = BoundedDict(KEPT_MAX)
         self._spawn: Spawn | None = None
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
@@ -74,7 +73,7 @@ class Readings:
         is_polled: bool,
         is_count: bool = False,
         wait_s: float | None = WAIT_S,
-        lasts_s: Callable[[T], float] | None = None,
+        fresh_for_s: Callable[[T], float] | None = None,
     ) -> Reading[T]:
         """Return the latest reading; if a new one is due, start it and wait up to `wait_s`.
 
@@ -86,32 +85,39 @@ class Readings:
             is_count: Whether the read gets slower as the data grows. If so, even a newly opened
                 page reuses a recent value.
             wait_s: The longest wait for a running read; None waits for its end.
-            lasts_s: Returns how long a value stays fresh. By default, this depends on how long the
-                read took.
+            fresh_for_s: Returns how long a value stays fresh. By default, this depends on how long
+                the read took.
         """
-        assert self._spawn is not None, "requests come while the application serves"
-        slot = self._slots.use(key) or self._slots.setdefault(key, _Slot())
-        if slot.running is not None and not (is_polled or is_count):
+        assert self._spawn is not None, "the application is not serving"
+        entry = self._entries.use(key) or self._entries.setdefault(key, _Entry())
+        if entry.running is not None and not (is_polled or is_count):
             # A read that is already running may predate a change: let it end, then start another.
-            await asyncio.wait([slot.running], timeout=wait_s)
-        latest = slot.latest
-        rest_factor = POLLED_REST if is_polled else ASKED_REST * is_count
-        longest_s = COUNT_REST_S_MAX if is_count and latest.error is None else REST_S_MAX
-        rest_s = min(rest_factor * latest.took_s, longest_s)
-        if lasts_s is not None:
-            rest_s = 0.0 if latest.value is None else lasts_s(latest.value)
-        due = latest.began + latest.took_s + rest_s
-        if slot.running is None and asyncio.get_running_loop().time() >= due:
-            slot.running = self._spawn(_renew(slot, read))
-        if slot.running is not None:
-            await asyncio.wait([slot.running], timeout=wait_s)
-        return slot.latest
+            await asyncio.wait([entry.running], timeout=wait_s)
+        latest = entry.latest
+        if is_polled:
+            fresh_factor = POLLED_FRESH_FACTOR
+        elif is_count:
+            fresh_factor = COUNT_FRESH_FACTOR
+        else:
+            fresh_factor = 0
+        longest_s = COUNT_FRESH_S_MAX if is_count and latest.error is None else FRESH_S_MAX
+        fresh_s = min(fresh_factor * latest.took_s, longest_s)
+        if fresh_for_s is not None:
+            fresh_s = 0.0 if latest.value is None else fresh_for_s(latest.value)
+        due = latest.began + latest.took_s + fresh_s
+        if entry.running is None and asyncio.get_running_loop().time() >= due:
+            entry.running = self._spawn(_renew(entry, read))
+        if entry.running is not None:
+            await asyncio.wait([entry.running], timeout=wait_s)
+        return entry.latest
 
 
-async def _renew(slot: _Slot, read: Callable[[], Awaitable[object]]) -> None:
+async def _renew(entry: _Entry, read: Callable[[], Awaitable[object]]) -> None:
     """Call `read`, and store its value or its error in the cache entry."""
     now = asyncio.get_running_loop().time
-    began, value, problem = now(), None, None
+    began = now()
+    value = None
+    problem = None
     try:
         value = await read()
     except ApiError as error:
@@ -121,5 +127,5 @@ async def _renew(slot: _Slot, read: Callable[[], Awaitable[object]]) -> None:
             log.exception("reading_failed")
         problem = Unavailable(str(error) or "too few nodes respond")
     finally:
-        slot.running = None
-    slot.latest = Reading(value, problem, began, now() - began)
+        entry.running = None
+    entry.latest = Reading(value, problem, began, now() - began)

@@ -42,7 +42,7 @@ class Picture:
     boxes: tuple[Box, ...]
 
 
-def picture_of(job: JobView, plan: Sequence[TreeRow] = ()) -> Picture | None:
+def build_picture(job: JobView, plan: Sequence[TreeRow] = ()) -> Picture | None:
     """Build the diagram of a job's stages, or return None if the job has no stages yet.
 
     `plan` is the query plan, if the job is a query.
@@ -50,33 +50,34 @@ def picture_of(job: JobView, plan: Sequence[TreeRow] = ()) -> Picture | None:
     if not job.stages:
         return None
     boxes = [
-        Box(sampling_stage, None, _state(job, sampling_stage), Flow("", ()))
+        Box(sampling_stage, None, _describe_state(job, sampling_stage), Flow("", ()))
         for sampling_stage in job.sampling
     ]
     for number, stage in enumerate(job.stages):
         label = "Results" if number == len(job.stages) - 1 else ""
-        output = Flow(label, _amounts(job, stage.records_out, stage.bytes_out, "value"))
-        boxes.append(Box(stage, number, _state(job, stage), output))
+        output = Flow(label, _format_amounts(job, stage.records_out, stage.bytes_out, "value"))
+        boxes.append(Box(stage, number, _describe_state(job, stage), output))
     first = job.stages[0]
-    input_amounts = _amounts(job, first.records_in, first.bytes_in, "item")
+    input_amounts = _format_amounts(job, first.records_in, first.bytes_in, "item")
     if plan:  # Any stage may read sources, and the stages of the strategies not chosen are empty.
         sources = (row.step for row in plan if not (row.step.inputs or row.same_as))
-        input_amounts = _amounts(job, sum(step.rows or 0 for step in sources), 0, "item")
+        input_amounts = _format_amounts(job, sum(step.rows or 0 for step in sources), 0, "item")
         boxes = [box for box in boxes if box.stage.total or box.state != "done"]
     return Picture(Flow("Input", input_amounts), tuple(boxes))
 
 
-def _amounts(job: JobView, records: int, size_bytes: int, of_items: str) -> tuple[str, ...]:
+def _format_amounts(job: JobView, records: int, size_bytes: int, item_unit: str) -> tuple[str, ...]:
     """Format counts of records and bytes, omitting zeros since some workers do not count them.
 
-    `of_items` replaces the word "record" for a job that maps a function over items.
+    `item_unit` replaces the word "record" for a job that maps a function over items.
     """
-    unit = of_items if job.items else "record"
+    unit = item_unit if job.items else "record"
     lines = [f"{many(records)} {unit}{'s' * (records != 1)}"] if records else []
     return (*lines, size(size_bytes)) if size_bytes else tuple(lines)
 
 
-def _state(job: JobView, stage: StageView) -> str:
+def _describe_state(job: JobView, stage: StageView) -> str:
+    """Return the label for a stage's state, such as `running`, `reused` or `not run`."""
     if stage.failed_tasks:
         return "failed"
     is_done = job.items_done == job.items if job.items else 0 < stage.total == stage.done

@@ -47,7 +47,8 @@ async def list_level(tags: Tags, prefix: str, after: str) -> Names:
     """
     # Maps each row to its only tag, or to "" if it has, or may have, several tags.
     names: dict[str, str] = {}
-    end, missing = after, 0
+    end = after
+    missing = 0
     for _ in range(CALLS_MAX):
         start = end + LAST if is_folder(prefix, end) else end
         page = await tags.list(prefix, after=start, limit=NAMES_PER_CALL)
@@ -72,7 +73,9 @@ def is_folder(prefix: str, name: str) -> bool:
     return name.endswith(SEPARATOR) and name != prefix
 
 
-def corrected(tree: TreePage, listed: Names, listed_age_s: float, after: str) -> dict[str, bool]:
+def merge_changes(
+    tree: TreePage, listed: Names, listed_age_s: float, after: str
+) -> dict[str, bool]:
     """Map row names to whether they exist now, by merging a listing with the recent changes.
 
     The newest information wins. The changes that are older than the listing are applied first, then
@@ -80,7 +83,7 @@ def corrected(tree: TreePage, listed: Names, listed_age_s: float, after: str) ->
     """
     prefix = tree.prefix
 
-    def changes(*, are_newer: bool) -> Iterable[tuple[str, bool]]:
+    def list_changes(*, are_newer: bool) -> Iterable[tuple[str, bool]]:
         for change in tree.changed:
             name = row_name(prefix, change.name)
             # Deleting one tag does not show that its folder is gone.
@@ -88,35 +91,43 @@ def corrected(tree: TreePage, listed: Names, listed_age_s: float, after: str) ->
             if is_known and (change.age_s < listed_age_s) == are_newer:
                 yield name, change.exists
 
-    exists = dict(changes(are_newer=False))
+    exists = dict(list_changes(are_newer=False))
+    # A complete listing proves that the other names in its range no longer exist.
     if not listed.missing:
         known = (*exists, *(row.name for row in tree.rows))
         exists |= {name: False for name in known if after < name <= listed.end}
-    return exists | dict.fromkeys(listed.names, True) | dict(changes(are_newer=True))
+    return exists | dict.fromkeys(listed.names, True) | dict(list_changes(are_newer=True))
 
 
-def by_name(
+def page_by_name(
     tree: TreePage, exists: dict[str, bool], after: str, listed_to: str
 ) -> tuple[list[TreeRow], str]:
     """Return a page of rows sorted by name, and the name after which the next page starts.
 
     That name is "" on the last page.
     """
-    counted_to = "" if tree.age_s is None else tree.rows[-1].name if tree.next >= 0 else LAST
+    if tree.age_s is None:  # No count has finished yet.
+        counted_to = ""
+    elif tree.next >= 0:
+        counted_to = tree.rows[-1].name
+    else:
+        counted_to = LAST
     end = max(counted_to, listed_to)
-    rows = {name: uncounted(tree.prefix, name) for name in exists}
+    rows = {name: make_uncounted_row(tree.prefix, name) for name in exists}
     rows |= {row.name: row for row in tree.rows}
     names = sorted(name for name in rows if exists.get(name, True) and after < name <= end)
-    following = names[ROWS - 1] if len(names) > ROWS else "" if end == LAST else end
-    return [rows[name] for name in names[:ROWS]], following
+    page = [rows[name] for name in names[:ROWS]]
+    if len(names) > ROWS:
+        return page, names[ROWS - 1]
+    return page, "" if end == LAST else end
 
 
-def uncounted(prefix: str, name: str) -> TreeRow:
+def make_uncounted_row(prefix: str, name: str) -> TreeRow:
     """Make the row for a tag or folder that has not been counted yet."""
     return TreeRow(name=name, is_folder=is_folder(prefix, name), tags=-1, bytes=-1)
 
 
-def trail(name: str) -> list[tuple[str, str]]:
+def build_breadcrumbs(name: str) -> list[tuple[str, str]]:
     """Return the breadcrumbs for a tag or prefix, as pairs of a folder's prefix and its label."""
-    ends = [at + 1 for at, letter in enumerate(name[:-1]) if letter == SEPARATOR]
+    ends = [index + 1 for index, letter in enumerate(name[:-1]) if letter == SEPARATOR]
     return [(name[:end], name[start:end]) for start, end in zip([0, *ends], ends, strict=False)]

@@ -31,7 +31,7 @@ SIGNS = {
 }
 
 
-def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
+def build_timeline(times: JobTimeline, job: JobSummary) -> Timeline:
     """Build a job's timeline, with a row for each node that ran a task or took over the job."""
     start = job.submitted_at
     end = max((job.finished_at or times.at) - start, 0.0)
@@ -45,30 +45,39 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
         ended = span.finished_at - start if span.finished_at else end
         look = LOOKS[span.state]
         colour = hue(span.stage_number) if look in (Look.GOOD, Look.ACTIVE) else -1
+        parts, details = _describe_phases(span, ended - began)
         bars[span.node].append(
-            Bar(_at(began), _at(ended), look, _label(span), colour, *_phases(span, ended - began))
+            Bar(
+                _round_time(began),
+                _round_time(ended),
+                look,
+                _build_label(span),
+                hue=colour,
+                parts=parts,
+                details=details,
+            )
         )
-        marks[span.node] += _marks(span, _at(began), _at(ended))
+        marks[span.node] += _build_marks(span, _round_time(began), _round_time(ended))
     for build in times.builds:
         ended = build.finished_at - start if build.finished_at else end
         bars[build.node].append(
-            Bar(_at(build.started_at - start), _at(ended), Look.ABSENT, BUILDING)
+            Bar(_round_time(build.started_at - start), _round_time(ended), Look.ABSENT, BUILDING)
         )
     for change in takeovers:
-        at = _at(max(change.at - start, 0.0))
+        at = _round_time(max(change.at - start, 0.0))
         marks[change.node].append(Mark(at, Look.CHANGE, "took over as coordinator"))
     shown = {bar.look for row in bars.values() for bar in row}
     signs = {mark.look for row in marks.values() for mark in row}
     return Timeline(
-        end=_at(end),
+        end=_round_time(end),
         rows=tuple(
             Row(node, tuple(sorted(bars[node], key=lambda bar: bar.start)), tuple(marks[node]))
             for node in bars
         ),
-        legend={look: words for look, words in LEGEND.items() if look in shown},
-        signs={look: words for look, words in SIGNS.items() if look in signs},
+        legend={look: text for look, text in LEGEND.items() if look in shown},
+        signs={look: text for look, text in SIGNS.items() if look in signs},
         phases=tuple(
-            (_at(max(stage.started_at - start, 0.0)), stage.name)
+            (_round_time(max(stage.started_at - start, 0.0)), stage.name)
             for stage in times.stages
             if stage.tasks or stage is times.stages[-1]
         ),
@@ -79,11 +88,11 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
     )
 
 
-def _at(seconds: float) -> float:
+def _round_time(seconds: float) -> float:
     return round(seconds, 3)
 
 
-def _phases(span: SpanView, length_s: float) -> tuple[tuple[int, ...], str]:
+def _describe_phases(span: SpanView, length_s: float) -> tuple[tuple[int, ...], str]:
     """Return the percentage of a span spent in each phase, and a tooltip with the timings.
 
     Unless the attempt has succeeded, the phases cover only the time that was reported so far.
@@ -98,18 +107,19 @@ def _phases(span: SpanView, length_s: float) -> tuple[tuple[int, ...], str]:
     return parts, f"{figures}\nCPU {brief_span(timing.cpu_s)}, peak {size(timing.peak_bytes)}"
 
 
-def _label(span: SpanView) -> str:
+def _build_label(span: SpanView) -> str:
     """Return a bar's label, such as `map 3` or `map 3 and 45 more, 2 failed: ValueError: ...`."""
-    words = f"{span.stage} {span.task}"
+    text = f"{span.stage} {span.task}"
     if span.attempts > 1:
-        words += f" and {span.attempts - 1} more"
-        return f"{words}, {span.failed} failed: {span.reason}" if span.failed else words
+        text += f" and {span.attempts - 1} more"
+        return f"{text}, {span.failed} failed: {span.reason}" if span.failed else text
     if span.backup:
-        words = f"backup of {words}"
-    return f"{words} {span.state.value}: {span.reason}" if span.reason else words
+        text = f"backup of {text}"
+    return f"{text} {span.state.value}: {span.reason}" if span.reason else text
 
 
-def _marks(span: SpanView, began: float, ended: float) -> list[Mark]:
+def _build_marks(span: SpanView, began: float, ended: float) -> list[Mark]:
+    """Return the marks that show whether a span was a retry, was speculative, or has failed."""
     name = f"{span.stage} {span.task}" if span.attempts == 1 else f"{span.attempts} attempts"
     marks = []
     if span.retry:
@@ -117,5 +127,5 @@ def _marks(span: SpanView, began: float, ended: float) -> list[Mark]:
     if span.backup:
         marks.append(Mark(began, Look.QUIET, f"backup of {name}"))
     if span.failed:
-        marks.append(Mark(ended, Look.FAILED, _label(span)))
+        marks.append(Mark(ended, Look.FAILED, _build_label(span)))
     return marks

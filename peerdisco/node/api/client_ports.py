@@ -19,7 +19,7 @@ from peerdisco.node.access.client_access import ClientAccess
 from peerdisco.node.api import Api
 from peerdisco_common.addresses import format_address
 from peerdisco_webui import make_app, serving
-from peerdisco_webui.http.security import is_discos
+from peerdisco_webui.http.security import is_disco_path
 
 
 @asynccontextmanager
@@ -57,7 +57,7 @@ async def serve_client_ports(
                 wall_time=access.wall_time,
                 hosts=hosts,
                 authorize=access.public_policy(),
-                serves=is_discos,
+                serves=is_disco_path,
             )
             await _listen(
                 stack, disco_app, network_host, config.http_port, None, option="--disco-clients"

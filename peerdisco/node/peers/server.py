@@ -60,7 +60,7 @@ def peer_app(
             if sender is None:
                 raise web.HTTPUnauthorized(text="only nodes of this cluster may connect")
             request[SENDER] = sender
-            request.app[UNAUTHENTICATED].authorized(request)
+            request.app[UNAUTHENTICATED].mark_authorized(request)
         try:
             return await handler(request)
         except (ConnectionResetError, asyncio.IncompleteReadError) as error:

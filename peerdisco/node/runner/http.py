@@ -30,7 +30,7 @@ from peerdisco_common.addresses import format_address
 from peerdisco_common.connection_errors import reason_of
 from peerdisco_common.proxies import proxy_for, to_encoded_url, via_proxy
 from peerdisco_common.rest.errors import BadRequest
-from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompressed
+from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompress_stream
 
 WHOLE, PARTIAL = 200, 206
 RANGE_STATUSES = (PARTIAL, 400, 416, 501)
@@ -325,7 +325,9 @@ async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: st
     if coding == "br":
         raise NoDocument("the server sent Brotli, which was not requested and is not supported")
     coding = coding if coding in WINDOW_BITS else ""
-    async with aclosing(decompressed(response.content.iter_chunked(PIECE_BYTES), coding)) as pieces:
+    async with aclosing(
+        decompress_stream(response.content.iter_chunked(PIECE_BYTES), coding)
+    ) as pieces:
         await file.write_all(pieces)
     if coding and not response.content.total_bytes and response.content_length is None:
         raise BadResponse(f"the {coding} body is truncated")

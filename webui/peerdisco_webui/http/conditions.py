@@ -25,7 +25,7 @@ def not_modified(headers: Mapping[str, str], current: str) -> bool:
     condition = headers.get("If-None-Match")
     if condition is None:
         return False
-    return condition.strip() == ANY or current in [tag for _, tag in _etags(condition)]
+    return condition.strip() == ANY or current in [tag for _, tag in _parse_etags(condition)]
 
 
 def check_match(headers: Mapping[str, str], current: str) -> None:
@@ -36,7 +36,7 @@ def check_match(headers: Mapping[str, str], current: str) -> None:
     condition = headers.get("If-Match")
     if condition is None or condition.strip() == ANY:
         return
-    if current not in [tag for weak, tag in _etags(condition) if not weak]:
+    if current not in [tag for weak, tag in _parse_etags(condition) if not weak]:
         raise PreconditionFailed(f'the precondition failed: the current ETag is "{current}"')
 
 
@@ -60,10 +60,13 @@ def byte_range(header: str, size: int) -> tuple[int, int] | None:
     match = _RANGE.fullmatch(header)
     if match is None or (match[2] and int(match[2]) < int(match[1])):
         raise BadRequest("unsupported Range header: use `bytes=first-last`")
-    if match[3] is None:
-        start, stop = int(match[1]), min(int(match[2]) + 1, size) if match[2] else size
-    elif size or not int(match[3]):
-        start, stop = max(0, size - int(match[3])), size
+    first, last, suffix = match.groups()
+    if suffix is None:
+        start = int(first)
+        stop = min(int(last) + 1, size) if last else size
+    elif size or not int(suffix):
+        start = max(0, size - int(suffix))
+        stop = size
     else:
         return None  # a suffix of an empty body is the whole body
     if start >= stop:
@@ -93,21 +96,24 @@ def expected_version(headers: Mapping[str, str]) -> int | None:
     The version comes from `If-Match`. `If-None-Match: *` yields 0, which means that the tag must
     not exist. Raises BadRequest for conditions that tag writes do not support.
     """
-    match, none_match = headers.get("If-Match"), headers.get("If-None-Match")
+    match = headers.get("If-Match")
+    none_match = headers.get("If-None-Match")
     if match is None and none_match is None:
         return None
     if match is None and none_match is not None and none_match.strip() == ANY:
         return 0
-    tags = _etags(match) if match is not None and none_match is None else []
-    if len(tags) == 1 and tags[0][0] == "" and re.fullmatch(r"\d{1,18}", tags[0][1], re.ASCII):
-        return int(tags[0][1])
+    tags = _parse_etags(match) if match is not None and none_match is None else []
+    if len(tags) == 1:
+        weak, version = tags[0]
+        if not weak and re.fullmatch(r"\d{1,18}", version, re.ASCII):
+            return int(version)
     raise BadRequest(
         'unsupported condition: use If-Match with the ETag that you read, as in If-Match: "7", '
         "or If-None-Match: * to create a tag"
     )
 
 
-def _etags(header: str) -> list[tuple[str, str]]:
+def _parse_etags(header: str) -> list[tuple[str, str]]:
     """Parse a list of ETags into pairs of the weak marker (`W/` or empty) and the tag."""
     if _LIST.fullmatch(header) is None:
         raise BadRequest(f"invalid list of ETags: {header[:80]!r}")

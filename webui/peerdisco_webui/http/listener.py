@@ -49,42 +49,48 @@ class UnauthenticatedConnections:
             self._waiting.clear()
 
     def start_handshake(self, handshake: Coroutine[object, object, None]) -> None:
-        assert self._handshakes is not None, "connections come while the application serves"
+        """Run a connection's TLS handshake in the background."""
+        assert self._handshakes is not None, "the application is not serving"
         self._handshakes.create_task(handshake)
 
     def add(self, transport: asyncio.Transport) -> None:
         """Track a new connection. If that exceeds a limit, close the oldest unauthenticated one."""
-        host = _host(transport)
-        self._waiting[_ends(transport)] = transport
+        host = _get_client_host(transport)
+        self._waiting[_get_endpoints(transport)] = transport
         if not _is_local(host):
             self._enforce_limit(UNAUTHENTICATED_PER_ADDRESS_MAX, host)
         self._enforce_limit(UNAUTHENTICATED_MAX, None)
 
-    def authorized(self, request: web.Request) -> None:
+    def mark_authorized(self, request: web.Request) -> None:
         """Stop counting a request's connection towards the limits, because it was authorized."""
         if self._waiting and request.transport is not None:
-            self._waiting.pop(_ends(request.transport), None)
+            self._waiting.pop(_get_endpoints(request.transport), None)
 
     def _enforce_limit(self, maximum: int, host: str | None) -> None:
         """Close the oldest connections from `host`, or from any host if None, beyond `maximum`."""
         if len(self._waiting) <= maximum:
             return
-        for ends in [ends for ends, transport in self._waiting.items() if transport.is_closing()]:
-            del self._waiting[ends]
+        for endpoints in [
+            endpoints for endpoints, transport in self._waiting.items() if transport.is_closing()
+        ]:
+            del self._waiting[endpoints]
         matching = [
-            ends for ends, transport in self._waiting.items() if host in (None, _host(transport))
+            endpoints
+            for endpoints, transport in self._waiting.items()
+            if host in (None, _get_client_host(transport))
         ]
-        for ends in matching[: max(0, len(matching) - maximum)]:
-            self._waiting.pop(ends).abort()
+        for endpoints in matching[: max(0, len(matching) - maximum)]:
+            self._waiting.pop(endpoints).abort()
             self._dropped += 1
             self._log_closed(host)
 
     def _log_closed(self, host: str | None) -> None:
         now = asyncio.get_running_loop().time()
         if now - self._logged_at >= LOG_INTERVAL_S:
-            whose = "all addresses" if host is None else host
-            log.warning(f"idle_connections_closed count={self._dropped} from={whose}")
-            self._logged_at, self._dropped = now, 0
+            source = "all addresses" if host is None else host
+            log.warning(f"idle_connections_closed count={self._dropped} from={source}")
+            self._logged_at = now
+            self._dropped = 0
 
 
 UNAUTHENTICATED = web.AppKey("unauthenticated", UnauthenticatedConnections)
@@ -110,12 +116,12 @@ class RelayedConnections:
 RELAYED = web.AppKey("relayed", RelayedConnections)
 
 
-def _ends(transport: asyncio.BaseTransport) -> object:
+def _get_endpoints(transport: asyncio.BaseTransport) -> object:
     """Return a connection's two addresses, which identify it before and after the TLS handshake."""
     return transport.get_extra_info("peername"), transport.get_extra_info("sockname")
 
 
-def _host(transport: asyncio.BaseTransport) -> str:
+def _get_client_host(transport: asyncio.BaseTransport) -> str:
     peer = transport.get_extra_info("peername")
     return str(peer[0]) if peer else ""
 
@@ -155,7 +161,8 @@ async def listening(
 async def _close(server: asyncio.Server) -> None:
     """Stop accepting, then close: `close` alone would leak a connection that was just accepted."""
     try:
-        if isinstance(loop := server.get_loop(), asyncio.SelectorEventLoop):
+        loop = server.get_loop()
+        if isinstance(loop, asyncio.SelectorEventLoop):
             for listener in server.sockets:
                 loop.remove_reader(listener.fileno())
             await asyncio.sleep(0)
@@ -177,7 +184,7 @@ class _Acceptor(asyncio.Protocol):
         self._runner = runner
         self._unauthenticated = unauthenticated
         self._context = context
-        self._early = bytearray()
+        self._early_data = bytearray()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         plain = cast("asyncio.Transport", transport)
@@ -188,19 +195,19 @@ class _Acceptor(asyncio.Protocol):
             self._hand_over(plain)
         else:
             plain.pause_reading()  # the next bytes belong to the TLS handshake
-            self._unauthenticated.start_handshake(self._secure(plain, self._context))
+            self._unauthenticated.start_handshake(self._run_handshake(plain, self._context))
 
     def data_received(self, data: bytes) -> None:
         """Buffer data that arrived together with the end of the handshake."""
-        self._early += data
+        self._early_data += data
 
-    async def _secure(self, plain: asyncio.Transport, context: ssl.SSLContext) -> None:
+    async def _run_handshake(self, plain: asyncio.Transport, context: ssl.SSLContext) -> None:
         try:
             secure = await asyncio.get_running_loop().start_tls(
                 plain, self, context, server_side=True, ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S
             )
         except Exception as error:  # a client may send anything instead of TLS
-            log.debug(f"handshake_failed peer={_host(plain)} error={error!r}")
+            log.debug(f"handshake_failed peer={_get_client_host(plain)} error={error!r}")
             plain.abort()
             # The frames and the error form a cycle, which would hold 256 KiB until the next garbage
             # collection.
@@ -217,5 +224,5 @@ class _Acceptor(asyncio.Protocol):
         handler = server()
         transport.set_protocol(handler)
         handler.connection_made(transport)
-        if self._early:
-            handler.data_received(bytes(self._early))
+        if self._early_data:
+            handler.data_received(bytes(self._early_data))

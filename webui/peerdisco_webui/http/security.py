@@ -176,7 +176,7 @@ def is_loopback(host: str) -> bool:
         return False
 
 
-def is_discos(path: str) -> bool:
+def is_disco_path(path: str) -> bool:
     """Return True if a URL path belongs to the Disco-compatible REST API."""
     return _DISCO_PATH.match(path) is not None
 
@@ -205,6 +205,7 @@ class Guard:
         """
         self._check_host(request)
         if not self.is_probe(request):
+            # Health checks are the only requests that other members' pages may send.
             self._check_origin(request)
         self._check_write(request)
         if needed is None or needed is Access.PUBLIC:
@@ -213,7 +214,7 @@ class Guard:
         granted = request[GRANTED] = self.authorize(request)
         if granted < needed:
             if token_of(request) and granted is not Access.PUBLIC:
-                raise _lacking(granted, needed)
+                raise _build_access_error(granted, needed)
             raise Unauthorized(LOG_IN if request.secure else f"{LOCAL_USERS}; {LOG_IN}")
         if self.authorize.name_of is not None and (token := token_of(request)):
             request[TOKEN_NAME] = self.authorize.name_of(token)
@@ -256,7 +257,7 @@ class Guard:
         ):
             raise Forbidden("cross-site requests are not allowed")
         site = request.headers.get("Sec-Fetch-Site")
-        if site is None and is_discos(request.path) and _is_browser(request):
+        if site is None and is_disco_path(request.path) and _is_browser(request):
             raise Forbidden(
                 "Disco's routes do not serve browsers: open the node's web pages instead, or, in "
                 "a program, send a User-Agent that is not a browser's (refused since 0.3.0)"
@@ -268,7 +269,7 @@ class Guard:
             request.method == "GET"
             and request.headers.get("Sec-Fetch-Mode") == "navigate"
             and request.headers.get("Sec-Fetch-Dest") == "document"
-            and not (request.path.startswith("/api/") or is_discos(request.path))
+            and not (request.path.startswith("/api/") or is_disco_path(request.path))
         )
         if not follows_link:
             raise Forbidden("cross-site requests are not allowed")
@@ -276,7 +277,7 @@ class Guard:
     def _check_write(self, request: web.Request) -> None:
         if request.method in _SAFE_METHODS or WRITE_HEADER in request.headers:
             return
-        if is_discos(request.path) and _is_from_disco(request):
+        if is_disco_path(request.path) and _is_from_disco(request):
             return
         if request.content_type != "application/json" or hdrs.CONTENT_TYPE not in request.headers:
             raise WrongMediaType(
@@ -296,10 +297,10 @@ def refuse_read_only(request: web.Request) -> None:
     Handlers call this for reads that would reveal a secret or cause code to run.
     """
     if not may_write(request):
-        raise _lacking(Access.READ, Access.WRITE)
+        raise _build_access_error(Access.READ, Access.WRITE)
 
 
-def _lacking(granted: Access, needed: Access) -> Forbidden:
+def _build_access_error(granted: Access, needed: Access) -> Forbidden:
     """Build the error for a token that grants less access than the request needs."""
     level = "read-only" if granted is Access.READ else granted.name.lower()
     return Forbidden(

@@ -135,24 +135,24 @@ def problem_response(error: ApiError, *, in_browser: bool = False) -> web.Respon
 
 async def read_body(request: web.Request, limit: int) -> bytes:
     """Read and decompress the whole request body. Raises TooLarge once it exceeds `limit` bytes."""
-    refusal = TooLarge(f"request body too large: at most {limit} bytes are allowed here")
+    too_large = TooLarge(f"request body too large: at most {limit} bytes are allowed here")
     if request.content_length is not None and request.content_length > limit:
-        raise refusal
+        raise too_large
     body = bytearray()
     async with aclosing(stream_text(request)) as pieces:
         async for piece in pieces:
             body += piece
             if len(body) > limit:
-                raise refusal
+                raise too_large
     return bytes(body)
 
 
 async def read_items(request: web.Request) -> bytes:
     """Read a JSON body without decoding it. Raises TooLarge if it is too long or too complex."""
-    return checked_json(await read_body(request, JSON_BYTES_MAX))
+    return check_json_size(await read_body(request, JSON_BYTES_MAX))
 
 
-def checked_json(body: bytes) -> bytes:
+def check_json_size(body: bytes) -> bytes:
     """Return the body unchanged. Raises TooLarge if it is too long or has too many values.
 
     A value may take three bytes as JSON, but far more memory and time once it is decoded.
@@ -191,36 +191,40 @@ async def stream_body(request: web.Request) -> AsyncGenerator[bytes, None]:
 
     Raises if the client disconnects, so a truncated body never looks complete.
     """
-    async for piece in arriving(request):
+    async for piece in receive_body(request):
         for start in range(0, len(piece), PIECE_BYTES_MAX):
             yield piece[start : start + PIECE_BYTES_MAX]
 
 
 def stream_text(request: web.Request) -> AsyncGenerator[bytes, None]:
     """Yield the request body in pieces, decompressed according to its `Content-Encoding`."""
-    return decompressed(stream_body(request), request.headers.get(hdrs.CONTENT_ENCODING, ""))
+    return decompress_stream(stream_body(request), request.headers.get(hdrs.CONTENT_ENCODING, ""))
 
 
-async def arriving(request: web.Request) -> AsyncGenerator[bytes, None]:
+async def receive_body(request: web.Request) -> AsyncGenerator[bytes, None]:
     """Yield the request body as it arrives. Raises TooSlow if the upload stalls or is too slow."""
-    content, clock = request.content, asyncio.get_running_loop().time
-    waited_s, size = 0.0, 0
+    content = request.content
+    clock = asyncio.get_running_loop().time
+    waited_s = 0.0
+    size = 0
     await send_continue(request)
     while not content.at_eof():
         # Buffered data, which is all of most small bodies, needs no timer.
         piece = content.read_nowait()
         if not piece:
             began = clock()
-            piece = await _next_piece(content)
+            piece = await _wait_for_piece(content)
             waited_s += clock() - began
         size += len(piece)
+        # Only the time spent waiting for the client counts, since this node may be the slow side.
         if waited_s >= BODY_TIMEOUT_S and not content.at_eof():
             if size < BODY_BYTES_PER_S_MIN * waited_s:
                 raise TooSlow(
                     f"upload too slow: {size} bytes in {waited_s:.0f} seconds; at least "
                     f"{BODY_BYTES_PER_S_MIN} bytes per second are required"
                 )
-            waited_s, size = 0.0, 0
+            waited_s = 0.0
+            size = 0
         if piece:
             yield piece
 
@@ -234,7 +238,7 @@ async def send_continue(request: web.Request) -> None:
         request.writer.output_size = 0  # the response itself has not begun
 
 
-async def _next_piece(content: StreamReader) -> bytes:
+async def _wait_for_piece(content: StreamReader) -> bytes:
     try:
         async with asyncio.timeout(BODY_TIMEOUT_S):
             return await content.readany()
@@ -261,8 +265,8 @@ def caller_of(request: web.Request, token: str | None = None) -> Caller:
     `X-Peerdisco-Operation` is `<session>/<number>` and identifies retries. None of them is ever
     part of a URL, which logs would keep.
     """
-    tag_token = _unquoted(request, PROOF_HEADER)
-    user = _unquoted(request, USER_HEADER) or request.get(TOKEN_NAME)
+    tag_token = _unquote_header(request, PROOF_HEADER)
+    user = _unquote_header(request, USER_HEADER) or request.get(TOKEN_NAME)
     user = user or f"anonymous@{request.remote or 'unknown'}"
     if len(user) > USER_CHARACTERS_MAX or not user.isprintable():
         raise BadRequest(
@@ -270,10 +274,15 @@ def caller_of(request: web.Request, token: str | None = None) -> Caller:
         )
     run = request.headers.get(RUN_HEADER, "").rpartition("/")[2][:USER_CHARACTERS_MAX]
     run = run if run.isprintable() else ""
-    return Caller(token if tag_token is None else tag_token, user, _operation(request), run)
+    return Caller(
+        token=token if tag_token is None else tag_token,
+        user=user,
+        operation=_parse_operation(request),
+        run=run,
+    )
 
 
-def _unquoted(request: web.Request, header: str) -> str | None:
+def _unquote_header(request: web.Request, header: str) -> str | None:
     text = request.headers.get(header)
     try:
         return None if text is None else unquote(text, errors="surrogatepass")
@@ -281,7 +290,7 @@ def _unquoted(request: web.Request, header: str) -> str | None:
         raise BadRequest(f"invalid {header}: expected percent-encoded UTF-8") from None
 
 
-def _operation(request: web.Request) -> tuple[str, int] | None:
+def _parse_operation(request: web.Request) -> tuple[str, int] | None:
     text = request.headers.get(OPERATION_HEADER)
     if text is None:
         return None
@@ -343,7 +352,9 @@ def tag_name(request: web.Request) -> str:
     return name
 
 
-async def decompressed(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenerator[bytes, None]:
+async def decompress_stream(
+    pieces: AsyncIterator[bytes], coding: str
+) -> AsyncGenerator[bytes, None]:
     """Decompress a stream into pieces of at most PIECE_BYTES, whatever the compression ratio.
 
     Raises WrongMediaType for an unsupported coding, and BadRequest for corrupt data.
@@ -366,7 +377,9 @@ async def decompressed(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenera
             if is_empty and coding == "deflate" and piece and piece[0] & 0xF != zlib.DEFLATED:
                 bits = -zlib.MAX_WBITS  # some programs omit zlib's header (RFC 9110, 8.4.1.2)
                 stream = zlib.decompressobj(bits)
-            is_empty, data = False, b""
+            is_empty = False
+            data = b""
+            # After a full piece of output, zlib may hold more output even if no input is left.
             while piece or (len(data) == PIECE_BYTES and not stream.eof):
                 if stream.eof:  # streams may be concatenated, as by `cat`
                     stream = zlib.decompressobj(bits)

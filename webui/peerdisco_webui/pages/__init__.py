@@ -28,8 +28,8 @@ class Pages:
 
     def __init__(self, views: Views, wall_time: Callable[[], float]) -> None:
         frame = self.frame = Frame(views.cluster, wall_time)
-        progress = StageLoader(views.jobs)
-        self.newest = NewestJobs(views.jobs, progress)
+        stage_loader = StageLoader(views.jobs)
+        self.newest = NewestJobs(views.jobs, stage_loader)
         self.readings = Readings()
         reports = StageReports(views.tasks, views.job_details, self.readings)
         self.routes: tuple[Route, ...] = (
@@ -38,7 +38,7 @@ class Pages:
             *MachinePages(frame, views).routes(),
             *SchedulePages(frame, views).routes(),
             *SettingsPages(frame, views).routes(),
-            *JobPages(frame, views, progress, reports).routes(),
+            *JobPages(frame, views, stage_loader, reports).routes(),
             *StagePages(frame, views, reports).routes(),
             *DataPages(frame, views, self.readings).routes(),
             *StoragePages(frame, views, self.readings).routes(),

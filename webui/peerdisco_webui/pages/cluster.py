@@ -9,11 +9,11 @@ from aiohttp import web
 from peerdisco_common.background import both
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.activity import History, NodeLog
-from peerdisco_webui.charts import WINDOWS_MIN, Chart, charts
+from peerdisco_webui.charts import WINDOWS_MIN, Chart, build_charts
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.job_lists import NewestJobs
-from peerdisco_webui.node_tiles import tile, tiles
+from peerdisco_webui.node_tiles import build_tile, build_tiles
 from peerdisco_webui.pages.frame import Frame, Page, access_of
 from peerdisco_webui.ports import Views
 
@@ -34,8 +34,8 @@ class ClusterPages:
         self._frame = frame
         self._views = views
         self._newest = newest
-        self._drawn: BoundedDict[tuple[str, int], tuple[History, tuple[Chart, ...]]]
-        self._drawn = BoundedDict(CHARTS_CACHED_MAX)
+        self._charts: BoundedDict[tuple[str, int], tuple[History, tuple[Chart, ...]]]
+        self._charts = BoundedDict(CHARTS_CACHED_MAX)
 
     def routes(self) -> tuple[Route, ...]:
         return (
@@ -47,17 +47,20 @@ class ClusterPages:
     async def cluster(self, request: web.Request) -> Page:
         """Show the front page, with the cluster's health, charts, members, events and jobs."""
         activity = self._views.activity
+        # The four requests run concurrently, since each may wait for other nodes.
         (_, newest), (history, agreement) = await both(
             partial(both, self._views.cluster.refresh, self._newest.get),
-            partial(both, partial(self._history, request, ""), partial(activity.agreement, WAIT_S)),
+            partial(
+                both, partial(self._load_charts, request, ""), partial(activity.agreement, WAIT_S)
+            ),
         )
-        _, members = self._frame.survey(request)
+        _, members = self._frame.get_cluster_snapshot(request)
         is_large = len(members) > TABLE_NODES_MAX
         return Page(
             "cluster.html",
             newest=newest,
             agreement=agreement,
-            tiles=tiles(members)[:TILES_MAX],
+            tiles=build_tiles(members)[:TILES_MAX],
             as_table=request.query.get("nodes", "tiles" if is_large else "table") == "table",
             is_large=is_large,
             events=activity.events()[: min(max(len(members), EVENTS_SHOWN_MIN), EVENTS_SHOWN_MAX)],
@@ -65,25 +68,31 @@ class ClusterPages:
         )
 
     async def events(self, request: web.Request) -> Page:
+        """Show all cluster events that this node knows of."""
         del request
         return Page("cluster_events.html", events=self._views.activity.events())
 
     async def node(self, request: web.Request) -> Page:
-        activity, name = self._views.activity, request.match_info["name"]
+        """Show a node's current activity, charts, log and events."""
+        activity = self._views.activity
+        name = request.match_info["name"]
         member = activity.find(name)
 
         async def read_log() -> NodeLog | str | None:
+            # The log may quote any user's jobs, so read-only sessions must not see it.
             may_read = access_of(request) >= Access.WRITE
             return await activity.log(member, WAIT_S) if may_read else None
 
         (_, history), (node, log) = await both(
-            partial(both, self._views.cluster.refresh, partial(self._history, request, member.id)),
+            partial(
+                both, self._views.cluster.refresh, partial(self._load_charts, request, member.id)
+            ),
             partial(both, partial(activity.node, member, WAIT_S), read_log),
         )
-        _, members = self._frame.survey(request)
+        _, members = self._frame.get_cluster_snapshot(request)
         return Page(
             "node.html",
-            tile=tile(next((known for known in members if known.id == member.id), member)),
+            tile=build_tile(next((known for known in members if known.id == member.id), member)),
             activity=node.activity,
             missing=node.missing,
             log=log,
@@ -91,7 +100,7 @@ class ClusterPages:
             **history,
         )
 
-    async def _history(self, request: web.Request, node: str) -> dict[str, object]:
+    async def _load_charts(self, request: web.Request, node: str) -> dict[str, object]:
         """Return the template values for the charts of a node, or of the cluster if `node` is "".
 
         The charts are cached until the history changes.
@@ -100,8 +109,8 @@ class ClusterPages:
         minutes = next(
             (window for window in WINDOWS_MIN if str(window) == request.query.get("minutes")), 0
         )
-        drawn = self._drawn.get((node, minutes))
-        if drawn is None or drawn[0] is not history:
-            drawn = self._drawn[node, minutes] = history, charts(history, minutes)
+        cached = self._charts.get((node, minutes))
+        if cached is None or cached[0] is not history:
+            cached = self._charts[node, minutes] = history, build_charts(history, minutes)
         chosen = {key: request.query[key] for key in ("nodes", "minutes") if key in request.query}
-        return {"history": history, "charts": drawn[1], "chosen": chosen}
+        return {"history": history, "charts": cached[1], "chosen": chosen}

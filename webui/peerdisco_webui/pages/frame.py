@@ -16,7 +16,7 @@ from peerdisco_common.fault_tolerance import summarize
 from peerdisco_common.rest.errors import ApiError, NotFound
 from peerdisco_common.rest.messages import ClusterView, MemberView
 from peerdisco_webui.assets import Assets
-from peerdisco_webui.elsewhere import Offer, offers
+from peerdisco_webui.elsewhere import Offer, choose_offers
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import GRANTED, Access, session_cookie
 from peerdisco_webui.http.wire import BROWSER_CHALLENGE
@@ -29,9 +29,11 @@ REFRESH_HEADER = "X-Peerdisco-Refresh"
 SHARED_S = 0.3
 """How long automatic refreshes share one result. All tabs of a browser refresh at the same time."""
 SHARED_MAX = 32
-_SURVEY: web.RequestKey[tuple[ClusterView, Sequence[MemberView]]] = web.RequestKey("survey", tuple)
+_SNAPSHOT: web.RequestKey[tuple[ClusterView, Sequence[MemberView]]] = web.RequestKey(
+    "snapshot", tuple
+)
 _OFFERS: web.RequestKey[list[Offer]] = web.RequestKey("offers", list)
-STILL_S = 30.0
+CLOCK_FREE_S = 30.0
 """Even an unchanged page is rendered again after this time, to update the layout around it."""
 
 PAGE_HEADERS = {
@@ -52,15 +54,15 @@ class Page:
 
     def __init__(self, template: str, **values: object) -> None:
         self.template = template
-        self.is_still = False
+        self.is_clock_free = False
         self.values: Mapping[str, object] = values
 
-    def still(self, *, when: bool) -> Page:
+    def mark_clock_free(self, *, when: bool) -> Page:
         """If `when` is true, mark the page as independent of the clock. Return the page.
 
-        A refresh renders such a page again only if its values change, or after STILL_S.
+        A refresh renders such a page again only if its values change, or after CLOCK_FREE_S.
         """
-        self.is_still = when
+        self.is_clock_free = when
         return self
 
 
@@ -72,18 +74,18 @@ Rendered pages are shared between requests that agree in these two.
 
 
 @dataclass(slots=True)
-class _Shared:
+class _SharedPage:
     """The cached HTML of one page, shared by the browser tabs that refresh it at the same time."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     html: bytes = b""
     until: float = 0.0
-    still: Page | None = None
+    clock_free_page: Page | None = None
     rendered_at: float = 0.0
 
 
 @dataclass(slots=True)
-class _Read:
+class _SharedRead:
     """The cached result of a read, shared by the pages that refresh at the same time."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -98,28 +100,35 @@ class Frame:
         self._cluster = cluster
         self.wall_time = wall_time
         self._assets = Assets()
-        self._shared: BoundedDict[tuple[str, Access], _Shared] = BoundedDict(SHARED_MAX)
-        self._read: BoundedDict[Hashable, _Read] = BoundedDict(SHARED_MAX)
-        self._surveyed: tuple[float, ClusterView, Sequence[MemberView]] | None = None
+        self._pages: BoundedDict[tuple[str, Access], _SharedPage] = BoundedDict(SHARED_MAX)
+        self._reads: BoundedDict[Hashable, _SharedRead] = BoundedDict(SHARED_MAX)
+        self._snapshot: tuple[ClusterView, Sequence[MemberView]] | None = None
+        self._snapshot_expires_at = 0.0
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/static/{name}", self._static, Access.PUBLIC),
-            Route("GET", "/favicon.ico", self._favicon, Access.PUBLIC),
+            Route("GET", "/static/{name}", self._serve_static, Access.PUBLIC),
+            Route("GET", "/favicon.ico", self._serve_favicon, Access.PUBLIC),
         )
 
     def route(self, path: str, handler: PageHandler, access: Access = Access.READ) -> Route:
+        """Return a GET route that renders the page that `handler` builds."""
         return Route("GET", path, partial(self._respond, handler), access)
 
     async def problem(self, request: web.Request, error: ApiError) -> web.Response:
+        """Render an error as a page, with the error's HTTP status."""
         page = Page("problem.html", problem=error.problem())
-        return self._permit_probes(request, _html(await self._framed(request, page), error.status))
+        return self._permit_probes(
+            request, _make_html_response(await self._render_in_layout(request, page), error.status)
+        )
 
     async def login(self, request: web.Request, error: ApiError | None = None) -> web.Response:
         """Render the login page, which reveals nothing about the cluster."""
         is_local = not request.secure  # without TLS a listener is on loopback
         values = {"is_local": is_local, "problem": error.problem().detail if error else ""}
-        return _html(await self._render("login.html", values), error.status if error else 200)
+        return _make_html_response(
+            await self._render("login.html", values), error.status if error else 200
+        )
 
     async def login_needed(self, request: web.Request) -> web.Response:
         """Return the login page with status 401, for a request that has no session."""
@@ -129,80 +138,99 @@ class Frame:
         return response
 
     async def _respond(self, handler: PageHandler, request: web.Request) -> web.Response:
+        """Render a page, and respond with 304 if the browser already has the same HTML."""
         if REFRESH_HEADER in request.headers:
-            html = await self._refreshed(handler, request)
+            html = await self._render_refresh(handler, request)
         else:
-            html = await self._framed(request, await handler(request))
+            html = await self._render_in_layout(request, await handler(request))
         etag = f'"{hashlib.sha256(html).hexdigest()[:32]}"'
         is_known = request.headers.get(hdrs.IF_NONE_MATCH) == etag
-        response = web.Response(status=304, headers=PAGE_HEADERS) if is_known else _html(html)
+        response = (
+            web.Response(status=304, headers=PAGE_HEADERS)
+            if is_known
+            else _make_html_response(html)
+        )
         response.headers[hdrs.ETAG] = etag
         return self._permit_probes(request, response)
 
-    def _offers(self, request: web.Request) -> list[Offer]:
+    def _get_offers(self, request: web.Request) -> list[Offer]:
         if _OFFERS not in request:
-            request[_OFFERS] = offers(request, self.survey(request)[1])
+            _, members = self.get_cluster_snapshot(request)
+            request[_OFFERS] = choose_offers(request, members)
         return request[_OFFERS]
 
     def _permit_probes(self, request: web.Request, response: web.Response) -> web.Response:
         """Extend the page's content security policy to allow health checks of the offered nodes."""
-        sources = ["connect-src", *(offer.probe for offer in self._offers(request) if offer.probe)]
+        sources = [
+            "connect-src",
+            *(offer.probe for offer in self._get_offers(request) if offer.probe),
+        ]
         policy = response.headers["Content-Security-Policy"]
         response.headers["Content-Security-Policy"] = policy.replace(sources[0], " ".join(sources))
         return response
 
-    async def _refreshed(self, handler: PageHandler, request: web.Request) -> bytes:
+    async def _render_refresh(self, handler: PageHandler, request: web.Request) -> bytes:
         """Return the HTML for an automatic refresh, reusing a recent rendering if possible."""
-        shared = self._shared.setdefault((str(request.url), access_of(request)), _Shared())
+        shared = self._pages.setdefault((str(request.url), access_of(request)), _SharedPage())
         now = asyncio.get_running_loop().time
         async with shared.lock:
             if now() >= shared.until:
-                page, last = await handler(request), shared.still
+                page = await handler(request)
+                last = shared.clock_free_page
                 is_same = last and (last.template, last.values) == (page.template, page.values)
-                if not is_same or now() >= shared.rendered_at + STILL_S:
-                    shared.html, shared.rendered_at = await self._framed(request, page), now()
-                    shared.still = page if page.is_still else None
+                if not is_same or now() >= shared.rendered_at + CLOCK_FREE_S:
+                    shared.html = await self._render_in_layout(request, page)
+                    shared.rendered_at = now()
+                    shared.clock_free_page = page if page.is_clock_free else None
                 shared.until = now() + SHARED_S
             return shared.html
 
-    async def once(self, request: web.Request, read: Callable[[str], Awaitable[T]], key: str) -> T:
+    async def read_shared(
+        self, request: web.Request, read: Callable[[str], Awaitable[T]], key: str
+    ) -> T:
         """Call `read(key)`; pages that refresh at the same time share one call."""
         if REFRESH_HEADER not in request.headers:
-            self._read.pop((read, key), None)  # no later refresh may show something older
+            self._reads.pop((read, key), None)  # no later refresh may show something older
             return await read(key)
-        shared, now = self._read.setdefault((read, key), _Read()), asyncio.get_running_loop().time
+        shared = self._reads.setdefault((read, key), _SharedRead())
+        now = asyncio.get_running_loop().time
         async with shared.lock:
             if now() >= shared.until:
-                shared.value, shared.until = await read(key), now() + SHARED_S
+                shared.value = await read(key)
+                shared.until = now() + SHARED_S
             return cast("T", shared.value)
 
-    def survey(self, request: web.Request) -> tuple[ClusterView, Sequence[MemberView]]:
+    def get_cluster_snapshot(
+        self, request: web.Request
+    ) -> tuple[ClusterView, Sequence[MemberView]]:
         """Return the cluster's summary and its members.
 
         Refreshes share the result for a short time, because it is slow to compute in a large
         cluster.
         """
-        if _SURVEY in request:
-            return request[_SURVEY]
+        if _SNAPSHOT in request:
+            return request[_SNAPSHOT]
         now = asyncio.get_running_loop().time()
-        cached = self._surveyed
-        if cached is None or now >= cached[0] or REFRESH_HEADER not in request.headers:
+        cached = self._snapshot
+        is_expired = now >= self._snapshot_expires_at
+        if cached is None or is_expired or REFRESH_HEADER not in request.headers:
             members = self._cluster.members()
             summary = summarize(self._cluster.status(), members)
-            cached = self._surveyed = now + SHARED_S, summary, members
-        request[_SURVEY] = cached[1:]
-        return cached[1:]
+            cached = self._snapshot = summary, members
+            self._snapshot_expires_at = now + SHARED_S
+        request[_SNAPSHOT] = cached
+        return cached
 
-    async def _framed(self, request: web.Request, page: Page) -> bytes:
+    async def _render_in_layout(self, request: web.Request, page: Page) -> bytes:
         """Render a page with the values that the common layout needs."""
-        cluster, members = self.survey(request)
+        cluster, members = self.get_cluster_snapshot(request)
         access = access_of(request)
         values = {
             "cluster": cluster,
             "members": members,
             "now": self.wall_time(),
             "scheme": request.scheme,
-            "elsewhere": self._offers(request),
+            "elsewhere": self._get_offers(request),
             "path": request.rel_url.raw_path,
             "query": dict(request.query),
             "is_logged_in": session_cookie(request) in request.cookies,
@@ -217,7 +245,7 @@ class Frame:
         html = await asyncio.get_running_loop().run_in_executor(None, render)
         return html.encode(errors="backslashreplace")
 
-    async def _static(self, request: web.Request) -> web.Response:
+    async def _serve_static(self, request: web.Request) -> web.Response:
         """Serve a static file; browsers may cache it for ever if its URL has the revision."""
         file = self._assets.static.get(request.match_info["name"])
         if file is None:
@@ -227,7 +255,7 @@ class Frame:
             headers["Cache-Control"] = "public, max-age=31536000, immutable"
         return web.Response(body=file.content, content_type=file.content_type, headers=headers)
 
-    async def _favicon(self, request: web.Request) -> web.Response:
+    async def _serve_favicon(self, request: web.Request) -> web.Response:
         del request
         icon = self._assets.static["icon.svg"]
         return web.Response(body=icon.content, content_type=icon.content_type, headers=PAGE_HEADERS)
@@ -238,7 +266,7 @@ def access_of(request: web.Request) -> Access:
     return Access(request.get(GRANTED, Access.PUBLIC))
 
 
-def _html(html: bytes, status: int = 200) -> web.Response:
+def _make_html_response(html: bytes, status: int = 200) -> web.Response:
     return web.Response(
         body=html, status=status, content_type="text/html", charset="utf-8", headers=PAGE_HEADERS
     )

@@ -58,29 +58,29 @@ class JobPages:
     """The request handlers for the list of jobs and for the page of each job."""
 
     def __init__(
-        self, frame: Frame, views: Views, progress: StageLoader, reports: StageReports
+        self, frame: Frame, views: Views, stage_loader: StageLoader, reports: StageReports
     ) -> None:
         self._frame = frame
         self._views = views
-        self._progress = progress
+        self._stage_loader = stage_loader
         self._reports = reports
-        self._known: BoundedDict[str, JobView] = BoundedDict(KNOWN_MAX)
+        self._statuses: BoundedDict[str, JobView] = BoundedDict(KNOWN_MAX)
         self._previews: BoundedDict[str, tuple[JobView, Preview]] = BoundedDict(KNOWN_MAX)
 
     def routes(self) -> tuple[Route, ...]:
         route = self._frame.route
         tabs = {
-            "results": self._results,
-            "errors": self._errors,
-            "events": self._events,
-            "inputs": self._inputs,
+            "results": self._load_results,
+            "errors": self._load_errors,
+            "events": self._load_events,
+            "inputs": self._load_inputs,
         }
         return (
             route("/jobs", self.jobs),
-            route("/jobs/{name}", partial(self.job, "overview", self._overview)),
+            route("/jobs/{name}", partial(self.job, "overview", self._load_overview)),
             *(route(f"/jobs/{{name}}/{tab}", partial(self.job, tab, tabs[tab])) for tab in tabs),
-            Route("GET", "/job.html", _disco_job, Access.READ),
-            Route("GET", "/config.html", _disco_config, Access.READ),
+            Route("GET", "/job.html", _redirect_disco_job, Access.READ),
+            Route("GET", "/config.html", _redirect_disco_config, Access.READ),
         )
 
     async def jobs(self, request: web.Request) -> Page:
@@ -97,7 +97,7 @@ class JobPages:
             with_stages=True,
             is_periodic=REFRESH_HEADER in request.headers,
         )
-        jobs = await self._progress.of(page.jobs)
+        jobs = await self._stage_loader.add_stages(page.jobs)
         return Page(
             "jobs.html",
             jobs=jobs,
@@ -105,53 +105,55 @@ class JobPages:
             next=page.next,
             incomplete=page.incomplete,
             unsearched=page.unsearched,
-        ).still(when=all(job.state.is_final for job in jobs))
+        ).mark_clock_free(when=all(job.state.is_final for job in jobs))
 
-    async def job(self, tab: str, values_of: Tab, request: web.Request) -> Page:
-        """Show one tab of a job's page. `values_of` loads the template values for that tab."""
-        job, is_outdated = await self._status(request)
+    async def job(self, tab: str, load_values: Tab, request: web.Request) -> Page:
+        """Show one tab of a job's page. `load_values` loads the template values for that tab."""
+        job, is_outdated = await self._load_status(request)
         values: Values = {}
         with contextlib.suppress(Unavailable, OSError):
             # The overview handles the failure of each of its parts by itself.
             async with asyncio.timeout(None if tab == "overview" else DETAILS_TIMEOUT_S):
-                values = await values_of(request, job)
+                values = await load_values(request, job)
         values |= {"job": job, "tab": tab, "is_outdated": is_outdated, "is_loaded": bool(values)}
         template = "run.html" if job.program and tab == "overview" else f"job_{tab}.html"
-        return Page(template, **values).still(when=job.state.is_final)
+        return Page(template, **values).mark_clock_free(when=job.state.is_final)
 
-    async def _status(self, request: web.Request) -> tuple[JobView, bool]:
+    async def _load_status(self, request: web.Request) -> tuple[JobView, bool]:
         """Return a job's status, and whether it is an outdated one from the cache."""
         name = request.match_info["name"]
-        known = self._known.use(name)
+        cached = self._statuses.use(name)
         try:
-            async with asyncio.timeout(STATUS_TIMEOUT_S if known else None):
-                job = await self._frame.once(request, self._views.jobs.status, name)
+            async with asyncio.timeout(STATUS_TIMEOUT_S if cached else None):
+                job = await self._frame.read_shared(request, self._views.jobs.status, name)
         except (Unavailable, OSError):
-            if known is None:
+            if cached is None:
                 raise
-            return known, True
-        if known is None or job != known:
-            known = self._known[name] = job
-        return known, False
+            return cached, True
+        # An unchanged status keeps its identity, on which the cache of previews relies.
+        if cached is None or job != cached:
+            cached = self._statuses[name] = job
+        return cached, False
 
-    async def _overview(self, request: web.Request, job: JobView) -> Values:
+    async def _load_overview(self, request: web.Request, job: JobView) -> Values:
         """Load the data for a job's overview tab, such as its results and its timeline."""
         if job.program:
             return {"run": await load_run(self._views, job.name)}
-        results = await self._preview(request, job)
-        if results and len(rows := results.preview.rows) > OVERVIEW_ROWS_MAX:
-            brief = replace(results.preview, rows=rows[:OVERVIEW_ROWS_MAX], has_more=True)
+        results = await self._load_preview(request, job)
+        if results and len(results.preview.rows) > OVERVIEW_ROWS_MAX:
+            rows = results.preview.rows[:OVERVIEW_ROWS_MAX]
+            brief = replace(results.preview, rows=rows, has_more=True)
             results = results._replace(preview=brief)
         return {
             "results": results,
-            "is_kept": await self._is_kept(job),
-            "report": await self._reports.of(job),
+            "is_kept": await self._may_resume(job),
+            "report": await self._reports.get(job),
         }
 
-    async def _results(self, request: web.Request, job: JobView) -> Values:
-        return {"results": await self._preview(request, job)}
+    async def _load_results(self, request: web.Request, job: JobView) -> Values:
+        return {"results": await self._load_preview(request, job)}
 
-    async def _errors(self, _: web.Request, job: JobView) -> Values:
+    async def _load_errors(self, _: web.Request, job: JobView) -> Values:
         bad_records = None
         if job.bad_records:
             with contextlib.suppress(ApiError, OSError):  # the errors are worth showing anyway
@@ -159,7 +161,7 @@ class JobPages:
                     bad_records = await self._views.bad_records.first(job.name, BAD_RECORDS_SHOWN)
         return {"errors": await self._views.job_details.errors(job), "bad_records": bad_records}
 
-    async def _events(self, request: web.Request, job: JobView) -> Values:
+    async def _load_events(self, request: web.Request, job: JobView) -> Values:
         event_filter = EventFilter.of(request.query)
         before = query_int(request, "before", 1 << 53, most=1 << 53)
         events = await self._views.jobs.events(job.name, after=0, limit=sys.maxsize)
@@ -172,7 +174,7 @@ class JobPages:
             "nodes": sorted({event_filter.node, *(event.node for event in events)} - {""}),
         }
 
-    async def _inputs(self, request: web.Request, job: JobView) -> Values:
+    async def _load_inputs(self, request: web.Request, job: JobView) -> Values:
         first = query_int(request, "first", 0, most=10**9)
         description = await self._views.job_details.description(
             job, first=first, limit=INPUTS_PER_PAGE
@@ -183,7 +185,8 @@ class JobPages:
             "previous": max(0, first - INPUTS_PER_PAGE),
         }
 
-    async def _preview(self, request: web.Request, job: JobView) -> _Results | None:
+    async def _load_preview(self, request: web.Request, job: JobView) -> _Results | None:
+        """Return a preview of the job's results or output tag, or None unless the job succeeded."""
         if job.state is not JobState.READY:
             return None
         exports = self._views.exports
@@ -201,7 +204,7 @@ class JobPages:
                 return _Results(content, tag, preview.output)
         return _Results(preview, output=preview.output)
 
-    async def _is_kept(self, job: JobView) -> bool:
+    async def _may_resume(self, job: JobView) -> bool:
         """Return True if a job's finished tasks may still be available for resuming it."""
         if job.resumable_until <= self._frame.wall_time():
             return False
@@ -212,11 +215,11 @@ class JobPages:
             return True
 
 
-async def _disco_job(request: web.Request) -> web.Response:
+async def _redirect_disco_job(request: web.Request) -> web.Response:
     """Redirect Disco's `job.html?name=` to the job's page."""
     name = quote(request.query.get("name", ""), safe="")
     return web.Response(status=302, headers={hdrs.LOCATION: f"/jobs/{name}".removesuffix("/")})
 
 
-async def _disco_config(_: web.Request) -> web.Response:
+async def _redirect_disco_config(_: web.Request) -> web.Response:
     return web.Response(status=302, headers={hdrs.LOCATION: "/settings"})

@@ -17,9 +17,9 @@ from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.ports import Views
 
 SHOWN_MAX = 8
-OF_TASKS = ("pause", "resume", "slots")
+TASK_ACTIONS = ("pause", "resume", "slots")
 """The actions on a node that affect only its tasks."""
-OF_DATA = (LayoutAction.DRAIN, LayoutAction.ADD, LayoutAction.REMOVE, LayoutAction.GIVE_UP)
+LAYOUT_ACTIONS = (LayoutAction.DRAIN, LayoutAction.ADD, LayoutAction.REMOVE, LayoutAction.GIVE_UP)
 """The actions on a node that change the storage layout, and so may move data."""
 
 
@@ -47,43 +47,46 @@ class MachinePages:
         try:
             since = float(request.query.get("since", now))
         except ValueError:
-            raise BadRequest("invalid since: use seconds since the epoch") from None
+            raise BadRequest("invalid parameter `since`: expected a Unix timestamp") from None
         offer = self._views.deployments.deployments()
         latest = {deployment.host: deployment for deployment in reversed(offer.deployments)}
         shown = tuple(
             deployment for deployment in offer.deployments if latest[deployment.host] is deployment
         )[:SHOWN_MAX]
+        _, members = self._frame.get_cluster_snapshot(request)
         return Page(
             "add_node.html",
             offer=replace(offer, deployments=shown),
             since=since,
-            arrived=self._arrived(self._frame.survey(request)[1], since, now)[:SHOWN_MAX],
+            arrived=self._find_new_members(members, since, now)[:SHOWN_MAX],
         )
 
-    def _arrived(self, members: Sequence[MemberView], since: float, now: float) -> list[MemberView]:
+    def _find_new_members(
+        self, members: Sequence[MemberView], since: float, now: float
+    ) -> list[MemberView]:
         """Return the members first seen after `since`, newest first, if their version is known."""
         states = (MemberState.ALIVE, MemberState.SUSPECT)
         living = [member for member in members if member.state in states and member.version]
         # Members that are present on the first call have not just joined, so they count as old.
-        known, first_seen_at = (
-            (self._seen_at, now) if self._seen_at is not None else ({}, -math.inf)
-        )
+        first_seen_at = -math.inf if self._seen_at is None else now
+        known = self._seen_at or {}
         seen = self._seen_at = {member.id: known.get(member.id, first_seen_at) for member in living}
         new = (member for member in living if seen[member.id] > since)
-        return sorted(new, key=lambda one: -seen[one.id])
+        return sorted(new, key=lambda member: -seen[member.id])
 
     async def plan(self, request: web.Request) -> Page:
         """Show the dialog that explains what an action, such as draining, will do to a node."""
-        node, action = request.match_info["id"], request.match_info["action"]
-        if action not in (*OF_TASKS, *OF_DATA):
+        node = request.match_info["id"]
+        action = request.match_info["action"]
+        if action not in (*TASK_ACTIONS, *LAYOUT_ACTIONS):
             raise NotFound("page not found")
         await self._views.cluster.refresh()
-        _, members = self._frame.survey(request)
+        _, members = self._frame.get_cluster_snapshot(request)
         member = next((candidate for candidate in members if candidate.id == node), None)
         if member is None:
             raise NotFound(f"node {node!r:.100} is not a member of the cluster")
         plan = None
-        if action in OF_DATA:
+        if action in LAYOUT_ACTIONS:
             change = LayoutRequest(action=LayoutAction(action), node=node)
             plan = await self._views.storage.plan(change)
         has_other_workers = any(

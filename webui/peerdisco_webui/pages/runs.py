@@ -35,11 +35,11 @@ class RunReport(NamedTuple):
         """Return the start and the width of a job's bar, on a timeline that spans its run."""
         duration = max((run.finished_at or now) - run.submitted_at, 1e-3)
 
-        def place(moment: float) -> int:
-            return round(BAR_WIDTH * min(max((moment - run.submitted_at) / duration, 0), 1))
+        def compute_x(timestamp: float) -> int:
+            return round(BAR_WIDTH * min(max((timestamp - run.submitted_at) / duration, 0), 1))
 
-        start = min(place(job.submitted_at), BAR_WIDTH - BAR_WIDTH_MIN)
-        return start, max(place(job.finished_at or now) - start, BAR_WIDTH_MIN)
+        start = min(compute_x(job.submitted_at), BAR_WIDTH - BAR_WIDTH_MIN)
+        return start, max(compute_x(job.finished_at or now) - start, BAR_WIDTH_MIN)
 
 
 async def load_run(views: Views, name: str) -> RunReport | None:

@@ -29,7 +29,9 @@ class SchedulePages:
         """Show all schedules, beginning with those that need attention."""
         page = await self._views.schedules.list()
         ordered = sorted(page.schedules, key=lambda view: view.state not in NEEDS_ATTENTION)
-        return Page("schedules.html", schedules=ordered, runs_max=RUNS_IN_LIST).still(when=True)
+        return Page("schedules.html", schedules=ordered, runs_max=RUNS_IN_LIST).mark_clock_free(
+            when=True
+        )
 
     async def schedule(self, request: web.Request) -> Page:
         """Show one schedule with all of its recent runs."""

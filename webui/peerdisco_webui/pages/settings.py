@@ -42,12 +42,16 @@ class SettingsPages:
         Options that differ from their defaults are listed first.
         """
         tokens, retention = await asyncio.gather(
-            self._tokens(request), _briefly(self._views.space.retention())
+            self._load_tokens(request), _await_briefly(self._views.space.retention())
         )
         words = request.query.get("q", "").lower().split()
         # Refreshes skip the options, which never change and are most of the page.
         options = () if REFRESH_HEADER in request.headers else self._options
-        matching = [option for option in options if all(word in _text(option) for word in words)]
+        matching = [
+            option
+            for option in options
+            if all(word in _build_search_text(option) for word in words)
+        ]
         unchanged = [option for option in matching if option.origin == "default"]
         return Page(
             "settings.html",
@@ -64,17 +68,17 @@ class SettingsPages:
         del request
         return Page("retention.html", retention=await self._views.space.retention())
 
-    async def _tokens(self, request: web.Request) -> TokenPage | None:
+    async def _load_tokens(self, request: web.Request) -> TokenPage | None:
         if access_of(request) < Access.ADMIN:
             return None
-        return await _briefly(self._views.tokens.tokens())
+        return await _await_briefly(self._views.tokens.tokens())
 
     @cached_property
     def _options(self) -> tuple[SettingView, ...]:
         return self._views.settings.list().settings
 
 
-async def _briefly(response: Awaitable[T]) -> T | None:
+async def _await_briefly(response: Awaitable[T]) -> T | None:
     """Await a response for up to WAIT_S. Return None if it fails or takes longer."""
     try:
         async with asyncio.timeout(WAIT_S):
@@ -83,6 +87,7 @@ async def _briefly(response: Awaitable[T]) -> T | None:
         return None
 
 
-def _text(one: SettingView) -> str:
+def _build_search_text(option: SettingView) -> str:
     """Return the text that a search for options is matched against."""
-    return f"--{one.name.replace('set.', 'set ', 1)} {one.value} {one.origin} {one.meaning}".lower()
+    flag = option.name.replace("set.", "set ", 1)
+    return f"--{flag} {option.value} {option.origin} {option.meaning}".lower()

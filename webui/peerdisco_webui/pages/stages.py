@@ -19,8 +19,8 @@ from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.plan_tree import TreeRow, draw_tree
 from peerdisco_webui.ports import JobDetails, Tasks, Views
 from peerdisco_webui.readings import Readings
-from peerdisco_webui.stage_picture import Picture, picture_of
-from peerdisco_webui.task_timeline import timeline_of
+from peerdisco_webui.stage_picture import Picture, build_picture
+from peerdisco_webui.task_timeline import build_timeline
 from peerdisco_webui.timeline import Encoded
 
 TASKS_PER_PAGE = 50
@@ -58,7 +58,7 @@ class Report:
     plan: list[TreeRow] = field(default_factory=list)
     sql: str = ""
 
-    def skewed(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
+    def find_slow_tasks(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
         """Return the unusually slow tasks with their stage numbers, running tasks first.
 
         If `only` is given, only the stage with that number is considered.
@@ -78,22 +78,23 @@ class StageReports:
         self._tasks = tasks
         self._readings = readings
 
-    async def of(self, job: JobView) -> Report:
+    async def get(self, job: JobView) -> Report:
+        """Return the latest report on a job's stages, marked as missing if there is none yet."""
         reading = await self._readings.get(
             ("report", job.name, job.submitted_at, job.finished_at),  # job names may be reused
-            partial(self._make, job),
+            partial(self._load, job),
             is_polled=True,
             wait_s=REPORT_WAIT_S,
-            lasts_s=lambda report: math.inf if job.finished_at else report.spans / SPANS_PER_S,
+            fresh_for_s=lambda report: math.inf if job.finished_at else report.spans / SPANS_PER_S,
         )
         problem = reading.error.problem().detail if reading.error else ""
         report = reading.value or Report(is_missing=True, problem=problem)
-        return replace(report, job=job.name, picture=picture_of(job, report.plan))
+        return replace(report, job=job.name, picture=build_picture(job, report.plan))
 
-    async def _make(self, job: JobView) -> Report:
+    async def _load(self, job: JobView) -> Report:
         times = await self._tasks.timeline(job.name)
         # Build the report in a thread, since thousands of spans would block the event loop.
-        report = await asyncio.get_running_loop().run_in_executor(None, _report, times, job)
+        report = await asyncio.get_running_loop().run_in_executor(None, _build_report, times, job)
         # Only queries describe their stages.
         if not any(stage.description for stage in job.stages):
             return report
@@ -101,10 +102,12 @@ class StageReports:
         return replace(report, plan=draw_tree(description.plan), sql=description.sql)
 
 
-def _report(times: JobTimeline, job: JobView) -> Report:
+def _build_report(times: JobTimeline, job: JobView) -> Report:
     return Report(
         stages={} if job.sampling else dict(enumerate(times.stages)),
-        timeline=Encoded(timeline_of(times, job).encode()) if times.spans or times.builds else None,
+        timeline=Encoded(build_timeline(times, job).encode())
+        if times.spans or times.builds
+        else None,
         spans=len(times.spans),
         diagnosis=f"{times.diagnosis.text if times.diagnosis else ''} {times.waiting}".strip(),
     )
@@ -127,48 +130,54 @@ class StagePages:
 
     async def stage(self, request: web.Request) -> Page:
         """Show a stage's quantiles and one page of its tasks."""
-        job, number = await self._stage(request)
+        job, number = await self._find_stage(request)
         only = request.query.get("only", "all")
         first = query_int(request, "first", 0, most=10**NUMBER_DIGITS_MAX)
         return Page(
             "stage.html",
             job=job,
             number=number,
-            page=await self._tasks(job, number, only, first, TASKS_PER_PAGE),
-            report=await self._reports.of(job),
+            page=await self._list_tasks(job, number, only=only, first=first, limit=TASKS_PER_PAGE),
+            report=await self._reports.get(job),
             only=only,
             first=first,
             per_page=TASKS_PER_PAGE,
         )
 
     async def task(self, request: web.Request) -> Page:
-        job, number = await self._stage(request)
+        """Show one task and its attempts."""
+        job, number = await self._find_stage(request)
         text = request.match_info["task"]
-        task_list = (
-            await self._tasks(job, number, "all", int(text), 1) if _is_number(text) else None
-        )
+        task_list = None
+        if _is_number(text):
+            task_list = await self._list_tasks(job, number, only="all", first=int(text), limit=1)
         if task_list is None or not task_list.tasks:
             raise NotFound(f"stage {number} of job {job.name} has no task {text[:20]}")
         return Page("task.html", job=job, number=number, task=task_list.tasks[0])
 
     async def stack(self, request: web.Request) -> Page:
-        job, number = await self._stage(request)
-        if not _is_number(text := request.match_info["task"]):
+        """Show the current stack trace of each running attempt of a task."""
+        job, number = await self._find_stage(request)
+        text = request.match_info["task"]
+        if not _is_number(text):
             raise NotFound(f"stage {number} of job {job.name} has no task {text[:20]}")
         stack_list = await self._views.tasks.stacks(job.name, number, int(text))
         return Page(
             "task_stack.html", job=job, number=number, task=int(text), stacks=stack_list.stacks
         )
 
-    async def _stage(self, request: web.Request) -> tuple[JobView, int]:
+    async def _find_stage(self, request: web.Request) -> tuple[JobView, int]:
+        """Return the job and the stage number that the request's path names. Raises NotFound."""
         name = request.match_info["name"]
-        job = await self._frame.once(request, self._views.jobs.status, name)
+        job = await self._frame.read_shared(request, self._views.jobs.status, name)
         text = request.match_info["stage"]
         if not _is_number(text) or int(text) >= len(job.stages):
             raise NotFound(f"job {job.name} has no stage {text[:20]}")
         return job, int(text)
 
-    async def _tasks(self, job: JobView, stage: int, only: str, first: int, limit: int) -> TaskList:
+    async def _list_tasks(
+        self, job: JobView, stage: int, *, only: str, first: int, limit: int
+    ) -> TaskList:
         if job.sampling:  # the current tasks sample keys, and belong to none of the job's stages
             return TaskList(tasks=(), total=0)
         return await self._views.tasks.tasks(job.name, stage, only=only, first=first, limit=limit)

@@ -32,17 +32,20 @@ class StoragePages:
 
     async def storage(self, request: web.Request) -> Page:
         """Show the storage page. Its table lists the fullest nodes, or all nodes with `?all=1`."""
-        storage, is_polled = self._views.storage, REFRESH_HEADER in request.headers
+        storage = self._views.storage
+        is_polled = REFRESH_HEADER in request.headers
         holdings, collection, scrubs, quotas, _ = await asyncio.gather(
             self._readings.get("holdings", storage.holdings, is_polled=is_polled, is_count=True),
             self._readings.get("collection", storage.collection, is_polled=is_polled),
             self._readings.get("scrubs", storage.scrubs, is_polled=is_polled),
-            self._quotas(is_polled=is_polled),
+            self._load_quotas(is_polled=is_polled),
             self._readings.get("loads", self._views.cluster.refresh, is_polled=is_polled),
         )
         held = {node.id: node for node in holdings.value.nodes} if holdings.value else {}
-        members = self._frame.survey(request)[1]
-        nodes = _worst_first([member for member in members if member.storage or member.id in held])
+        _, members = self._frame.get_cluster_snapshot(request)
+        nodes = _sort_worst_first(
+            [member for member in members if member.storage or member.id in held]
+        )
         return Page(
             "storage.html",
             nodes=nodes,
@@ -54,19 +57,20 @@ class StoragePages:
             quotas=quotas,
         )
 
-    async def _quotas(self, *, is_polled: bool) -> Reading[QuotaList]:
+    async def _load_quotas(self, *, is_polled: bool) -> Reading[QuotaList]:
         """Return the quotas, together with their usage if it has already been counted."""
         read = self._views.storage.quotas
         limits = await self._readings.get("quotas", partial(read, count=False), is_polled=is_polled)
         if limits.value is None or not limits.value.quotas:
             return limits
+        # The limits are the cache key, so a changed quota is never shown with the old limits.
         used = await self._readings.get(
             limits.value, read, is_polled=is_polled, is_count=True, wait_s=0.05
         )
         return used if used.value is not None else Reading(limits.value, used.error)
 
 
-def _worst_first(nodes: Sequence[MemberView]) -> list[MemberView]:
+def _sort_worst_first(nodes: Sequence[MemberView]) -> list[MemberView]:
     """Sort nodes so that those that are not alive come first, and then the fullest.
 
     Free space is compared in whole percent, so that rows seldom swap places between refreshes.

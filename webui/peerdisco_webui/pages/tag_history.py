@@ -17,11 +17,13 @@ VERSION_MAX = 1 << 53
 
 async def history_page(tags: Tags, request: web.Request) -> Page:
     """Show a tag's versions, newest first. `before` in the query selects older versions only."""
-    name, before = tag_name(request), query_int(request, "before", 0, most=VERSION_MAX)
+    name = tag_name(request)
+    before = query_int(request, "before", 0, most=VERSION_MAX)
     latest = await tags.history(name)
     events = () if before else latest.events
-    if following := before or latest.next:
-        events += (await tags.history(name, before=following)).events
+    older_than = before or latest.next
+    if older_than:
+        events += (await tags.history(name, before=older_than)).events
     is_protected = False
     with suppress(NotFound):
         is_protected = (await tags.tag(name, stale_ok=True, brief=True)).write_protected
@@ -34,4 +36,4 @@ async def history_page(tags: Tags, request: web.Request) -> Page:
         is_protected=is_protected,
         before=before,
         older=shown[-1].version if len(events) > len(shown) else 0,
-    ).still(when=True)
+    ).mark_clock_free(when=True)

@@ -11,7 +11,7 @@ function followLink() {
 }
 
 async function logIn(token) {
-  if (!/^[ -~]+$/.test(token)) return say("This is no token: copy it again, in full.");
+  if (!/^[ -~]+$/.test(token)) return say("This is not a valid token. Copy the whole token again.");
   try {
     const response = await fetch("/api/v1/login", {
       method: "POST",

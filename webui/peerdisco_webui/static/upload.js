@@ -17,11 +17,11 @@ let lastTag = "";
 let sending = null; // the AbortController of the running uploads
 
 async function add(found) {
-  if (sending) return say("Wait until these files are sent.");
+  if (sending) return say("Wait until the current upload has finished.");
   queue.filter((item) => item.isDone).forEach((item) => item.row.remove());
   queue = queue.filter((item) => !item.isDone);
   part("#queue").hidden = false;
-  if (queue.length + found.length > FILES_MAX) return say(`More than ${FILES_MAX} files: use peerdisco ddfs push.`);
+  if (queue.length + found.length > FILES_MAX) return say(`To upload more than ${FILES_MAX} files, use peerdisco ddfs push.`);
   say(found.length ? "" : "No files were found there.");
   const kinds = await Promise.all(found.map(hasLines));
   for (const [index, { name, file }] of found.entries()) {
@@ -82,7 +82,7 @@ async function sendAll() {
   setBusy(false);
   const left = queue.filter((item) => !item.isDone);
   if (left.length) reveal(left[0]);
-  if (left.length) say(`${left.length} of ${queue.length} not stored. Press Upload to go on.`);
+  if (left.length) say(`${left.length} of ${queue.length} not stored. Press Upload to continue.`);
   else if (!form.dataset.tag && queue.length) return location.assign(`/data/${encodeURIComponent(tag)}`);
   else say("Done.");
   await refresh();
@@ -176,7 +176,7 @@ function onDrag(event) {
   if (!isOpen || event.type !== "drop") return;
   const entries = [...event.dataTransfer.items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
   if (!entries.length) return add(named(event.dataTransfer.files));
-  filesIn(entries).then(add, (error) => add([]).then(() => say(`Cannot read that: ${error.message}`)));
+  filesIn(entries).then(add, (error) => add([]).then(() => say(`Cannot read the dropped files: ${error.message}`)));
 }
 
 function named(files) {

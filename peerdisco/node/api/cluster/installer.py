@@ -146,5 +146,5 @@ class InstallerApi:
             await self._access.tokens.check(grant)
         except BadToken as error:
             raise Forbidden(f"the installer needs a valid join token: {error}") from None
-        request.app[UNAUTHENTICATED].authorized(request)
+        request.app[UNAUTHENTICATED].mark_authorized(request)
         return grant.id

@@ -23,7 +23,7 @@ from peerdisco_common.rest.file_names import readable
 from peerdisco_common.urls import BLOB, split_token, tag_name, tag_url
 from peerdisco_dht import Caller as TagCaller
 from peerdisco_dht import Storage
-from peerdisco_webui.http.wire import Caller, checked_json
+from peerdisco_webui.http.wire import Caller, check_json_size
 
 FILES_MAX = 10_000
 URLS_MAX = 5 * INPUTS_MAX
@@ -111,7 +111,7 @@ class Submissions:
 
     async def _build_command_pack(self, body: bytes, caller: Caller) -> bytes:
         try:
-            raw_files = msgspec.json.decode(checked_json(body), type=_Files).files
+            raw_files = msgspec.json.decode(check_json_size(body), type=_Files).files
             if bytes(raw_files).count(b",") >= FILES_MAX:
                 raise BadRequest(f"too many files: send at most {FILES_MAX}, or an archive")
             job = msgspec.json.decode(body, type=CommandJob)

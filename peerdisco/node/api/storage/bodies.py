@@ -16,7 +16,7 @@ from peerdisco.machine import FileWriter, Movers
 from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX
 from peerdisco_dht.blobs.identity import CHUNK_BYTES
 from peerdisco_dht.blobs.moving import FileWanted, Moved, Piece
-from peerdisco_webui.http.wire import IS_LAST, arriving, send_continue, stream_body
+from peerdisco_webui.http.wire import IS_LAST, receive_body, send_continue, stream_body
 
 
 def read_blob_pieces(
@@ -58,7 +58,7 @@ async def _read_with_mover(
     await send_continue(request)
     head = b""
     bytes_to_boundary = -offset % CHUNK_BYTES
-    async with aclosing(arriving(request)) as pieces:
+    async with aclosing(receive_body(request)) as pieces:
         while bytes_to_boundary:  # A mover can only start at a chunk boundary.
             received = await anext(pieces)
             data = received[:bytes_to_boundary]

@@ -14,7 +14,7 @@ import pytest
 
 from peerdisco.dataflow.formats import text_of
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.http.wire import PIECE_BYTES, decompressed
+from peerdisco_webui.http.wire import PIECE_BYTES, decompress_stream
 
 pytestmark = pytest.mark.quick
 
@@ -92,7 +92,9 @@ async def test_decompression_yields_bounded_blocks():
 
     for size in (0, 1, PIECE_BYTES, 3 * PIECE_BYTES, 3 * PIECE_BYTES + 1):
         text = random.Random(size).randbytes(7) * (size // 7 + 1)
-        pieces = [piece async for piece in decompressed(once(gzip.compress(text[:size])), "gzip")]
+        pieces = [
+            piece async for piece in decompress_stream(once(gzip.compress(text[:size])), "gzip")
+        ]
         assert b"".join(pieces) == text[:size]
         assert max(map(len, pieces)) <= PIECE_BYTES
 
