@@ -1,17 +1,18 @@
-"""Calls with limits on three daemons with two slots each.
+"""Measures concurrent, rate-limited and memoized calls on three daemons with two slots each.
 
-    make bench NAME=calls                       all of it, about four minutes
-    make bench NAME=calls ARGS="--size 0.1"     a quick look
+    make bench NAME=calls                       everything, about four minutes
+    make bench NAME=calls ARGS="--size 0.1"     a quick run
 
-    async_x_loop      wall time of 100,000 calls of 100 ms with `concurrency=500`, over that of one
-                      asyncio program with 500 coroutines
-    rate_used         10,000 calls of 100 ms in the time that their map takes, over `rate="500/s"`
-    remember_cpu_us   what `remember` adds to the CPU time of all processes, for each of 100,000
-                      new calls of 100 ms
-    lookup_growth     CPU time of 10,000 calls, half of them known and drawn at random, with a
-                      million results stored, over that with 10,000. Maps have stored them.
+The last line of output is a JSON object with these figures:
 
-The last line is one JSON object.
+    async_x_loop      The wall time of 100,000 calls of 100 ms with `concurrency=500`, divided by
+                      the wall time of a single asyncio program with 500 coroutines.
+    rate_used         The rate that 10,000 calls of 100 ms reach, as a fraction of `rate="500/s"`.
+    remember_cpu_us   The CPU time that `remember` adds per call, in all processes, measured over
+                      100,000 new calls of 100 ms.
+    lookup_growth     The CPU time of 10,000 calls with a million stored results, divided by their
+                      CPU time with 10,000 stored results. Half of the calls look up a random
+                      result that an earlier map has stored, and the other half are new.
 """
 
 from __future__ import annotations
@@ -33,7 +34,9 @@ from common_parts.trial import usually
 
 import peerdisco
 
-CONCURRENCY, CALL_S, RATE = 500, 0.1, 500
+CONCURRENCY = 500
+CALL_S = 0.1
+RATE = 500
 SETTLE_S = usually(1.0, trial=0.0)
 """How long to wait after a job's last result, while nodes archive it and stop its processes."""
 
@@ -47,23 +50,26 @@ async def answer(number: int) -> str:
     return f"the label of {number}"
 
 
-async def plain_program(count: int) -> list[str]:
-    results, numbers = [""] * count, iter(range(count))
+async def run_plain_asyncio(count: int) -> list[str]:
+    """Make `count` calls with CONCURRENCY coroutines in this process, as the baseline."""
+    results = [""] * count
+    numbers = iter(range(count))
 
-    async def some() -> None:
+    async def work() -> None:
         for number in numbers:
             results[number] = await wait(number)
 
-    await asyncio.gather(*(some() for _ in range(CONCURRENCY)))
+    await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
     return results
 
 
-def measured(
+def time_map(
     function: Callable[[int], Any], numbers: Iterable[int], **options: Any
 ) -> tuple[float, float]:
     """Run `peerdisco.map`, and return its wall time and the CPU time of all processes."""
     numbers = list(numbers)
-    cpu_s, began = tree_cpu_s(os.getpid()), time.monotonic()
+    cpu_s = tree_cpu_s(os.getpid())
+    began = time.monotonic()
     results = list(peerdisco.map(function, numbers, concurrency=CONCURRENCY, **options))
     wall_s = time.monotonic() - began
     time.sleep(SETTLE_S)
@@ -73,48 +79,46 @@ def measured(
     return wall_s, cpu_s
 
 
-def lookup_growth(asked: int, rounds: int) -> float:
+def measure_lookup_growth(calls: int, rounds: int) -> float:
     """Return how much more CPU time lookups take when 100 times as many results are stored.
 
     The small and the large store are measured alternately, since a machine's speed drifts.
     """
-    draws = random.Random(1)
+    rng = random.Random(1)
 
     def cpu_s(stored: int, number: int) -> float:
-        new = range(stored + number * asked, stored + number * asked + asked // 2)
-        numbers = [*draws.sample(range(stored), asked // 2), *new]
-        draws.shuffle(numbers)
-        return measured(answer, numbers, remember=f"stored-{stored}")[1]
+        new = range(stored + number * calls, stored + number * calls + calls // 2)
+        numbers = [*rng.sample(range(stored), calls // 2), *new]
+        rng.shuffle(numbers)
+        return time_map(answer, numbers, remember=f"stored-{stored}")[1]
 
-    for stored in (asked, 100 * asked):
-        measured(answer, range(stored), remember=f"stored-{stored}")
+    for stored in (calls, 100 * calls):
+        time_map(answer, range(stored), remember=f"stored-{stored}")
     return statistics.median(
-        cpu_s(100 * asked, round_number) / cpu_s(asked, round_number)
+        cpu_s(100 * calls, round_number) / cpu_s(calls, round_number)
         for round_number in range(rounds)
     )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--size", type=float, default=1.0)
-    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--size", type=float, default=1.0, help="factor for the number of calls")
+    parser.add_argument("--rounds", type=int, default=7, help="rounds for `lookup_growth`")
     options = parser.parse_args()
-    before, count, small_count = (
-        print_machine(),
-        int(100_000 * options.size),
-        int(10_000 * options.size),
-    )
+    before = print_machine()
+    count = int(100_000 * options.size)
+    small_count = int(10_000 * options.size)
     began = time.monotonic()
-    asyncio.run(plain_program(count))
+    asyncio.run(run_plain_asyncio(count))
     plain_s = time.monotonic() - began
     print(f"one asyncio program: {plain_s:.2f} s")
     with peerdisco_cluster("--slots", "2") as nodes:
         os.environ["PEERDISCO"] = nodes[0].http
-        measured(answer, range(small_count))  # the nodes start their first processes
-        wall_s, cpu_s = measured(wait, range(count))
-        _, remembering_s = measured(wait, range(count), remember="new")
-        paced_s, _ = measured(wait, range(small_count), rate=f"{RATE}/s")
-        growth = lookup_growth(small_count, options.rounds)
+        time_map(answer, range(small_count))  # the nodes start their first processes
+        wall_s, cpu_s = time_map(wait, range(count))
+        _, remembering_s = time_map(wait, range(count), remember="new")
+        paced_s, _ = time_map(wait, range(small_count), rate=f"{RATE}/s")
+        growth = measure_lookup_growth(small_count, options.rounds)
     figures = {
         "async_x_loop": round(wall_s / plain_s, 2),
         "rate_used": round(small_count / paced_s / RATE, 3),

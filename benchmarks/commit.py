@@ -1,7 +1,8 @@
-"""The commit of a job's output on a real MinIO, behind a proxy that delays each answer.
+"""Measures the commit of a job's output on a real MinIO, behind a proxy that delays responses.
 
-It replaces an output of as many parts, with a key for one prefix of a bucket with versions. Beside
-it, s3fs moves some parts one by one. MinIO is that of `make test-all`.
+The output is committed twice: to an empty location, and then in place of the first output. The
+access key is limited to one prefix of a versioned bucket. For comparison, s3fs then moves a few
+parts one by one. The benchmark uses the MinIO server that `make test-all` uses.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ from peerdisco.spec.written_output import TEMPORARY, mark_of, part_names
 from peerdisco.worker.output.folder import Folder
 from tests.minio import BUCKET, PREFIX, SECRET, TEAM, minio, variables
 
-PLACE = f"{BUCKET}/{PREFIX}/out"
-SAMPLE = 20
+OUTPUT = f"{BUCKET}/{PREFIX}/out"
+MOVED_PARTS = 20
 
 
-def delaying(endpoint: str, delay_s: float) -> str:
+def start_delaying_proxy(endpoint: str, delay_s: float) -> str:
     """Start a proxy that delays each response, and return its URL.
 
     It runs until the program ends.
@@ -39,24 +40,27 @@ def delaying(endpoint: str, delay_s: float) -> str:
         loop.call_later(delay, writer.close)
 
     async def serve(reader, writer):
-        answers, requests = await asyncio.open_connection(*endpoint[7:].split(":"))
-        both = relay(reader, requests, 0), relay(answers, writer, delay_s)
-        await asyncio.gather(*both, return_exceptions=True)
+        host, port = endpoint.removeprefix("http://").split(":")
+        answers, requests = await asyncio.open_connection(host, port)
+        relays = relay(reader, requests, 0), relay(answers, writer, delay_s)
+        await asyncio.gather(*relays, return_exceptions=True)
 
     server = loop.run_until_complete(asyncio.start_server(serve, "127.0.0.1", 0))
     threading.Thread(target=loop.run_forever, daemon=True).start()
     return f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
-def commit_s(direct, job: str, count: int) -> float:
+def time_commit(direct, job: str, count: int) -> float:
     """Write `count` temporary parts to the store, and return the seconds needed to commit them."""
     parts = {name: str(number) for number, name in enumerate(part_names(job, "csv", count))}
-    direct.pipe({f"{PLACE}/{TEMPORARY}/{mark_of(job)}/{part}": b"a,1\n" for part in parts.values()})
+    direct.pipe(
+        {f"{OUTPUT}/{TEMPORARY}/{mark_of(job)}/{part}": b"a,1\n" for part in parts.values()}
+    )
     began = time.monotonic()
-    list(Folder(f"s3://{PLACE}", job).commit(parts, str, 1))
+    list(Folder(f"s3://{OUTPUT}", job).commit(parts, str, 1))
     took = time.monotonic() - began
     direct.invalidate_cache()
-    assert direct.find(PLACE) == [f"{PLACE}/{name}" for name in ("_SUCCESS", *parts)]
+    assert direct.find(OUTPUT) == [f"{OUTPUT}/{name}" for name in ("_SUCCESS", *parts)]
     return round(took, 2)
 
 
@@ -64,14 +68,18 @@ def main() -> None:
     from s3fs import S3FileSystem
 
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--parts", type=int, default=1000)
-    parser.add_argument("--delay-ms", type=float, default=50)
+    parser.add_argument("--parts", type=int, default=1000, help="number of files in the output")
+    parser.add_argument("--delay-ms", type=float, default=50, help="delay of each response")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, minio(Path(folder)) as endpoint:
-        os.environ.update(variables(delaying(endpoint, options.delay_ms / 1000), TEAM))
+        os.environ.update(variables(start_delaying_proxy(endpoint, options.delay_ms / 1000), TEAM))
         direct = S3FileSystem(key=TEAM, secret=SECRET, endpoint_url=endpoint)
-        figures = {f"{job}_s": commit_s(direct, job, options.parts) for job in ("new", "replacing")}
-        sample_paths, delayed, began = direct.find(PLACE)[:SAMPLE], S3FileSystem(), time.monotonic()
+        figures = {
+            f"{job}_s": time_commit(direct, job, options.parts) for job in ("new", "replacing")
+        }
+        sample_paths = direct.find(OUTPUT)[:MOVED_PARTS]
+        delayed = S3FileSystem()
+        began = time.monotonic()
         for path in sample_paths:
             delayed.mv(path, f"{path}.moved")
         figures["s3fs_mv_per_part_s"] = round((time.monotonic() - began) / len(sample_paths), 3)

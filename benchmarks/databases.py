@@ -1,15 +1,16 @@
-r"""Ten million rows out of and into PostgreSQL, on three daemons with two slots each.
+r"""Measures reading and writing ten million rows in PostgreSQL, on three daemons of two slots.
 
-    make bench NAME=databases                                 all of it
-    make bench NAME=databases ARGS="--size 0.1 --rounds 1"    a quick look
-
-    read_x_copy    the wall time of `read_sql`, which ends when the rows are replicated in the
-                   cluster, over that of psql's \copy to a CSV file
-    write_x_copy   the wall time of `write_sql` from a Parquet tag, over that of \copy from the file
-    worker_mb      the peak memory of the largest worker during these reads and writes
+    make bench NAME=databases                                 everything
+    make bench NAME=databases ARGS="--size 0.1 --rounds 1"    a quick run
 
 The rows have six columns, and the tables have no indexes. The server runs on the same machine. The
-ratios are medians of the rounds. The last line is one JSON object.
+last line of output is a JSON object with these figures. The ratios are medians over the rounds.
+
+    read_x_copy    The wall time of `read_sql`, until the rows are replicated in the cluster,
+                   divided by the wall time of psql's \copy to a CSV file.
+    write_x_copy   The wall time of `write_sql` from a Parquet tag, divided by the wall time of
+                   \copy from the CSV file.
+    worker_mb      The peak memory of the largest worker during these reads and writes.
 """
 
 from __future__ import annotations
@@ -108,8 +109,8 @@ def measure_round(database: Postgres, file: Path, number: int) -> dict[str, floa
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--size", type=float, default=1.0)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--size", type=float, default=1.0, help="factor for the number of rows")
+    parser.add_argument("--rounds", type=int, default=3, help="repetitions of each transfer")
     options = parser.parse_args()
     if not IS_INSTALLED:
         sys.exit(f"This benchmark {MISSING}.")

@@ -1,21 +1,25 @@
-"""What a failure costs: one program on peerdisco, Dask, Ray and Spark, on three machines that fail.
+"""Measures the cost of machine failures for one program on peerdisco, Dask, Ray and Spark.
 
     make bench NAME=failures ARGS="--results runs.jsonl"    everything, which takes hours
     make bench NAME=failures ARGS="--only ours --parallel 4"
     make bench NAME=failures ARGS="--only table --systems peerdisco,ray --rows first --rounds 1"
 
-The part `table` runs each row on each system. The part `ours` runs peerdisco 40 times, and loses a
-random machine at a random time. `benchmarks/README.md` describes the method.
+Each cluster has three emulated machines. The part `table` runs each kind of fault (a row of the
+results table) on each system. The part `ours` runs peerdisco 40 times, and each time loses a random
+machine at a random time. `benchmarks/README.md` describes the method.
 
-    wrong_runs      the runs of `ours` without the exact result; the aim is 0
-    lost_s          their longest delay beyond the ideal schedule; the aim is at most 10
-    behind_peer_s   the most by which our median delay exceeds that of the best peer with an exact
-                    result, over the rows that we survive; the aim is at most 3
+The last line of output is a JSON object with these figures:
+
+    wrong_runs      The number of runs of `ours` without the exact result. The target is 0.
+    lost_s          The longest delay of those 40 runs beyond the ideal schedule. The target is at
+                    most 10.
+    behind_peer_s   The largest amount by which our median delay exceeds that of the best other
+                    system with an exact result, over the faults that peerdisco survives. The
+                    target is at most 3.
 
 The benchmark needs root, iproute2 and e2fsprogs. Ray needs Debian's redis-server, and Spark needs
 Java and libzookeeper-java. The machines have no route to the outside. Each run reports how busy the
-cores were: with `--parallel`, distrust a run in which they were almost always busy. The last line
-is one JSON object.
+cores were. With `--parallel`, do not trust a run in which they were almost always busy.
 """
 
 from __future__ import annotations
@@ -30,7 +34,7 @@ from pathlib import Path
 from threading import Lock
 
 from common_parts import peers
-from common_parts.options import among
+from common_parts.options import add_list_option
 from common_parts.reference import print_machine, reference_s
 from failures_parts import results, run
 from failures_parts.results import OURS, Case, Result
@@ -53,14 +57,15 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
+    add_list_option(parser, "--only", PARTS, "the parts to run")
+    add_list_option(parser, "--systems", SYSTEMS, "the systems to measure")
+    add_list_option(parser, "--rows", ROWS, "the faults to inject")
     add = parser.add_argument
-    for option, known in (("--only", PARTS), ("--systems", SYSTEMS), ("--rows", ROWS)):
-        add(option, type=among(known), default=",".join(known), help="default: %(default)s")
-    add("--rounds", type=int, default=3, help="of each row: %(default)s")
-    add("--runs", type=int, default=40, help="of the part `ours`: %(default)s")
-    add("--seed", type=int, default=1, help="decides the times and the victims: %(default)s")
-    add("--limit", type=float, default=180, help="seconds for the program: %(default)s")
-    add("--parallel", type=int, default=1, help="clusters at a time: %(default)s")
+    add("--rounds", type=int, default=3, help="runs for each system and fault (%(default)s)")
+    add("--runs", type=int, default=40, help="number of runs in the part `ours` (%(default)s)")
+    add("--seed", type=int, default=1, help="random seed for the faults (%(default)s)")
+    add("--limit", type=float, default=180, help="the program's timeout in seconds (%(default)s)")
+    add("--parallel", type=int, default=1, help="clusters that run at the same time (%(default)s)")
     add("--results", type=Path, help="a file that keeps finished runs, which are not repeated")
     add("--logs", type=Path, help="a folder that receives the logs of each run")
     return parser.parse_args()
@@ -89,7 +94,7 @@ def find_systems(options: argparse.Namespace) -> list[str]:
         if name != OURS and "table" not in options.only:
             continue
         if package := SYSTEMS[name].find_missing():
-            print(f"without {name}: run `apt-get install {package}`", flush=True)
+            print(f"skipping {name}: run `apt-get install {package}`", flush=True)
         elif name == OURS or peers.available([name]):
             usable.append(name)
     return usable
@@ -98,7 +103,8 @@ def find_systems(options: argparse.Namespace) -> list[str]:
 def measure_all(cases: list[Case], options: argparse.Namespace) -> list[Result]:
     """Run the cases, and return the finished ones, even after Ctrl-C."""
     finished = []
-    starting, saving = Lock(), Lock()
+    starting = Lock()
+    saving = Lock()
     next_start_at = 0.0
 
     def measure(case: Case) -> None:
@@ -121,7 +127,7 @@ def measure_all(cases: list[Case], options: argparse.Namespace) -> list[Result]:
             print(
                 f"{title}: {result.verdict}, lost {result.lost_s} s, repeated "
                 f"{result.repeated_tasks} tasks, {result.steps} steps (cores {result.busy:.0%} "
-                f"busy, {time.monotonic() - began_at:.0f} s in all)",
+                f"busy, {time.monotonic() - began_at:.0f} s in total)",
                 flush=True,
             )
 

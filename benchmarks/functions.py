@@ -1,25 +1,30 @@
-"""`peerdisco.map` and the Executor beside Ray, Dask, joblib and a local process pool.
+"""Compares `peerdisco.map` and the Executor with Ray, Dask, joblib and a local process pool.
 
-    make bench NAME=functions                              all of it, up to an hour
-    make bench NAME=functions ARGS="--size 0.1 --rounds 1"     a quick look
+    make bench NAME=functions                                  everything, up to an hour
+    make bench NAME=functions ARGS="--size 0.1 --rounds 1"     a quick run
 
-    tiny      100,000 calls of a function that does nothing, as each system's guide recommends
-    submit    5,000 single `submit` calls, then all results
-    sweep     2,000 calls that compute for 20 ms
-    shared    200 calls that share an array of 100 MB
-    environment   100 small jobs each without `packages`, with them, and with `wheels` as well; the
-              nodes install from the index that pip or uv is set to
+    tiny          100,000 calls of an empty function, written as each system's guide recommends.
+    submit        5,000 separate `submit` calls, followed by collecting all results.
+    sweep         2,000 calls that each compute for 20 ms.
+    shared        200 calls that share an array of 100 MB.
+    environment   100 small jobs without `packages`, 100 with `packages`, and 100 that also use
+                  `wheels`. The nodes install from the index that pip or uv is configured to use.
 
-peerdisco has three daemons with a slot each, the pool and joblib three processes, Ray and Dask two.
-`ray_nodes` is Ray as three nodes of one processor. They take turns, and
-their results must be equal.
+peerdisco has three daemons with one slot each. The pool and joblib have three processes, and Ray
+and Dask have two. `ray_nodes` runs Ray as three nodes with one processor each. The systems take
+turns, and their results must be equal.
 
-The last line is one JSON object of ratios; null where nothing was measured. `..._x_peer` is the
-CPU time of all our processes, until they are quiet again, over that of the better of Ray and Dask;
-for `shared`, Ray has three nodes, and `shared_x_single_ray` is the ratio to its single one.
-`sweep_x_local` is our wall time over that of the pool. `warm_..._x_plain` is the CPU time of a
-small job in an environment that the nodes have over that of one without. See `jobs.py`
-for rounds and ranges, and for how the peers are installed.
+The last line of output is a JSON object of ratios, with null for what was not measured:
+
+    ..._x_peer            The CPU time of all our processes, until they are idle again, divided by
+                          that of Ray or Dask, whichever is lower. For `shared`, Ray has three
+                          nodes.
+    shared_x_single_ray   The same ratio for `shared`, against a single Ray node.
+    sweep_x_local         Our wall time divided by the process pool's.
+    warm_..._x_plain      The CPU time of a small job whose environment is already built, divided
+                          by that of a job without an environment.
+
+`jobs.py` explains the rounds, the confidence intervals, and how the other systems are installed.
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ from pathlib import Path
 
 from common_parts import peers
 from common_parts.comparison import OURS, Question, answers, compare
-from common_parts.options import comparison_parser
+from common_parts.options import build_comparison_parser
 from common_parts.ratios import ROUNDS_MAX, report
 from common_parts.reference import print_machine, reference_s
 from common_parts.system import WORK_S_MAX
@@ -53,10 +58,12 @@ QUESTIONS = {
 
 def main() -> None:
     """Measure and print the results."""
-    parser = comparison_parser(
+    parser = build_comparison_parser(
         __doc__, (*WORKS, ENVIRONMENT), (*CLUSTERS, RAY_NODES, "joblib"), WORK_S_MAX
     )
-    parser.add_argument("--rounds", type=int, default=ROUNDS_MAX, help="at most: %(default)s")
+    parser.add_argument(
+        "--rounds", type=int, default=ROUNDS_MAX, help="maximum number of rounds (%(default)s)"
+    )
     options = parser.parse_args()
     before = print_machine()
     works = {work: "" for work in options.only if work != ENVIRONMENT}
@@ -70,9 +77,9 @@ def main() -> None:
             folder,
             works,
             names,
-            options.rounds,
-            options.limit,
-            QUESTIONS.values(),
+            rounds=options.rounds,
+            limit_s=options.limit,
+            questions=QUESTIONS.values(),
         )
     figures = answers(runs, QUESTIONS) | {
         **report("warm_environment_x_plain", warm.get("packages")),

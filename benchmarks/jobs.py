@@ -1,24 +1,27 @@
-"""Jobs compared with the same work on Ray, Dask, Spark and in a plain Python loop.
+"""Compares jobs with the same workloads on Ray, Dask and Spark, and in a plain Python loop.
 
-    make bench NAME=jobs                                  all of it, up to an hour
-    make bench NAME=jobs ARGS="--size 0.1 --rounds 1"     a quick look
+    make bench NAME=jobs                                  everything, up to an hour
+    make bench NAME=jobs ARGS="--size 0.1 --rounds 1"     a quick run
     make bench NAME=jobs ARGS="--only sort,join --peers ray"
 
 Every system runs in its own process, with two workers on this machine; peerdisco has three
-daemons. They take turns, workload by workload, and their results must be equal. What counts is the
-CPU time of all processes of a system, from the call to the result and until the system is quiet
-again. Inputs are generated; those of peerdisco are in its storage before anything is measured.
-A workload is repeated until its ratios are known within 5 %, or for `--rounds`; peers that are
-clearly not the best drop out.
+daemons. The systems take turns for each workload, and their results must be equal. The cost is the
+CPU time of all processes of a system, from the call until the result has arrived and the system is
+idle again. The inputs are generated, and peerdisco stores its inputs before anything is measured.
 
-The last line is one JSON object. For each workload, `..._x_loop` is our CPU time over that of the
-loop, and `..._x_peer` over that of the best peer; null where nothing was measured. `..._range` has
-a ratio's confidence interval, and `known` is false in it if the rounds ran out. `worker_mb_500` is
-the peak memory of a worker process that counts the words of 500 MB with the README's program.
+A workload is repeated until its ratios are precise to within 5 %, or at most `--rounds` times.
+Other systems (peers) that are clearly not the best are not repeated.
 
-The peers are installed in `.venv/peers` at the first run; Spark needs Java. A peer that fails at a
-workload, or exceeds `--limit`, loses that figure and is started again for the next workload.
-Ray's probes of cloud metadata and public addresses are turned off (`common_parts/ray_offline`).
+The last line of output is a JSON object, with null for what was not measured:
+
+    ..._x_loop      Our CPU time for a workload, divided by the plain loop's.
+    ..._x_peer      Our CPU time for a workload, divided by the best peer's.
+    ..._range       A ratio's confidence interval. Its `known` is false if the rounds ran out.
+    worker_mb_500   The peak memory of a worker that runs the README's word count on 500 MB.
+
+The first run installs the peers in `.venv/peers`. Spark needs Java. If a peer fails or exceeds
+`--limit`, it has no figure for that workload, and is restarted for the next workload. Ray's probes
+of cloud metadata and public addresses are turned off (`common_parts/ray_offline`).
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ from typing import Any
 
 from common_parts import peers
 from common_parts.comparison import OURS, Question, answers, compare
-from common_parts.options import comparison_parser
+from common_parts.options import build_comparison_parser
 from common_parts.ratios import ROUNDS_MAX
 from common_parts.reference import print_machine, reference_s
 from common_parts.system import WORK_S_MAX
@@ -48,7 +51,8 @@ WORKS = {
     "pagerank": "pagerank",
 }
 """Maps each workload to the equivalent workload of the plain Python loop."""
-MEMORY, COLUMNS = "memory", "columns"
+MEMORY = "memory"
+COLUMNS = "columns"
 QUESTIONS = {
     f"{work}_x_{word}": Question(work, others)
     for work in WORKS
@@ -58,9 +62,11 @@ QUESTIONS = {
 
 def main() -> None:
     """Measure and print the results."""
-    parser = comparison_parser(__doc__, [*WORKS, MEMORY, COLUMNS], PEERS, WORK_S_MAX)
-    parser.add_argument("--rounds", type=int, default=ROUNDS_MAX, help="at most: %(default)s")
-    parser.add_argument("--inputs", type=Path, help="a folder that keeps them for the next run")
+    parser = build_comparison_parser(__doc__, [*WORKS, MEMORY, COLUMNS], PEERS, WORK_S_MAX)
+    parser.add_argument(
+        "--rounds", type=int, default=ROUNDS_MAX, help="maximum number of rounds (%(default)s)"
+    )
+    parser.add_argument("--inputs", type=Path, help="a folder that caches the generated inputs")
     options = parser.parse_args()
     chosen = options.only
     before = print_machine()
@@ -72,12 +78,18 @@ def main() -> None:
         works = {work: WORKS[work] for work in WORKS if work in chosen}
         names = (LOOP, OURS, *others)
         runs = compare(
-            "jobs_parts", folder, works, names, options.rounds, options.limit, QUESTIONS.values()
+            "jobs_parts",
+            folder,
+            works,
+            names,
+            rounds=options.rounds,
+            limit_s=options.limit,
+            questions=QUESTIONS.values(),
         )
         figures = answers(runs, QUESTIONS) | figures
         if MEMORY in chosen:
             peak = round(worker_memory.measure(folder))
-            print(f"memory of a worker: {peak} MB", flush=True)
+            print(f"peak memory of a worker: {peak} MB", flush=True)
             figures["worker_mb_500"] = peak if options.size == 1 else None
         if COLUMNS in chosen:
             figures |= columns.measure(folder, options.size, options.rounds, options.limit)

@@ -1,14 +1,15 @@
-"""Large clusters of real daemons: whether they survive two deaths, and what that ability costs.
+"""Measures whether a large cluster of real daemons survives two failures, and what that costs.
 
     make bench NAME=large                       both parts
-    make bench NAME=large ARGS="--only cost"    one of them
+    make bench NAME=large ARGS="--only cost"    one part
 
-`failures` needs root. It starts 24 daemons in network namespaces, 10 ms apart each way, one of them
-with 64 slots. During a sort and appends to tags it kills the job's coordinator and another node. It
-fails if a record or an append is lost, or if the cluster does not heal by itself.
+The part `failures` needs root. It starts 24 daemons in network namespaces, with a delay of 10 ms in
+each direction. One daemon has 64 slots. While a sort runs and clients append to tags, it kills the
+job's coordinator and another node. The part fails if a record or an append is lost, or if the
+cluster does not heal by itself.
 
-`cost` measures the CPU time of small jobs and of appends, on three and on nine daemons on loopback.
-The last line is one JSON object.
+The part `cost` measures the CPU time of small jobs and of appends, on three and on nine daemons on
+loopback. The last line of output is a JSON object.
 """
 
 from __future__ import annotations

@@ -1,40 +1,45 @@
-"""What the pages cost a node among 200, with 10,000 jobs, 100,000 tags and a job of 50,000 tasks.
+"""Measures what the web UI costs one node in a large cluster.
 
     make bench NAME=pages                                    about eight minutes
-    make bench NAME=pages ARGS="--size 0.05 --seconds 3"     a quick look
-    make bench NAME=pages ARGS="--inputs /tmp/pages"         keeps the data for the next run
+    make bench NAME=pages ARGS="--size 0.05 --seconds 3"     a quick run
+    make bench NAME=pages ARGS="--inputs /tmp/pages"         keep the data for the next run
 
-The measured node is the daemon in a process of its own, with a stopwatch on its event loop. It
-stores its share of the data and coordinates the large job. The other nodes are the product's too,
-with their own ports, TLS, gossip and stores, but they share one process, and so respond one after
-the other. Their tasks run no code, and they do not repair; all nodes probe seldom and wait longer
-for each other than usual. The jobs and tags are copies of real ones, written straight to the
-stores. Requests are a browser's, over HTTP on loopback.
+The cluster has 200 nodes, 10,000 jobs, 100,000 tags and one job of 50,000 tasks. The measured node
+is a real daemon in its own process, whose event loop is timed. It stores its share of the data and
+coordinates the large job.
 
-Every page of the route table is visited before the job, and measured while it runs and when it has
-ended:
+The other nodes also run the real code, with their own ports, TLS, gossip and stores. However, they
+share one process, and so respond one after another. Their tasks run no code, and they do not repair
+replicas. All nodes probe less often and have longer timeouts than usual. The jobs and tags are
+copies of real ones, written directly to the stores. Requests are sent as a browser would send them,
+over HTTP on loopback.
 
-    cold    the first visit of each: connections are opened, templates compiled, nothing is cached
-    visit   the slowest of the further visits, which follow a pause; and the CPU time of that
-    tabs    all pages in tens, and ten of the costliest live one, which refresh as `live.js` does;
-            less the node's cost without them, just before and after
+Every page in the route table is measured before the job, while it runs, and after it has finished:
 
-The last line is one JSON object:
+    cold    The first visit, which opens connections, compiles templates and finds nothing cached.
+    visit   The slowest of the later visits, each of which follows a pause, and their CPU time.
+    tabs    Ten open tabs that refresh as `live.js` does. All pages are measured in groups of ten,
+            and the most expensive live page in ten tabs. The node's idle cost, measured just
+            before and after, is subtracted. Tabs are not measured before the job.
 
-    page_ms_max        the slowest visit or refresh; `cold_ms_max` has the first visits
-    loop_ms_max        the longest callback or garbage collection meanwhile, cold visits included,
-                       in CPU time; `turn_ms_max` has all callbacks that were due together
-    ten_tabs_cpu_pct   the most that ten tabs add to `idle_cpu_pct`, the node's cost without any
-    count_cpu_s        the sizes of all tags, which a visit of `/data` counts in the background;
-                       open tabs repeat that too seldom to show in their figure
-    counting_ms_max    the slowest visit during such a count
-    search_cpu_s       reading all jobs, which a search by state or owner needs once after a start
+The last line of output is a JSON object with these figures:
+
+    page_ms_max        The slowest visit or refresh. `cold_ms_max` is the slowest first visit.
+    loop_ms_max        The CPU time of the longest callback or garbage collection, including cold
+                       visits. `turn_ms_max` is the longest iteration of the event loop.
+    ten_tabs_cpu_pct   The most CPU usage that ten tabs add to `idle_cpu_pct`, the idle usage.
+    count_cpu_s        The CPU time to count the sizes of all tags, which a visit to `/data` starts
+                       in the background. Open tabs repeat it too rarely to affect their figure.
+    counting_ms_max    The slowest visit during such a count.
+    search_cpu_s       The CPU time to read all jobs, which the first search by state or owner
+                       needs after the node has started.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import math
 import shutil
 import tempfile
 import time
@@ -47,14 +52,14 @@ from common_parts.reference import print_machine, reference_s
 from common_parts.trial import usually
 from jobs_parts.data import make_once
 from pages_parts import data
-from pages_parts.browser import Tab, addresses, keep_fresh, opened
-from pages_parts.cluster import Cluster, Spent
+from pages_parts.browser import Tab, list_page_paths, open_tabs, refresh_tabs
+from pages_parts.cluster import Cluster, Cost
 
 TABS = 10
 VISITS = usually(2, trial=1)
 PAUSE_SHARE = 0.25
 """The pause between two rounds of visits, as a fraction of `--seconds`."""
-NAMED_MS = 20.0
+CAUSE_MS_MIN = 20.0
 """The report names the cause if the event loop is blocked for longer than this."""
 
 
@@ -66,106 +71,111 @@ class Measurement:
         self._seconds = seconds
         self._idle_pct = 0.0
         self._live: set[str] = set()
-        self.most: dict[str, float] = defaultdict(float)
+        self.maxima: dict[str, float] = defaultdict(float)
 
-    def of(self, pages: Sequence[str]) -> None:
+    def measure_pages(self, pages: Sequence[str]) -> None:
         """Measure these pages in the cluster's present state."""
         time.sleep(self._seconds / 2)
-        cpu_ms = self.visits(pages)
-        self._idle_pct = self._idle()
-        groups = -(-len(pages) // TABS)
+        cpu_ms = self.measure_visits(pages)
+        self._idle_pct = self._measure_idle()
+        groups = math.ceil(len(pages) / TABS)
         for first in range(usually(groups, trial=1)):
+            # A group with fewer than TABS pages is filled up with other pages.
             different = list(dict.fromkeys([*pages[first::groups], *pages]))[:TABS]
-            self._tabs(f"different ones, {first + 1} of {groups}", different)
+            self._measure_tabs(f"different pages, group {first + 1} of {groups}", different)
         costliest = max((page for page in pages if page in self._live), key=cpu_ms.__getitem__)
-        self._tabs(costliest, [costliest] * TABS)
+        self._measure_tabs(costliest, [costliest] * TABS)
 
-    def _idle(self) -> float:
-        time.sleep(self._seconds / 2)  # what the node does for tabs ends a while after them
-        with self._cluster.spending() as idle:
+    def _measure_idle(self) -> float:
+        time.sleep(self._seconds / 2)  # work for closed tabs continues for a while
+        with self._cluster.measure_cost() as idle:
             time.sleep(self._seconds)
-        self._note(idle_cpu_pct=idle.cpu_pct, idle_loop_ms_max=idle.hold_ms)
-        print(f"{'idle':60}{idle.cpu_pct:8.1f} % of a core{_held(idle)}")
+        self._record(idle_cpu_pct=idle.cpu_pct, idle_loop_ms_max=idle.blocked_ms)
+        print(f"{'idle':60}{idle.cpu_pct:8.1f} % of a core{_format_blocking(idle)}")
         return idle.cpu_pct
 
-    def visits(self, pages: Sequence[str]) -> dict[str, float]:
+    def measure_visits(self, pages: Sequence[str]) -> dict[str, float]:
         """Visit each page repeatedly, and return its highest CPU milliseconds after the first."""
-        visits: dict[str, list[tuple[float, Spent]]] = defaultdict(list)
+        visits: dict[str, list[tuple[float, Cost]]] = defaultdict(list)
         for number in range(1 + VISITS):
             # Alternate the direction, since a page may benefit from what the previous page cached.
             for page in reversed(pages) if number % 2 else pages:
                 with closing(Tab(self._cluster.node.http, page)) as tab:
-                    with self._cluster.spending() as spent:
-                        visits[page].append((tab.load(), spent))
-                    self._live.update([page] * tab.is_live)
+                    with self._cluster.measure_cost() as cost:
+                        visits[page].append((tab.load(), cost))
+                    if tab.is_live:
+                        self._live.add(page)
                 if page == "/data":
-                    self._finish("count_cpu_s", "sizes of all tags", self._cluster.finish_count)
+                    self._measure_background(
+                        "count_cpu_s", "sizes of all tags", self._cluster.finish_count
+                    )
                 if page == "/jobs?state=failed" and not number:
-                    self._finish("search_cpu_s", "reading all jobs", self._cluster.finish_search)
-            with self._cluster.spending() as afterwards:
+                    self._measure_background(
+                        "search_cpu_s", "reading all jobs", self._cluster.finish_search
+                    )
+            with self._cluster.measure_cost() as afterwards:
                 time.sleep(PAUSE_SHARE * self._seconds)
-            self._note(loop_ms_max=afterwards.hold_ms, turn_ms_max=afterwards.turn_ms)
+            self._record(loop_ms_max=afterwards.blocked_ms, turn_ms_max=afterwards.turn_ms)
         print(f"{'milliseconds':60}{'cold':>8}{'its CPU':>8}{'visit':>8}{'its CPU':>8}")
         cpu_ms = {}
         for page, [(cold_ms, cold), *later] in visits.items():
             page_ms = max(took_ms for took_ms, _ in later)
-            cpu_ms[page] = 1000 * max(spent.cpu_s for _, spent in later)
-            longest = max((spent for _, spent in visits[page]), key=lambda spent: spent.hold_ms)
-            turn_ms = max(spent.turn_ms for _, spent in visits[page])
-            self._note(cold_ms_max=cold_ms, page_ms_max=page_ms, page_cpu_ms_max=cpu_ms[page])
-            self._note(loop_ms_max=longest.hold_ms, turn_ms_max=turn_ms)
+            cpu_ms[page] = 1000 * max(cost.cpu_s for _, cost in later)
+            longest = max((cost for _, cost in visits[page]), key=lambda cost: cost.blocked_ms)
+            turn_ms = max(cost.turn_ms for _, cost in visits[page])
+            self._record(cold_ms_max=cold_ms, page_ms_max=page_ms, page_cpu_ms_max=cpu_ms[page])
+            self._record(loop_ms_max=longest.blocked_ms, turn_ms_max=turn_ms)
             figures = f"{cold_ms:8.0f}{1000 * cold.cpu_s:8.0f}{page_ms:8.0f}{cpu_ms[page]:8.0f}"
-            print(f"{_short(page):60}{figures}{_held(longest)}", flush=True)
+            print(f"{_shorten(page):60}{figures}{_format_blocking(longest)}", flush=True)
         return cpu_ms
 
-    def while_counting(self, pages: Sequence[str]) -> None:
+    def measure_while_counting(self, pages: Sequence[str]) -> None:
         """Visit these pages while the sizes of all tags are counted."""
         for page in pages:
             self._cluster.begin_count()
             with closing(Tab(self._cluster.node.http, page)) as tab:
-                self._note(counting_ms_max=tab.load())
+                self._record(counting_ms_max=tab.load())
         self._cluster.finish_count()
 
-    def _finish(self, figure: str, title: str, wait: Callable[[], None]) -> None:
+    def _measure_background(self, figure: str, title: str, wait: Callable[[], None]) -> None:
         """Measure the background work that a visit has started, until `wait` returns."""
-        with self._cluster.spending() as spent:
+        with self._cluster.measure_cost() as cost:
             wait()
-        self._note(**{figure: spent.cpu_s}, loop_ms_max=spent.hold_ms, turn_ms_max=spent.turn_ms)
-        if spent.seconds > 1:
-            print(f"{title:60}{spent.cpu_s:8.1f} CPU s{_held(spent)}", flush=True)
+        self._record(**{figure: cost.cpu_s}, loop_ms_max=cost.blocked_ms, turn_ms_max=cost.turn_ms)
+        if cost.seconds > 1:
+            print(f"{title:60}{cost.cpu_s:8.1f} CPU s{_format_blocking(cost)}", flush=True)
 
-    def _tabs(self, title: str, pages: Sequence[str]) -> None:
+    def _measure_tabs(self, title: str, pages: Sequence[str]) -> None:
         with ExitStack() as stack:
-            tabs = opened(stack, self._cluster.node.http, pages)
-            with self._cluster.spending() as spent:
-                page_ms = keep_fresh(tabs, self._seconds)
-        before_pct, self._idle_pct = self._idle_pct, self._idle()
-        added_pct = spent.cpu_pct - (before_pct + self._idle_pct) / 2
-        self._note(ten_tabs_cpu_pct=added_pct, page_ms_max=page_ms)
-        self._note(loop_ms_max=spent.hold_ms, turn_ms_max=spent.turn_ms)
+            tabs = open_tabs(stack, self._cluster.node.http, pages)
+            with self._cluster.measure_cost() as cost:
+                page_ms = refresh_tabs(tabs, self._seconds)
+        before_pct = self._idle_pct
+        self._idle_pct = self._measure_idle()
+        added_pct = cost.cpu_pct - (before_pct + self._idle_pct) / 2
+        self._record(ten_tabs_cpu_pct=added_pct, page_ms_max=page_ms)
+        self._record(loop_ms_max=cost.blocked_ms, turn_ms_max=cost.turn_ms)
         figures = f"{added_pct:8.1f} % more, the slowest {page_ms:.0f} ms"
-        print(f"{_short('ten tabs: ' + title):60}{figures}{_held(spent)}", flush=True)
+        print(f"{_shorten('ten tabs: ' + title):60}{figures}{_format_blocking(cost)}", flush=True)
 
-    def _note(self, **figures: float) -> None:
+    def _record(self, **figures: float) -> None:
         for name, figure in figures.items():
-            self.most[name] = max(self.most[name], round(figure, 1))
+            self.maxima[name] = max(self.maxima[name], round(figure, 1))
 
 
-def _short(text: str) -> str:
+def _shorten(text: str) -> str:
     return text if len(text) < 60 else f"{text[:24]}…{text[-34:]}"
 
 
-def _held(spent: Spent) -> str:
-    cause = f" by {spent.held_by}" if spent.hold_ms > NAMED_MS else ""
-    return f"   loop held {spent.hold_ms:.0f} ms{cause}"
+def _format_blocking(cost: Cost) -> str:
+    cause = f" by {cost.blocked_by}" if cost.blocked_ms > CAUSE_MS_MIN else ""
+    return f"   loop blocked for {cost.blocked_ms:.0f} ms{cause}"
 
 
-def pages_of(cluster: Cluster, folder: Path, job: str) -> list[str]:
+def list_pages(cluster: Cluster, folder: Path, job: str) -> list[str]:
     """Return the URL paths of all pages, using `job` for the pages of a job."""
-    job_names, members = (
-        data.examples(folder),
-        cluster.node.ask("GET", "/api/v1/members")["members"],
-    )
+    job_names = data.examples(folder)
+    members = cluster.node.ask("GET", "/api/v1/members")["members"]
     examples = {
         "jobs": [job],
         "stages": ["0"],
@@ -176,7 +186,7 @@ def pages_of(cluster: Cluster, folder: Path, job: str) -> list[str]:
         "nodes": [members[-1]["id"]],
     }
     small = f"/jobs/{job_names['ready']}", f"/jobs/{job_names['failed']}"
-    return list(dict.fromkeys([*addresses(cluster.routes, examples), *small]))
+    return list(dict.fromkeys([*list_page_paths(cluster.routes, examples), *small]))
 
 
 def measure(folder: Path, size: data.Size, seconds: float) -> dict[str, float]:
@@ -185,19 +195,19 @@ def measure(folder: Path, size: data.Size, seconds: float) -> dict[str, float]:
         cluster.start()
         measurement = Measurement(cluster, seconds)
         print("\nBefore the job")
-        pages = pages_of(cluster, folder, data.examples(folder)["ready"])
-        measurement.visits(pages)
-        measurement.while_counting(pages)
+        pages = list_pages(cluster, folder, data.examples(folder)["ready"])
+        measurement.measure_visits(pages)
+        measurement.measure_while_counting(pages)
         job = cluster.begin_job()
-        pages = pages_of(cluster, folder, job)
+        pages = list_pages(cluster, folder, job)
         print(f"\nWhile {cluster.job(job)['coordinator']} coordinates the job")
-        measurement.of(pages)
+        measurement.measure_pages(pages)
         if cluster.job(job)["finished_at"]:
-            raise SystemExit("the job has ended while it was measured")
+            raise SystemExit("the job finished before the measurement was complete")
         cluster.end_job(job)
-        print(f"\nWhen it is {cluster.job(job)['state']}")
-        measurement.of(pages)
-        return {**measurement.most, "pages": len(pages)}
+        print(f"\nAfter the job has finished ({cluster.job(job)['state']})")
+        measurement.measure_pages(pages)
+        return {**measurement.maxima, "pages": len(pages)}
 
 
 def main() -> None:
@@ -205,11 +215,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--size", type=float, default=1.0, help="of everything, times the usual")
-    parser.add_argument("--seconds", type=float, default=10.5, help="for which tabs stay open")
-    parser.add_argument("--inputs", type=Path, help="a folder that keeps them for the next run")
+    parser.add_argument(
+        "--size", type=float, default=1.0, help="factor for all of the cluster's sizes"
+    )
+    parser.add_argument("--seconds", type=float, default=10.5, help="how long the tabs stay open")
+    parser.add_argument("--inputs", type=Path, help="a folder that caches the generated inputs")
     options = parser.parse_args()
-    before, size = print_machine(), data.Size().times(options.size)
+    before = print_machine()
+    size = data.Size().times(options.size)
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         folder = Path(directory) / "cluster"
         inputs = options.inputs.absolute() / f"pages-{options.size:g}" if options.inputs else folder

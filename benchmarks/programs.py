@@ -1,17 +1,18 @@
-"""Programs, shared slots and schedules on three daemons with two slots each.
+"""Measures programs, shared slots and schedules on three daemons with two slots each.
 
-    make bench NAME=programs                                 all of it, about five minutes
-    make bench NAME=programs ARGS="--size 0.2 --rounds 1"    a quick look
+    make bench NAME=programs                                 everything, about five minutes
+    make bench NAME=programs ARGS="--size 0.2 --rounds 1"    a quick run
 
-    restart_s                 from killing the node of a program that has finished 50 jobs, until
-                              the program has submitted its next job on another node
-    shared_query_wait_tasks   how much longer a query with five stages takes on a full cluster than
-                              on an idle one, in durations of the other job's tasks of 20 s. The
-                              query has the same priority, and arrives just after these tasks start.
-    idle_schedules_cpu_pct    what 100 waiting schedules add to the busiest node, in percent of a
-                              core
+The last line of output is a JSON object with these figures. The first two are medians over the
+rounds.
 
-The first two figures are medians of the rounds. The last line is one JSON object.
+    restart_s                 The time from killing the node of a program that has finished 50
+                              jobs until the program submits its next job from another node.
+    shared_query_wait_tasks   How much longer a query with five stages takes on a full cluster than
+                              on an idle one, in multiples of the other job's 20-second tasks. The
+                              query has the same priority, and arrives just after those tasks start.
+    idle_schedules_cpu_pct    The most CPU usage that 100 waiting schedules add to any node, in
+                              percent of a core.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ last.wait()
 
 
 @contextmanager
-def new_cluster() -> Iterator[tuple[list[DaemonProcess], Path]]:
+def start_cluster() -> Iterator[tuple[list[DaemonProcess], Path]]:
     """Start the daemons, and yield them with the path of the program."""
     with (
         TemporaryDirectory(prefix="peerdisco-bench-") as directory,
@@ -92,7 +93,8 @@ def wait_until(condition: Callable[[], bool]) -> None:
 
 
 def measure_restart(jobs: int) -> float:
-    with new_cluster() as (nodes, program):
+    """Kill a program's node after `jobs` jobs, and return the seconds until its next job."""
+    with start_cluster() as (nodes, program):
         folder = program.parent
         run = peerdisco.run_program(program, [str(folder), str(jobs)])
         wait_until((folder / "finished").exists)
@@ -109,6 +111,7 @@ def measure_restart(jobs: int) -> float:
 
 
 def time_query() -> float:
+    """Run a small query with STAGES stages, and return its wall time."""
     query = peerdisco.from_items([{"key": number, "n": 1} for number in range(1000)], tasks=4)
     for _ in range(STAGES - 1):
         query = query.with_columns(key="key // 3").group_by("key").agg(n="sum(n)")
@@ -126,6 +129,7 @@ def sleep(line: str, seconds: float) -> Iterator[tuple[str, int]]:
 
 
 def measure_query_wait(task_s: float) -> float:
+    """Return how long a query waits on a full cluster, in multiples of `task_s`."""
     alone_s = time_query()
     inputs = [f"raw://{number}" for number in range(1000)]
     other = peerdisco.Job("long").run(input=inputs, map=sleep, params=task_s)
@@ -136,7 +140,7 @@ def measure_query_wait(task_s: float) -> float:
     return (shared_s - alone_s) / task_s
 
 
-def idle_cpu_pct(nodes: Sequence[DaemonProcess], size: float) -> list[float]:
+def measure_idle_cpu_pct(nodes: Sequence[DaemonProcess], size: float) -> list[float]:
     time.sleep(SETTLE_S * size)
     before = [tree_cpu_s(node.pid) for node in nodes]
     time.sleep(IDLE_S * size)
@@ -145,23 +149,26 @@ def idle_cpu_pct(nodes: Sequence[DaemonProcess], size: float) -> list[float]:
 
 
 def measure_idle_schedules(size: float) -> float:
+    """Return the most that waiting schedules add to a node's CPU usage, in percent."""
     hour = (datetime.now(UTC) + timedelta(hours=12)).hour
-    with new_cluster() as (nodes, program):
-        before = idle_cpu_pct(nodes, size)
+    with start_cluster() as (nodes, program):
+        before = measure_idle_cpu_pct(nodes, size)
         schedules = peerdisco.connect().schedules
         for number in range(round(SCHEDULES * size)):
             cron = f"{number % 60} {hour} * * *"
             schedules.add(f"nightly-{number}", program, cron=cron, timezone="UTC")
-        after = idle_cpu_pct(nodes, size)
+        after = measure_idle_cpu_pct(nodes, size)
     print(f"percent of a core by node: {before} without schedules, {after} with them")
     return max(new - old for old, new in zip(before, after, strict=True))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--only", type=among(PARTS), default=PARTS)
-    parser.add_argument("--size", type=float, default=1.0)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--only", type=among(PARTS), default=PARTS, help="comma-separated parts")
+    parser.add_argument(
+        "--size", type=float, default=1.0, help="factor for all counts and durations"
+    )
+    parser.add_argument("--rounds", type=int, default=3, help="repetitions of the first two parts")
     options = parser.parse_args()
     before = print_machine()
     rounds = range(options.rounds)
@@ -170,7 +177,7 @@ def main() -> None:
         restarts = [measure_restart(round(JOBS * options.size)) for _ in rounds]
         figures["restart_s"] = round(statistics.median(restarts), 2)
     if "query" in options.only:
-        with new_cluster():
+        with start_cluster():
             time_query()  # The nodes start their first processes.
             waits = [measure_query_wait(TASK_S * options.size) for _ in rounds]
         figures["shared_query_wait_tasks"] = round(statistics.median(waits), 2)

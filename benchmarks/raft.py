@@ -1,15 +1,15 @@
-"""Raft: throughput, latency, fail-over and idle cost, on three real processes on loopback.
+"""Measures Raft's throughput, latency, failover and idle cost, in three processes on loopback.
 
     python benchmarks/raft.py [--rounds 3] [--seconds 3] [--kills 20] [--idle 15] [--no-planted]
 
-Each node runs `Groups` over the links, datagrams and store of the product, with mutual TLS and with
-every acknowledgement synced to disk. PySyncObj, if it is installed, takes turns with it in the same
-run, as it is and patched to sync. Install it into the environment that runs this with
+Each node runs `Groups` on peerdisco's real links, datagrams and store. It uses mutual TLS, and
+syncs to disk before every acknowledgement. If PySyncObj is installed, it takes turns with peerdisco
+in the same run, both unchanged and patched to sync. To install it in this environment, run
 
     uv pip install --group bench        or        pip install 'pysyncobj==0.3.*'
 
-Figures are medians over the rounds. The last line is one JSON object; PySyncObj's figures are null
-when it is absent. Parts: `raft_parts/`.
+The figures are medians over the rounds. The last line of output is a JSON object, in which
+PySyncObj's figures are null if it is not installed. The nodes' code is in `raft_parts/`.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Cluster:
         self._common: Answer = {
             "keys": [os.urandom(32).hex() for _ in range(NODES)],
             "secret": os.urandom(32).hex(),
-            "ports": free_ports(NODES),
+            "ports": find_free_ports(NODES),
         }
         self._starts = [0] * NODES
         self.nodes = [self._start(number) for number in range(NODES)]
@@ -61,11 +61,13 @@ class Cluster:
             node.answer()
 
     def form(self, names: list[str], leader: int) -> None:
+        """Create Raft groups on all nodes, and have the node with the number `leader` lead them."""
         followers = [node for number, node in enumerate(self.nodes) if number != leader]
         ask_all(followers, "form", names=names, leader=leader)
         self.nodes[leader].ask("form", names=names, leader=leader)
 
     def form_spread(self, prefix: str, count: int) -> None:
+        """Create `count` Raft groups, with their leaders spread evenly over the nodes."""
         for leader in range(NODES):
             self.form([f"{prefix}{number}" for number in range(leader, count, NODES)], leader)
 
@@ -112,7 +114,7 @@ class Cluster:
 
 
 @contextmanager
-def cluster(root: Path) -> Iterator[Cluster]:
+def start_cluster(root: Path) -> Iterator[Cluster]:
     directory = Path(tempfile.mkdtemp(dir=root))
     running = Cluster(directory)
     try:
@@ -122,12 +124,12 @@ def cluster(root: Path) -> Iterator[Cluster]:
         shutil.rmtree(directory)
 
 
-def one_group(root: Path, seconds: float) -> dict[str, float]:
+def measure_one_group(root: Path, seconds: float) -> dict[str, float]:
     """Measure one Raft group with one proposal at a time, and then with 256 outstanding.
 
     Bare store commits are timed between the single proposals, for comparison.
     """
-    with cluster(root) as ours:
+    with start_cluster(root) as ours:
         ours.form(["one"], 0)
         ours.settle("one", 1)
         leader = ours.nodes[0]
@@ -144,31 +146,31 @@ def one_group(root: Path, seconds: float) -> dict[str, float]:
             "commit_ms": statistics.median(commit),
             "fsync_ms_p50": statistics.median(single),
             "one_at_a_time_over_commit_ms": statistics.median(single) - statistics.median(commit),
-            "fsync_ops_w256": rate(load),
+            "fsync_ops_w256": compute_rate(load),
             "w256_ms_p50": load["latencies_ms"]["p50"],
             "w256_ms_p99": load["latencies_ms"]["p99"],
             "leader_cpu_us_per_op": 1e6 * load["cpu_s"] / load["operations"],
         }
 
 
-def many_groups(root: Path, seconds: float) -> dict[str, float]:
+def measure_many_groups(root: Path, seconds: float) -> dict[str, float]:
     """Measure 100 groups with evenly spread leaders, and 256 outstanding proposals in each."""
-    with cluster(root) as ours:
+    with start_cluster(root) as ours:
         ours.form_spread("many", GROUPS)
         ours.settle("many", GROUPS)
         answers = ask_all(ours.nodes, "load", prefix="many", window=256, seconds=seconds)
         ours.settle("many", GROUPS)
         terms = ours.nodes[0].ask("leads", prefix="many")["terms"]
         return {
-            "fsync_ops_100_groups": sum(rate(answer) for answer in answers),
+            "fsync_ops_100_groups": sum(compute_rate(answer) for answer in answers),
             "elections_100_groups": terms - GROUPS,
         }
 
 
-def fail_over(root: Path, kills: int) -> dict[str, float]:
+def measure_failover(root: Path, kills: int) -> dict[str, float]:
     """Measure the time from killing the leader until a survivor commits its first entry."""
     took: list[float] = []
-    with cluster(root) as ours:
+    with start_cluster(root) as ours:
         ours.form(["failover"], 0)
         for _ in range(kills):
             leader = ours.settle("failover", 1)
@@ -178,7 +180,7 @@ def fail_over(root: Path, kills: int) -> dict[str, float]:
             for node in survivors:
                 node.tell("await_leadership", name="failover", timeout=FAILOVER_TIMEOUT_S)
             killed_at = ours.nodes[leader].kill()
-            took.append(first_commit(survivors) - killed_at)
+            took.append(wait_for_first_commit(survivors) - killed_at)
             ours.restart(leader)
     took_ms = sorted(1e3 * duration_s for duration_s in took)
     return {
@@ -188,16 +190,17 @@ def fail_over(root: Path, kills: int) -> dict[str, float]:
     }
 
 
-def first_commit(survivors: list[Child]) -> float:
+def wait_for_first_commit(survivors: list[Child]) -> float:
     """Return when the first survivor committed as leader, and tell the other to stop waiting."""
     for node in itertools.cycle(survivors):
         answer = node.poll(0.005)
         if answer is None:
             continue
         if answer["committed_at"] is None:
-            raise SystemExit("no node took over")
+            raise SystemExit("no node became the leader after the kill")
         for other in survivors:
             if other is not node:
+                # The node responds twice: to this request, and to `await_leadership`.
                 other.tell("stand_down")
                 other.answer()
                 other.answer()
@@ -205,22 +208,28 @@ def first_commit(survivors: list[Child]) -> float:
     raise AssertionError
 
 
-def idle(root: Path, seconds: float) -> dict[str, float]:
+def measure_idle(root: Path, seconds: float) -> dict[str, float]:
     """Measure the CPU time and the memory that 1,000 idle groups of three nodes use."""
-    with cluster(root) as ours:
+    with start_cluster(root) as ours:
         before = ask_all(ours.nodes, "usage")
         began = time.monotonic()
         ours.form_spread("idle", IDLE_GROUPS)
         ours.settle("idle", IDLE_GROUPS)
         formed = time.monotonic() - began
         time.sleep(2.0)
-        started, first = time.monotonic(), ask_all(ours.nodes, "usage")
+        started = time.monotonic()
+        first = ask_all(ours.nodes, "usage")
         time.sleep(seconds)
         last = ask_all(ours.nodes, "usage")
         took = time.monotonic() - started
         elections = ours.nodes[0].ask("leads", prefix="idle")["terms"] - IDLE_GROUPS
-    cpu = [100 * (b["cpu_s"] - a["cpu_s"]) / took for a, b in zip(first, last, strict=True)]
-    grown = [b["rss_mb"] - a["rss_mb"] for a, b in zip(before, last, strict=True)]
+    cpu = [
+        100 * (later["cpu_s"] - earlier["cpu_s"]) / took
+        for earlier, later in zip(first, last, strict=True)
+    ]
+    grown = [
+        later["rss_mb"] - earlier["rss_mb"] for earlier, later in zip(before, last, strict=True)
+    ]
     return {
         "idle_1000_cpu_pct": max(cpu),
         "idle_1000_mb": max(grown),
@@ -229,10 +238,10 @@ def idle(root: Path, seconds: float) -> dict[str, float]:
     }
 
 
-def pysyncobj(root: Path, seconds: float, *, synced: bool) -> float:
+def measure_pysyncobj(root: Path, seconds: float, *, synced: bool) -> float:
     """Return PySyncObj's proposals per second, with 256 outstanding on its leader."""
     directory = Path(tempfile.mkdtemp(dir=root))
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(NODES)]
+    addresses = [f"127.0.0.1:{port}" for port in find_free_ports(NODES)]
     nodes = []
     for number in range(NODES):
         home = directory / str(number)
@@ -256,28 +265,28 @@ def pysyncobj(root: Path, seconds: float, *, synced: bool) -> float:
             time.sleep(0.1)
             leading = [node for node in nodes if node.ask("leads")["leads"]]
         time.sleep(SETTLE_S)
-        return rate(leading[0].ask("load", window=256, seconds=seconds))
+        return compute_rate(leading[0].ask("load", window=256, seconds=seconds))
     finally:
         for node in nodes:
             node.kill()
         shutil.rmtree(directory)
 
 
-def planted() -> dict[str, int]:
+def count_planted_bugs() -> dict[str, int]:
     """Run the tests that plant bugs in Raft, and count the bugs and how many were detected."""
-    gate = ROOT / "tests" / "election" / "test_planted_bugs.py"
-    command = [sys.executable, "-m", "pytest", "-q", "--no-header", "-p", "no:cacheprovider", gate]
-    out = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
-    killed = sum(map(int, re.findall(r"(\d+) passed", out)))
-    missed = sum(map(int, re.findall(r"(\d+) failed", out)))
+    tests = ROOT / "tests" / "election" / "test_planted_bugs.py"
+    command = [sys.executable, "-m", "pytest", "-q", "--no-header", "-p", "no:cacheprovider", tests]
+    output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
+    killed = sum(map(int, re.findall(r"(\d+) passed", output)))
+    missed = sum(map(int, re.findall(r"(\d+) failed", output)))
     return {"planted": killed + missed, "planted_killed": killed}
 
 
-def rate(answer: Answer) -> float:
+def compute_rate(answer: Answer) -> float:
     return float(answer["operations"] / answer["seconds"])
 
 
-def free_ports(count: int) -> list[int]:
+def find_free_ports(count: int) -> list[int]:
     """Return `count` ports that are currently free for both TCP and UDP."""
     ports: list[int] = []
     while len(ports) < count:
@@ -292,7 +301,7 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def median(rounds: list[dict[str, float]]) -> dict[str, float]:
+def compute_medians(rounds: list[dict[str, float]]) -> dict[str, float]:
     return {key: statistics.median(figures[key] for figures in rounds) for key in rounds[0]}
 
 
@@ -305,20 +314,20 @@ def compare(root: Path, rounds: int, seconds: float) -> dict[str, Any]:
     unsynced: list[float] = []
     synced: list[float] = []
     for number in range(1, rounds + 1):
-        figures = one_group(root, seconds)
+        figures = measure_one_group(root, seconds)
         if has_peer:
-            unsynced.append(pysyncobj(root, seconds, synced=False))
-            synced.append(pysyncobj(root, seconds, synced=True))
+            unsynced.append(measure_pysyncobj(root, seconds, synced=False))
+            synced.append(measure_pysyncobj(root, seconds, synced=True))
             figures["pysyncobj_unsynced_w256"] = unsynced[-1]
             figures["pysyncobj_synced_w256"] = synced[-1]
-        figures |= many_groups(root, seconds)
+        figures |= measure_many_groups(root, seconds)
         ours.append(figures)
-        print(f"round {number}: {short(figures)}", flush=True)
+        print(f"round {number}: {round_figures(figures)}", flush=True)
     result: dict[str, Any] = {"pysyncobj_unsynced_w256": None, "pysyncobj_synced_w256": None}
-    return result | median(ours)
+    return result | compute_medians(ours)
 
 
-def short(figures: dict[str, Any]) -> dict[str, Any]:
+def round_figures(figures: dict[str, Any]) -> dict[str, Any]:
     return {
         key: round(value, 2) if isinstance(value, float) else value
         for key, value in figures.items()
@@ -329,24 +338,33 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3.0)
-    parser.add_argument("--kills", type=int, default=20)
-    parser.add_argument("--idle", type=float, default=15.0)
-    parser.add_argument("--planted", action=argparse.BooleanOptionalAction, default=True)
+    parser.add_argument("--rounds", type=int, default=3, help="repetitions of the throughput runs")
+    parser.add_argument(
+        "--seconds", type=float, default=3.0, help="duration of each throughput run"
+    )
+    parser.add_argument("--kills", type=int, default=20, help="failovers to measure; 0 skips them")
+    parser.add_argument(
+        "--idle", type=float, default=15.0, help="seconds to measure idle groups; 0 skips them"
+    )
+    parser.add_argument(
+        "--planted",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="also run the tests that plant bugs in Raft",
+    )
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="raft-bench-") as name:
         root = Path(name)
         figures = compare(root, arguments.rounds, arguments.seconds)
         if arguments.kills:
-            took = fail_over(root, arguments.kills)
+            took = measure_failover(root, arguments.kills)
             figures |= took
-            print(f"fail-over: {short(took)}", flush=True)
+            print(f"fail-over: {round_figures(took)}", flush=True)
         if arguments.idle:
-            figures |= idle(root, arguments.idle)
+            figures |= measure_idle(root, arguments.idle)
     if arguments.planted:
-        figures |= planted()
-    print(json.dumps(short(figures)))
+        figures |= count_planted_bugs()
+    print(json.dumps(round_figures(figures)))
 
 
 if __name__ == "__main__":

@@ -1,9 +1,10 @@
-"""MB/s per core of the record loop: the seed word count, map and reduce, without a cluster.
+"""Measures the record loop's MB/s per core, with the README's word count and without a cluster.
 
     python benchmarks/record_loop.py [--megabytes 20] [--maps 4] [--partitions 4] [FILE...]
 
-Without files it reads the sources of this interpreter. It drives the worker's own Service, as a
-node does; CPU seconds are those of this process. The last line is one JSON object.
+Without files, the input is the source of this interpreter's standard library. The benchmark calls
+the worker's `Service` as a node does, and measures the CPU time of this process. The last line of
+output is a JSON object.
 """
 
 from __future__ import annotations
@@ -40,12 +41,12 @@ from peerdisco.worker.service import Service
 MEMORY_BYTES_MAX = 256 << 20
 
 
-def map(line, params):  # type: ignore[no-untyped-def]  # noqa: A001 - the seed program, as users write it
+def map(line, params):  # type: ignore[no-untyped-def]  # noqa: A001 - the README's program, as users write it
     for word in line.split():
         yield word, 1
 
 
-def reduce(iter, params):  # type: ignore[no-untyped-def]  # noqa: A002 - the seed program, as users write it
+def reduce(iter, params):  # type: ignore[no-untyped-def]  # noqa: A002 - the README's program, as users write it
     from peerdisco.util import kvgroup
 
     for word, counts in kvgroup(sorted(iter)):
@@ -53,6 +54,7 @@ def reduce(iter, params):  # type: ignore[no-untyped-def]  # noqa: A002 - the se
 
 
 def gather_text(files: list[str], size: int) -> bytes:
+    """Concatenate the files, repeatedly if necessary, until there are `size` bytes or more."""
     sources = [Path(name) for name in files]
     if not sources:
         sources = sorted(Path(sysconfig.get_paths()["stdlib"]).rglob("*.py"))
@@ -65,7 +67,8 @@ def gather_text(files: list[str], size: int) -> bytes:
     return bytes(text)
 
 
-def cut(text: bytes, parts: int) -> list[bytes]:
+def split_at_lines(text: bytes, parts: int) -> list[bytes]:
+    """Split the text at line ends into `parts` pieces of about equal size."""
     pieces = []
     start = 0
     for number in range(1, parts + 1):
@@ -84,34 +87,54 @@ def run(service: Service, task: RunTask) -> Finished:
     return response.outcome
 
 
-def task(stage: str, number: int, inputs: list[LocalInput], partitions: int) -> RunTask:
+def build_task(stage: str, number: int, inputs: list[LocalInput], partitions: int) -> RunTask:
     final = stage == "reduce"
     assignment = Assignment(
-        "bench", "pack", 0, stage, number, number, number, (), partitions, final, indexed=not final
+        job="bench",
+        pack="pack",
+        stage=0,
+        stage_name=stage,
+        task=number,
+        attempt=number,
+        label=number,
+        inputs=(),
+        partitions=partitions,
+        final=final,
+        indexed=not final,
     )
     return RunTask(assignment, "pack", tuple(inputs), f"{stage}-{number}", MEMORY_BYTES_MAX)
 
 
-def reduce_task(label: int, outputs: list[tuple[int, IndexEntry]], partitions: int) -> RunTask:
+def build_reduce_task(
+    label: int, outputs: list[tuple[int, IndexEntry]], partitions: int
+) -> RunTask:
     """Build a reduce task as a node would that stores all map outputs locally.
 
     `outputs` pairs each map task's number with the index entry of its output.
     """
-    inputs, streams = [], []
+    inputs = []
+    streams = []
     for stream, (number, entry) in enumerate(outputs, 1):
         path = f"map-{number}/{DATA}"
         streams.append(Stream(stream, entry.size, (Extent(path, entry.offset, entry.size),)))
         local = LocalInput(path, InputKind.RECORDS, f"output-{stream}", size=entry.size)
         inputs.append(replace(local, stream=stream, checksum=entry.checksum))
-    return replace(task("reduce", label, inputs, partitions), streams=tuple(streams))
+    return replace(build_task("reduce", label, inputs, partitions), streams=tuple(streams))
 
 
 def measure(root: Path, text: bytes, maps: int, partitions: int) -> dict[str, float]:
     stages = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
-    spec = JobSpec("bench", "bench", stages, (), partitions, jobpack.PYTHON)
+    spec = JobSpec(
+        name="bench",
+        owner="bench",
+        stages=stages,
+        inputs=(),
+        partitions=partitions,
+        python=jobpack.PYTHON,
+    )
     (root / "pack").write_bytes(jobpack.build(spec, {"map": map, "reduce": reduce}))
     inputs = []
-    for number, piece in enumerate(cut(text, maps)):
+    for number, piece in enumerate(split_at_lines(text, maps)):
         (root / f"input-{number}").write_bytes(piece)
         inputs.append(LocalInput(f"file:{number}", InputKind.LINES, f"input-{number}"))
     service = Service(LocalFiles(root))
@@ -120,7 +143,7 @@ def measure(root: Path, text: bytes, maps: int, partitions: int) -> dict[str, fl
     by_label: dict[int, list[tuple[int, IndexEntry]]] = {}
     shuffled = 0
     for number, local in enumerate(inputs):
-        run(service, task("map", number, [local], partitions))
+        run(service, build_task("map", number, [local], partitions))
         index = (root / f"map-{number}" / INDEX).read_bytes()
         for position in range(count_of(index)):
             entry = entry_at(index, position)
@@ -129,7 +152,7 @@ def measure(root: Path, text: bytes, maps: int, partitions: int) -> dict[str, fl
     mapped = time.process_time()
     results: list[Output] = []
     for label in sorted(by_label):
-        results += run(service, reduce_task(label, by_label[label], partitions)).outputs
+        results += run(service, build_reduce_task(label, by_label[label], partitions)).outputs
     end = time.process_time()
 
     counts: dict[str, int] = {}
@@ -147,12 +170,14 @@ def measure(root: Path, text: bytes, maps: int, partitions: int) -> dict[str, fl
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("files", nargs="*")
-    parser.add_argument("--megabytes", type=int, default=20)
-    parser.add_argument("--maps", type=int, default=4)
-    parser.add_argument("--partitions", type=int, default=4)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("files", nargs="*", help="text files, which are repeated as needed")
+    parser.add_argument("--megabytes", type=int, default=20, help="size of the input")
+    parser.add_argument("--maps", type=int, default=4, help="number of map tasks")
+    parser.add_argument("--partitions", type=int, default=4, help="number of reduce tasks")
+    parser.add_argument("--rounds", type=int, default=3, help="repetitions; the best is reported")
     arguments = parser.parse_args()
     text = gather_text(arguments.files, arguments.megabytes * 1_000_000)
     rounds = []

@@ -1,11 +1,11 @@
-"""How far peerdisco scales, and what small work costs.
+"""Measures how far peerdisco scales, and the fixed costs of small jobs and tasks.
 
     make bench NAME=scale                               all parts
-    make bench NAME=scale ARGS="--only big_job,..."     some of them
+    make bench NAME=scale ARGS="--only big_job,..."     selected parts
 
-A part is a file in `scale_parts/`: its function `measure` takes nothing and returns its keys with
-their figures. Each part runs in its own process, alone on the machine. The last line is one
-JSON object with all keys. `reference_s` shows how fast the machine was before and after.
+Each part is a file in `scale_parts/`, whose function `measure` takes no arguments and returns a
+dictionary of figures. The parts run one at a time, each in its own process. The last line of output
+is a JSON object with all figures. `reference_s` shows the machine's speed before and after.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def main() -> None:
     parts = parser.parse_args().only.split(",")
     unknown = [part for part in parts if part not in PARTS]
     if unknown:
-        sys.exit(f"no such part: {', '.join(unknown)}; there are {', '.join(PARTS)}")
+        sys.exit(f"unknown part: {', '.join(unknown)}; choose from {', '.join(PARTS)}")
     before = print_machine()
     figures: dict[str, object] = {}
     for part in parts:

@@ -1,12 +1,12 @@
-"""The simulator in figures: speed, seeds, planted bugs, determinism.
+"""Measures the simulator's speed and determinism, and how soon it finds planted bugs.
 
-    make bench NAME=simulate                       all of it (about half an hour on two cores)
-    make bench NAME=simulate ARGS="--quick"        a few seeds, two of the planted bugs
+    make bench NAME=simulate                       everything, about half an hour on two cores
+    make bench NAME=simulate ARGS="--quick"        a few seeds, and two of the planted bugs
 
-Speeds are per CPU-second of one core, because machines are noisy; a busy neighbour can still halve
-them through the shared caches. So the load is printed too, with the time of a fixed Python workload
-before and after (`reference_s`). Every line says what was measured; the last one is one JSON
-object.
+Speeds are given per CPU second of one core, because wall times are noisy. Other programs can still
+halve a speed, through the processor's shared caches. The figures therefore include the machine's
+load, and the time of a fixed Python workload before and after (`reference_s`). Each measurement
+prints a line, and the last line of output is a JSON object.
 """
 
 from __future__ import annotations
@@ -30,9 +30,12 @@ from peerdisco_sim.scenarios import swim
 from peerdisco_sim.streams import stream
 from peerdisco_sim.world.world import World
 
-NODES, DURATION_S, FAULTS_PER_S = 5, 60.0, 1.0
+NODES = 5
+DURATION_S = 60.0
+FAULTS_PER_S = 1.0
 SPEED_SEEDS = 10
-SWIM_NODES, SWIM_S = 1000, 30.0
+SWIM_NODES = 1000
+SWIM_S = 30.0
 CAMPAIGN_SEEDS = 200
 
 
@@ -41,7 +44,7 @@ def measure_speed(seeds: int) -> dict[str, object]:
 
     Each has five nodes, a job workload, all checkers and about one fault per second.
     """
-    results = list(run_all(map(_speed_job, range(1, seeds + 1)), processes=1))
+    results = list(run_all(map(_plan_speed_run, range(1, seeds + 1)), processes=1))
     for result in results:
         print("speed,", result.text(), flush=True)
     virtual_s = sum(run.virtual_s for run in results)
@@ -53,7 +56,7 @@ def measure_speed(seeds: int) -> dict[str, object]:
     }
 
 
-def _speed_job(seed: int) -> Run:
+def _plan_speed_run(seed: int) -> Run:
     schedule = Schedule(
         seed=seed,
         nodes=NODES,
@@ -68,7 +71,8 @@ def measure_swim(seconds: float) -> dict[str, object]:
     """Measure how fast the simulator runs gossip among 1,000 settled nodes, with 1 % loss."""
     with World(1) as world:
         swim.boot(Arena(world, Schedule(nodes=SWIM_NODES)))
-        datagrams, began = world.network.traffic.datagrams_sent, time.process_time()
+        datagrams = world.network.traffic.datagrams_sent
+        began = time.process_time()
         world.run_for(seconds)
         cpu_s = time.process_time() - began
         datagrams = world.network.traffic.datagrams_sent - datagrams
@@ -124,13 +128,18 @@ def measure_planted(bugs: int) -> dict[str, object]:
 
 
 def main() -> None:
-    """Measure and print."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seeds", type=int, default=CAMPAIGN_SEEDS, help="of the campaign")
-    parser.add_argument("--quick", action="store_true", help="little of everything")
+    """Measure and print the results."""
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--seeds", type=int, default=CAMPAIGN_SEEDS, help="number of seeds in the campaign"
+    )
+    parser.add_argument("--quick", action="store_true", help="run a short version of each part")
     options = parser.parse_args()
     quick = options.quick
-    load, before = round(os.getloadavg()[0], 2), reference_s()
+    load = round(os.getloadavg()[0], 2)
+    before = reference_s()
     figures: dict[str, object] = {"load_before": load}
     figures |= measure_speed(3 if quick else SPEED_SEEDS)
     figures |= measure_swim(10.0 if quick else SWIM_S)

@@ -1,11 +1,12 @@
-"""Whether anything grows with the number of jobs that a cluster has ever run.
+"""Checks whether a node's memory, disk or CPU usage grows with the number of jobs it has run.
 
     make bench NAME=soak                      20,000 small jobs, maps and queries
-    make bench NAME=soak ARGS="--jobs 2000"   fewer: caches are then still filling
+    make bench NAME=soak ARGS="--jobs 2000"   a shorter run, which ends before the caches are full
 
-Three nodes keep the newest jobs only, and their timers are seconds instead of days. A line is
-fitted to the second half of the run. Then a thousand jobs are purged at once. CPU time is that of
-the daemons and all that they start. The last line is one JSON object.
+The three nodes keep only the newest jobs, and their timers are set to seconds instead of days. The
+growth per job is the slope of a line that is fitted to the second half of the run. Afterwards, a
+thousand jobs are purged at once. The CPU time covers the daemons and all processes that they start.
+The last line of output is a JSON object.
 """
 
 from __future__ import annotations
@@ -48,10 +49,11 @@ SETTINGS = {
 }
 KEPT_JOBS = 100
 SAMPLES = 100
-ENDS = 10
+SECTIONS = 10
 """The run is split into this many parts. The first (after a warm-up) is compared with the last."""
 CLIENTS = 6
-MAP_EVERY, QUERY_EVERY = 10, 100
+MAP_EVERY = 10
+QUERY_EVERY = 100
 
 
 class Sample(NamedTuple):
@@ -64,7 +66,7 @@ class Sample(NamedTuple):
     disk_bytes: list[int]
 
 
-def small_job(peers: str, number: int) -> None:
+def run_small_job(peers: str, number: int) -> None:
     job = Job("soak", peer=peers).run(
         input=[f"raw://one two {number}"],
         map=lambda line, params: [(word, 1) for word in line.split()],
@@ -72,11 +74,11 @@ def small_job(peers: str, number: int) -> None:
     assert (str(number), 1) in list(result_iterator(job.wait(show=False)))
 
 
-def small_map(peers: str, number: int) -> None:
+def run_small_map(peers: str, number: int) -> None:
     assert list(peerdisco.map(abs, [-number, 1], peer=peers, show=False)) == [number, 1]
 
 
-def small_query(peers: str, number: int) -> None:
+def run_small_query(peers: str, number: int) -> None:
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "rows.csv")
         path.write_text(f"n\n{number}\n0\n")
@@ -84,11 +86,14 @@ def small_query(peers: str, number: int) -> None:
     assert len(list(rows)) == 1
 
 
-def mixed(peers: str, number: int) -> None:
+def run_mixed(peers: str, number: int) -> None:
+    """Run a small job, or occasionally a map or a query, depending on `number`."""
     if number % QUERY_EVERY == 1:
-        small_query(peers, number)
+        run_small_query(peers, number)
+    elif number % MAP_EVERY == 0:
+        run_small_map(peers, number)
     else:
-        (small_job if number % MAP_EVERY else small_map)(peers, number)
+        run_small_job(peers, number)
 
 
 def run(work: Callable[[str, int], None], nodes: Sequence[DaemonProcess], numbers: range) -> None:
@@ -101,14 +106,14 @@ def cpu_s(nodes: Sequence[DaemonProcess]) -> float:
     return sum(tree_cpu_s(node.pid) for node in nodes)
 
 
-def memory_bytes(process: int) -> int:
+def read_memory_bytes(process: int) -> int:
     with suppress(OSError):
         if match := re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{process}/status").read_text()):
             return 1024 * int(match[1])
     return 0
 
 
-def disk_bytes(root: Path) -> int:
+def read_disk_bytes(root: Path) -> int:
     """Return the total size of a node's files.
 
     A SQLite store counts by its pages. Its write-ahead log is ignored, since it is a bounded
@@ -127,40 +132,47 @@ def disk_bytes(root: Path) -> int:
     return total
 
 
-def sample(nodes: Sequence[DaemonProcess], jobs: int) -> Sample:
+def take_sample(nodes: Sequence[DaemonProcess], jobs: int) -> Sample:
+    """Record the nodes' usage, and the time of a fixed workload to show the machine's speed."""
     began = time.process_time()
     sum(range(1_000_000))
     speed_s = time.process_time() - began
-    memory = [memory_bytes(node.pid) for node in nodes]
-    return Sample(jobs, cpu_s(nodes), speed_s, memory, [disk_bytes(node.root) for node in nodes])
+    memory = [read_memory_bytes(node.pid) for node in nodes]
+    return Sample(
+        jobs, cpu_s(nodes), speed_s, memory, [read_disk_bytes(node.root) for node in nodes]
+    )
 
 
-def soak(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -> dict[str, object]:
+def measure_growth(
+    nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int
+) -> dict[str, object]:
+    """Run the jobs, and return how the nodes' costs grow with the number of jobs."""
     cluster.set_retention(max_jobs=KEPT_JOBS)
     step = max(1, jobs // SAMPLES)
     samples = []
     for first in range(1, jobs + 1, step):
-        run(mixed, nodes, range(first, first + step))
-        samples.append(sample(nodes, first + step - 1))
+        run(run_mixed, nodes, range(first, first + step))
+        samples.append(take_sample(nodes, first + step - 1))
         print(samples[-1], file=sys.stderr, flush=True)
     half = samples[(len(samples) - 1) // 2 :]
-    part = max(1, len(samples) // ENDS)
-    early, late = samples[part // 2 :][: part + 1], samples[-part - 1 :]
+    part = max(1, len(samples) // SECTIONS)
+    early = samples[part // 2 :][: part + 1]
+    late = samples[-part - 1 :]
 
     def slope(values: Callable[[Sample], list[int]]) -> int:
         by_node = zip(*map(values, half), strict=True)
         counts = [point.jobs for point in half]
         return round(max(statistics.linear_regression(counts, series).slope for series in by_node))
 
-    def job_ms(some: Sequence[Sample]) -> float:
-        return 1000 * (some[-1].cpu_s - some[0].cpu_s) / (some[-1].jobs - some[0].jobs)
+    def job_ms(points: Sequence[Sample]) -> float:
+        return 1000 * (points[-1].cpu_s - points[0].cpu_s) / (points[-1].jobs - points[0].jobs)
 
-    def speed_s(some: Sequence[Sample]) -> float:
-        return statistics.median(point.reference_s for point in some)
+    def speed_s(points: Sequence[Sample]) -> float:
+        return statistics.median(point.reference_s for point in points)
 
     return {
-        "memory_bytes_per_job": slope(lambda one: one.memory_bytes),
-        "disk_bytes_per_job": slope(lambda one: one.disk_bytes),
+        "memory_bytes_per_job": slope(lambda point: point.memory_bytes),
+        "disk_bytes_per_job": slope(lambda point: point.disk_bytes),
         "late_x_early": round(job_ms(late) / max(job_ms(early), 1e-3), 2),
         "reference_late_x_early": round(speed_s(late) / speed_s(early), 2),
         "job_cpu_ms": round(job_ms(half), 1),
@@ -169,29 +181,31 @@ def soak(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -> dict[st
     }
 
 
-def purge(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -> dict[str, object]:
+def measure_purge(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -> dict[str, object]:
     """Select all jobs and purge them, as `peerdisco job purge PATTERN` does."""
     cluster.set_retention()
-    run(mixed, nodes, range(1, jobs + 1))
-    unlisted = cpu_s(nodes)
+    run(run_mixed, nodes, range(1, jobs + 1))
+    before_listing = cpu_s(nodes)
     names = [job.name for job in find_jobs(cluster, with_sizes=False).jobs]
     assert not cluster.needed_jobs(names)
-    before, began = cpu_s(nodes), time.monotonic()
+    before = cpu_s(nodes)
+    began = time.monotonic()
     cluster.purge_all(names)
     purged = len(names)
     return {
         "purge_cpu_ms": round(1000 * (cpu_s(nodes) - before) / purged, 2),
         "purge_ms": round(1000 * (time.monotonic() - began) / purged, 2),
-        "selection_cpu_ms": round(1000 * (before - unlisted) / purged, 2),
+        "selection_cpu_ms": round(1000 * (before - before_listing) / purged, 2),
         "purged": purged,
         "upload_tags_left": len(cluster.tags(prefix=INPUT_TAG).names),
     }
 
 
-def rest(nodes: Sequence[DaemonProcess], idle_s: float) -> dict[str, object]:
+def measure_idle(nodes: Sequence[DaemonProcess], idle_s: float) -> dict[str, object]:
+    """Stay idle for `idle_s`, and return the size of the write-ahead logs and of the workers."""
     time.sleep(idle_s)
     logs = max(sum(path.stat().st_size for path in node.root.rglob("*-wal")) for node in nodes)
-    workers = max(sum(map(memory_bytes, descendants(node.pid))) for node in nodes)
+    workers = max(sum(map(read_memory_bytes, descendants(node.pid))) for node in nodes)
     return {"idle_logs_mb": round(logs / 1e6, 1), "idle_workers_mb": round(workers / 1e6, 1)}
 
 
@@ -200,18 +214,24 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--jobs", type=int, default=usually(20_000, trial=3))
-    parser.add_argument("--purged", type=int, default=usually(1000, trial=1), help="at once")
-    parser.add_argument("--idle", type=float, default=usually(330, trial=0), help="seconds at last")
+    parser.add_argument(
+        "--jobs", type=int, default=usually(20_000, trial=3), help="number of jobs to run"
+    )
+    parser.add_argument(
+        "--purged", type=int, default=usually(1000, trial=1), help="number of jobs to purge at once"
+    )
+    parser.add_argument(
+        "--idle", type=float, default=usually(330, trial=0), help="seconds to stay idle at the end"
+    )
     options = parser.parse_args()
     before = print_machine()
-    settings = [part for name, to in SETTINGS.items() for part in ("--set", f"{name}={to}")]
+    settings = [part for name, value in SETTINGS.items() for part in ("--set", f"{name}={value}")]
     with peerdisco_cluster("--slots", "2", *settings) as nodes:
         cluster = Job("soak", peer=nodes[0].http).cluster
-        figures = soak(nodes, cluster, options.jobs)
+        figures = measure_growth(nodes, cluster, options.jobs)
         print(json.dumps(figures), flush=True)
-        figures |= purge(nodes, cluster, options.purged)
-        figures |= rest(nodes, options.idle)
+        figures |= measure_purge(nodes, cluster, options.purged)
+        figures |= measure_idle(nodes, options.idle)
     print(json.dumps({"jobs": options.jobs, **figures, "reference_s": [before, reference_s()]}))
 
 

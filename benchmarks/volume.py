@@ -1,28 +1,34 @@
-"""How costs grow with bytes and with maps times partitions, beside polars, Dask, Spark and Ray.
+"""Measures how costs grow with data volume and shuffle width, against polars, Dask, Spark and Ray.
 
-    make bench NAME=volume                            all of it; needs 50 GB of disk
-    make bench NAME=volume ARGS="--size 0.01"         a quick look
+    make bench NAME=volume                            everything; needs 50 GB of disk
+    make bench NAME=volume ARGS="--size 0.01"         a quick run
     make bench NAME=volume ARGS="--only table --peers polars"
 
-    wide    1,000 maps that each write one record to 1,000 partitions; also on Spark
-    sort    0.5 GB and 5 GB of lines, in total order, written as Parquet by the tasks
-    save    3 GB of these lines as results, which the client saves to one Parquet file
-    words   the README's program with automatic partitions, over 5 GB
-    table   180 million rows of Parquet grouped by 60 million keys, and written; also on all peers
-    feed    the large sort and the group-by, from storing the input to a tag; also on release 0.3.0
-    sim     80,000 maps and 20,000 reduces on 200 simulated machines, one of which is killed
+    wide    1,000 map tasks each write one record to each of 1,000 partitions. Also run on Spark.
+    sort    0.5 GB and 5 GB of lines are sorted in total order, and the tasks write Parquet.
+    save    The client saves 3 GB of these lines from a job's results to one Parquet file.
+    words   The README's word count runs over 5 GB, with automatic partitions.
+    table   180 million Parquet rows are grouped by 60 million keys and written. Also run on all
+            other systems.
+    feed    The large sort and the group-by, from storing the input to writing a tag. Also run on
+            release 0.3.0.
+    sim     80,000 map tasks and 20,000 reduce tasks run on 200 simulated machines, one of which is
+            killed.
 
-Every system runs in its own process, one at a time; peerdisco has three daemons of one slot. CPU
-seconds are those of all processes of a system, and memory is the peak of the largest process of a
-kind. Disk is the most that a work adds to the file system, so run nothing else meanwhile. Storing
-the inputs is a work of its own. Results are checked afterwards, against the generated inputs.
+The systems run one at a time, each in its own process. peerdisco has three daemons with one slot
+each. CPU time covers all processes of a system. Memory is the peak of the largest process in each
+role. Disk usage is the largest growth of the whole file system during a workload, so run nothing
+else at the same time. Storing the inputs is measured as a separate workload. Results are checked
+afterwards against the generated inputs.
 
-The last line is one JSON object: the figures that have aims, null where nothing was measured, and
-under `works` what each work used. They keep their names at any `--size`. If a part fails on
-peerdisco, the others still run, and the exit status is 1.
+The last line of output is a JSON object. It has the figures that have targets, with null for what
+was not measured, and under `works` the resource usage of each workload. The names of the figures do
+not change with `--size`. If a part fails on peerdisco, the other parts still run, and the exit
+status is 1.
 
-Peers are those of `jobs.py`. One that fails or exceeds `--limit` loses its figure. One that has
-used far more than the best so far is stopped, and has `cpu_s_more_than`.
+The other systems are installed as `jobs.py` describes. A system that fails or exceeds `--limit` has
+no figure. A system that uses far more CPU time than the best so far is stopped, and is reported
+with `cpu_s_more_than`.
 """
 
 from __future__ import annotations
@@ -36,13 +42,13 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from common_parts import peers
-from common_parts.options import comparison_parser
+from common_parts.options import build_comparison_parser
 from common_parts.reference import print_machine, reference_s
 from common_parts.system import SystemFailed
 
 LIBRARIES = ("fsspec", "numpy", "pyarrow")
 if not all(map(find_spec, LIBRARIES)):
-    sys.exit(f"this needs libraries: .venv/bin/python -m pip install {' '.join(LIBRARIES)}")
+    sys.exit(f"Libraries are missing. Run: .venv/bin/python -m pip install {' '.join(LIBRARIES)}")
 
 from volume_parts import feed, lines, simulated, table, wide, words  # noqa: E402
 from volume_parts.run import Figures, Run  # noqa: E402
@@ -70,7 +76,7 @@ WORK_S_MAX = 900.0
 
 def main() -> None:
     """Measure and print the results."""
-    options = comparison_parser(__doc__, PARTS, PEERS, WORK_S_MAX).parse_args()
+    options = build_comparison_parser(__doc__, PARTS, PEERS, WORK_S_MAX).parse_args()
     before = print_machine()
     others = peers.available(options.peers)
     figures: Figures = {key: None for _, keys in PARTS.values() for key in keys}
@@ -78,7 +84,14 @@ def main() -> None:
     status = 0
     for measure in dict.fromkeys(PARTS[part][0] for part in options.only):
         with TemporaryDirectory(prefix="peerdisco-bench-") as directory:
-            run = Run(Path(directory), options.only, others, options.size, options.limit, works)
+            run = Run(
+                Path(directory),
+                options.only,
+                others,
+                size=options.size,
+                limit_s=options.limit,
+                works=works,
+            )
             try:
                 figures |= measure(run)
             except SystemFailed as error:

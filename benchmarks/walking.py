@@ -1,10 +1,10 @@
-"""The first milestone in figures: the demo again and again, cold start, warm latency, idle cost.
+"""Measures the basics: the demo's failover, a cold start, a warm job's latency and the idle cost.
 
-    make bench NAME=walking              all of it (the demo 20 times)
+    make bench NAME=walking              everything, with 20 runs of the demo
     make bench NAME=walking ARGS="--demos 3"
 
-Every line says what was measured; the last one is one JSON object. Wall times depend on what else
-the machine does: repeat before you rely on one.
+Each measurement prints a line, and the last line of output is a JSON object. Wall times depend on
+what else runs on the machine, so repeat a measurement before you rely on it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 
 def measure_demos(runs: int) -> dict[str, object]:
     """Run the demo repeatedly, on the same text."""
-    reports, seconds = [], []
+    reports = []
+    seconds = []
     for number in range(runs):
         began = time.monotonic()
         report = run_demo([], echo=lambda line: None)
@@ -58,16 +59,18 @@ def measure_demos(runs: int) -> dict[str, object]:
 
 def measure_cold_start() -> dict[str, object]:
     """Time the example word count on an embedded node, from process start to exit."""
-    environment = {k: v for k, v in os.environ.items() if not k.startswith("PEERDISCO")}
+    environment = {
+        name: value for name, value in os.environ.items() if not name.startswith("PEERDISCO")
+    }
     seconds = []
     for _ in range(COLD_RUNS):
         began = time.monotonic()
-        answer = subprocess.run(
+        process = subprocess.run(
             [sys.executable, str(EXAMPLE)], env=environment, capture_output=True, check=True
         )
         seconds.append(time.monotonic() - began)
-        assert b"yield 2" in answer.stdout, answer.stdout
-    print("cold start of the seed program: " + ", ".join(f"{s:.2f} s" for s in seconds))
+        assert b"yield 2" in process.stdout, process.stdout
+    print("cold start of the word count: " + ", ".join(f"{took:.2f} s" for took in seconds))
     return {"seed_cold_s": round(statistics.median(seconds), 3)}
 
 
@@ -76,18 +79,20 @@ def measure_three_nodes() -> dict[str, object]:
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         with daemons(Path(directory), 3) as nodes:
             peers = ",".join(node.http for node in nodes)
-            latencies = _trivial_jobs(peers)
+            latencies = _time_trivial_jobs(peers)
             time.sleep(IDLE_SETTLE_S)
-            rss = max(_resident_mb(node.pid) for node in nodes)
-            before = [_cpu_s(node.pid) for node in nodes]
+            rss = max(_read_resident_mb(node.pid) for node in nodes)
+            before = [_read_cpu_s(node.pid) for node in nodes]
             time.sleep(IDLE_WINDOW_S)
-            used = [_cpu_s(node.pid) - b for node, b in zip(nodes, before, strict=True)]
+            used = [
+                _read_cpu_s(node.pid) - earlier for node, earlier in zip(nodes, before, strict=True)
+            ]
     cpu = max(used) / IDLE_WINDOW_S * 100
     print(f"idle: {rss:.1f} MB resident, {cpu:.2f} % of a core (the worst of three nodes)")
     return {**latencies, "idle_rss_mb": round(rss, 1), "idle_cpu_pct": round(cpu, 2)}
 
 
-def _trivial_jobs(peers: str) -> dict[str, object]:
+def _time_trivial_jobs(peers: str) -> dict[str, object]:
     seconds = []
     for number in range(WARM_UP_JOBS + WARM_JOBS):
         began = time.monotonic()
@@ -107,19 +112,21 @@ def _trivial_jobs(peers: str) -> dict[str, object]:
     }
 
 
-def _resident_mb(pid: int) -> float:
+def _read_resident_mb(pid: int) -> float:
     """Return the resident memory of a daemon in MB, excluding its worker processes."""
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
-def _cpu_s(pid: int) -> float:
+def _read_cpu_s(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / CLOCK_TICKS
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--demos", type=int, default=20, help="how often to run the demo")
     options = parser.parse_args()
     figures = {**measure_cold_start(), **measure_three_nodes(), **measure_demos(options.demos)}

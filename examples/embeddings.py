@@ -38,7 +38,8 @@ class Embedder:
         from tokenizers import Tokenizer, Truncation
 
         tokenizer = Tokenizer.from_file(hf_hub_download(model, "tokenizer.json"))
-        tokenizer.padding, tokenizer.truncation = None, Truncation(max_length=TOKENS_MAX)
+        tokenizer.padding = None
+        tokenizer.truncation = Truncation(max_length=TOKENS_MAX)
         self.tokenizer = tokenizer.compile()
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = 1  # a task has one slot

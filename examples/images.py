@@ -23,13 +23,13 @@ COPIES = {"original": (128, 1.0), "small": (32, 1.0), "dark": (64, 0.6)}
 
 def make_photos(folder: Path, scenes: int) -> None:
     """Generate random scenes of light and dark cells, and write three photos of each scene."""
-    chance = random.Random(8)
+    rng = random.Random(8)
     for scene in range(scenes):
-        grid = chance.sample([50, 200] * (GRID * GRID // 2), GRID * GRID)
+        grid = rng.sample([50, 200] * (GRID * GRID // 2), GRID * GRID)
         for name, (size, light) in COPIES.items():
             rows = (grid[y * GRID // size * GRID :][:GRID] for y in range(size))
             pixels = bytes(
-                int(row[x * GRID // size] * light + chance.uniform(-20, 20))
+                int(row[x * GRID // size] * light + rng.uniform(-20, 20))
                 for row in rows
                 for x in range(size)
             )
@@ -42,16 +42,16 @@ def fingerprint(photo: tuple[str, bytes], params: Any) -> Iterator[tuple[str, st
     header, _, pixels = content.partition(b"\n")
     size = int(header.split()[1])
     brightness = [0] * (GRID * GRID)
-    for place, pixel in enumerate(pixels):
-        y, x = divmod(place, size)
+    for position, pixel in enumerate(pixels):
+        y, x = divmod(position, size)
         brightness[y * GRID // size * GRID + x * GRID // size] += pixel
     average = sum(brightness) / len(brightness)
     yield "".join(".#"[cell > average] for cell in brightness), Path(name).name
 
 
-def alike(records: Iterable[Any], params: Any) -> Iterator[tuple[str, list[str]]]:
-    for print_, names in kvgroup(records):
-        yield print_, sorted(names)
+def group_duplicates(records: Iterable[Any], params: Any) -> Iterator[tuple[str, list[str]]]:
+    for pattern, names in kvgroup(records):
+        yield pattern, sorted(names)
 
 
 if __name__ == "__main__":
@@ -61,8 +61,8 @@ if __name__ == "__main__":
             input=sorted(Path(folder).iterdir()),
             map_reader=file_reader,
             map=fingerprint,
-            reduce=alike,
+            reduce=group_duplicates,
             sort=True,
         )
-        for print_, names in job.result():
-            print(print_, *names)
+        for pattern, names in job.result():
+            print(pattern, *names)

@@ -31,8 +31,10 @@ if __name__ == "__main__":
     with TemporaryDirectory() as folder:
         orders = Path(folder) / "orders.csv"
         make_orders(orders, 10_000)
-        customers = from_items({"customer": k, "country": v} for k, v in COUNTRIES.items())
-        prices = from_items({"product": k, "price": v} for k, v in PRICES.items())
+        customers = from_items(
+            {"customer": name, "country": country} for name, country in COUNTRIES.items()
+        )
+        prices = from_items({"product": name, "price": price} for name, price in PRICES.items())
         bought = read(orders).join(customers, on="customer").join(prices, on="product")
         totals = bought.group_by("country", "product").agg(total="sum(pieces * price)")
         sales = {(row["country"], row["product"]): row["total"] for row in totals.collect()}

@@ -31,28 +31,28 @@ def make_guide(path: Path) -> None:
             guide.write(f"{city}: This city has {first}, {second} and {third}.\n")
 
 
-def words_of(text: str) -> list[str]:
+def split_words(text: str) -> list[str]:
     return [word.strip(".,:;!?") for word in text.lower().split()]
 
 
-def post(line: str, params: Any) -> Iterator[tuple[str, tuple[str, int]]]:
+def count_words(line: str, params: Any) -> Iterator[tuple[str, tuple[str, int]]]:
     city, _, text = line.partition(":")
-    for word, count in Counter(words_of(text)).items():
+    for word, count in Counter(split_words(text)).items():
         yield word, (city, count)
 
 
-def index(records: Iterable[Any], params: Any) -> Iterator[tuple[str, dict[str, int]]]:
-    for word, places in kvgroup(records):
-        yield word, dict(places)
+def build_postings(records: Iterable[Any], params: Any) -> Iterator[tuple[str, dict[str, int]]]:
+    for word, occurrences in kvgroup(records):
+        yield word, dict(occurrences)
 
 
 def search(index: Index, query: str) -> list[str]:
     """Return the cities whose descriptions contain any word of the query, best match first."""
     scores = Counter[str]()
-    for word in words_of(query):
-        places = index.get(word, {})
-        for city, count in places.items():
-            scores[city] += count * log(len(CITIES) / len(places))
+    for word in split_words(query):
+        occurrences = index.get(word, {})
+        for city, count in occurrences.items():
+            scores[city] += count * log(len(CITIES) / len(occurrences))
     return [city for city, score in scores.most_common() if score > 0]
 
 
@@ -61,9 +61,11 @@ if __name__ == "__main__":
     with TemporaryDirectory() as folder:
         guide = Path(folder) / "guide.txt"
         make_guide(guide)
-        job = Job("index").run(input=[guide], map=post, reduce=index, sort=True, partitions=2)
-        found = search(dict(result_iterator(job.wait())), query)
+        job = Job("index").run(
+            input=[guide], map=count_words, reduce=build_postings, sort=True, partitions=2
+        )
+        matches = search(dict(result_iterator(job.wait())), query)
         texts = dict(line.split(": ") for line in guide.read_text().splitlines())
-    print(f"{len(found)} cities for {query!r}")
-    for city in found[:3]:
+    print(f"{len(matches)} cities for {query!r}")
+    for city in matches[:3]:
         print(f"  {city}: {texts[city]}")

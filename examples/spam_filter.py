@@ -42,13 +42,13 @@ def count_words(line: str, params: Any) -> Iterator[tuple[tuple[str, str], int]]
         yield (label, word), 1
 
 
-def judge(line: str, model: Params) -> Iterator[tuple[tuple[str, str], int]]:
+def classify(line: str, model: Params) -> Iterator[tuple[tuple[str, str], int]]:
     label, *words = line.split()
     spam = sum(model.evidence.get(word, 0) for word in words) > 0
     yield (label, "spam" if spam else "ham"), 1
 
 
-def learn(counts: dict[tuple[str, str], int]) -> dict[str, float]:
+def compute_evidence(counts: dict[tuple[str, str], int]) -> dict[str, float]:
     """Return how strongly each word indicates spam. Negative numbers indicate ham (not spam)."""
     totals = Counter[str]()
     for (label, _), count in counts.items():
@@ -62,19 +62,20 @@ def learn(counts: dict[tuple[str, str], int]) -> dict[str, float]:
 
 if __name__ == "__main__":
     with TemporaryDirectory() as folder:
-        known, new = Path(folder) / "known.txt", Path(folder) / "new.txt"
+        known = Path(folder) / "known.txt"
+        new = Path(folder) / "new.txt"
         make_messages(known, 2000, seed=3)
         make_messages(new, 1000, seed=4)
         counting = {"combiner": sum_combiner, "reduce": sum_reduce}
 
         training = Job("training").run(input=[known], map=count_words, **counting)
-        evidence = learn(dict(result_iterator(training.wait())))
+        evidence = compute_evidence(dict(result_iterator(training.wait())))
         strongest = sorted(evidence, key=evidence.__getitem__)
         print("Speaks for ham: ", *strongest[:3])
         print("Speaks for spam:", *strongest[-3:])
 
         judging = Job("judging").run(
-            input=[new], map=judge, params=Params(evidence=evidence), **counting
+            input=[new], map=classify, params=Params(evidence=evidence), **counting
         )
         for (label, verdict), count in sorted(result_iterator(judging.wait())):
             print(f"{count:4} messages were {label:4} and judged {verdict}")

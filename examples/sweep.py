@@ -10,11 +10,17 @@ import peerdisco
 
 DRAGS = (0.0, 0.01, 0.1)
 ANGLES = range(20, 61)
-SPEED, GRAVITY, STEP_S = 30.0, 9.81, 0.001
+SPEED = 30.0
+GRAVITY = 9.81
+STEP_S = 0.001
 
 
 def distance(drag: float, angle: int) -> float:
-    x, y, vx, vy = 0.0, 0.0, SPEED * cos(radians(angle)), SPEED * sin(radians(angle))
+    """Simulate one throw in small time steps, and return its distance in metres."""
+    x = 0.0
+    y = 0.0
+    vx = SPEED * cos(radians(angle))
+    vy = SPEED * sin(radians(angle))
     while y >= 0:
         slowed = 1 - drag * hypot(vx, vy) * STEP_S
         vx, vy = vx * slowed, vy * slowed - GRAVITY * STEP_S

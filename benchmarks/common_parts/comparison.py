@@ -36,30 +36,34 @@ class Question:
 
     def answer(self, runs: Runs) -> Ratio | None:
         """Return the current estimate of the ratio, or None unless both sides have run."""
-        best = self._best(runs)
-        return self._ratio(runs, OURS, best) if best else None
+        best = self._find_best(runs)
+        return self._estimate_ratio(runs, OURS, best) if best else None
 
-    def needs(self, runs: Runs) -> list[str]:
+    def list_needed_systems(self, runs: Runs) -> list[str]:
         """Return the systems that must run again to make the ratio precise enough.
 
         These are peerdisco and every other system that may still be the best, or none at all.
         """
-        best, estimated = self._best(runs), self.answer(runs)
+        best = self._find_best(runs)
+        estimated = self.answer(runs)
         if best is None or estimated is None or estimated.known:
             return []
-        return [OURS, *(name for name in self.others if not self._beaten(runs, name, best))]
+        return [OURS, *(name for name in self.others if not self._is_beaten(runs, name, best))]
 
-    def _best(self, runs: Runs) -> str | None:
-        ratios = {name: self._ratio(runs, OURS, name) for name in self.others}
-        values = {name: ratio.value for name, ratio in ratios.items() if ratio}
+    def _find_best(self, runs: Runs) -> str | None:
+        """Return the other system with the lowest cost so far, or None if none has run."""
+        ratios = {name: self._estimate_ratio(runs, OURS, name) for name in self.others}
+        values = {
+            name: compute_ratio.value for name, compute_ratio in ratios.items() if compute_ratio
+        }
         return max(values, key=values.__getitem__, default=None)
 
-    def _beaten(self, runs: Runs, name: str, best: str) -> bool:
+    def _is_beaten(self, runs: Runs, name: str, best: str) -> bool:
         """Return True if the confidence interval shows that `name` costs more than `best`."""
-        estimated = self._ratio(runs, name, best)
+        estimated = self._estimate_ratio(runs, name, best)
         return estimated is not None and estimated.range is not None and estimated.range[0] > 1
 
-    def _ratio(self, runs: Runs, *names: str) -> Ratio | None:
+    def _estimate_ratio(self, runs: Runs, *names: str) -> Ratio | None:
         first, second = (
             {run["round"]: run[self.figure] for run in runs.get(self.work, {}).get(name, [])}
             for name in names
@@ -97,41 +101,43 @@ def compare(
         for number, work in product(range(rounds), works):
             due = [name for name in names if (work, name) not in failed]
             if questions and number >= ROUNDS_MIN:
-                needs = (
-                    set(question.needs(runs)) & set(due)
-                    for question in questions
-                    if question.work == work
-                )
-                needed = {
-                    name
-                    for system_names in needs
-                    if system_names != {OURS}
-                    for name in system_names
-                }
-                due = [name for name in due if name in needed]
+                due = _keep_needed(due, work, questions, runs)
             for name in in_turn(due, number):
                 try:
-                    if not (
-                        supported_work := work if work in systems[name].works() else works[work]
-                    ):
+                    supported_work = work if work in systems[name].works() else works[work]
+                    if not supported_work:
                         continue
                     if (work, name) in cold:
                         cold.remove((work, name))
                         systems[name].do(supported_work)
-                    answer = checked(systems[name], supported_work, expected.get(work, []))
+                    answer = run_and_check(systems[name], supported_work, expected.get(work, []))
                 except SystemFailed as error:
                     if name in (names[0], OURS):
                         raise
                     failed.add((work, name))
                     runs[work].pop(name, None)
-                    cold |= {(other, name) for other in works if name in runs[other]}
-                    print(f"{work:20}without {error}", flush=True)
+                    cold |= {(earlier, name) for earlier in works if name in runs[earlier]}
+                    print(f"{work:20}skipping {error}", flush=True)
                     continue
                 expected.setdefault(work, answer["summary"])
                 runs[work][name].append(answer | {"round": number})
                 figures = f"{answer['cpu_s']:7.2f} CPU s{answer['seconds']:8.2f} s"
                 print(f"{work:20}{name:12}{figures}", flush=True)
     return runs
+
+
+def _keep_needed(
+    names: Sequence[str], work: str, questions: Collection[Question], runs: Runs
+) -> list[str]:
+    """Return the systems in `names` that must repeat a workload to make a ratio precise enough."""
+    needed: set[str] = set()
+    for question in questions:
+        if question.work == work:
+            systems = set(question.list_needed_systems(runs)) & set(names)
+            # Repeating peerdisco alone is pointless once all the other systems have failed.
+            if systems != {OURS}:
+                needed |= systems
+    return [name for name in names if name in needed]
 
 
 def answers(runs: Runs, questions: Mapping[str, Question]) -> dict[str, Any]:
@@ -142,7 +148,9 @@ def answers(runs: Runs, questions: Mapping[str, Question]) -> dict[str, Any]:
     return figures
 
 
-def ratio(runs: Runs, work: str, others: Sequence[str], figure: str = "cpu_s") -> float | None:
+def compute_ratio(
+    runs: Runs, work: str, others: Sequence[str], figure: str = "cpu_s"
+) -> float | None:
     """Return peerdisco's median for a workload divided by the best median of the other systems.
 
     Return None if either side has no runs.
@@ -155,20 +163,20 @@ def ratio(runs: Runs, work: str, others: Sequence[str], figure: str = "cpu_s") -
     return round(medians[OURS] / best, 2) if best and OURS in medians else None
 
 
-def checked(system: System, work: str, expected: Sequence[float]) -> dict[str, Any]:
+def run_and_check(system: System, work: str, expected: Sequence[float]) -> dict[str, Any]:
     """Run a workload, and return the measurement.
 
     Raises SystemFailed for a failure or a wrong result.
     """
     answer = system.do(work)
     if expected and not are_equal(expected, answer["summary"]):
-        raise SystemFailed(f"{system.name}: its result of {work} is not the expected one")
+        raise SystemFailed(f"{system.name}: wrong result for {work}")
     return answer
 
 
-def are_equal(one: Sequence[float], other: Sequence[float]) -> bool:
+def are_equal(first: Sequence[float], second: Sequence[float]) -> bool:
     """Return True if two result summaries agree, allowing for rounding errors in float sums."""
-    return len(one) == len(other) and all(
+    return len(first) == len(second) and all(
         a == b or (isinstance(a, float) and isinstance(b, int | float) and isclose(a, b))
-        for a, b in zip(one, other, strict=True)
+        for a, b in zip(first, second, strict=True)
     )

@@ -24,7 +24,7 @@ PACKAGES = {
     "joblib": "joblib",
 }
 """The module to import in order to check that each system is installed."""
-APART = ("sail",)
+ISOLATED = ("sail",)
 """Systems whose packages conflict with the others. Each gets its own virtual environment."""
 
 
@@ -33,12 +33,12 @@ def python(system: str) -> Path:
 
     Packages that cannot be installed, for this Python version or without a network, are skipped.
     """
-    suffix = f"-{system}" if system in APART else ""
+    suffix = f"-{system}" if system in ISOLATED else ""
     folder = FOLDER.with_name(FOLDER.name + suffix)
     program = folder / "bin" / "python"
     if not program.exists():
         description = system if suffix else "Ray, Dask, Spark and others"
-        print(f"installing {description} in {folder}: a few minutes, only once", flush=True)
+        print(f"installing {description} in {folder}, which takes a few minutes", flush=True)
         venv.create(folder, with_pip=True)
         with (REPOSITORY / "pyproject.toml").open("rb") as file:
             requirements = tomllib.load(file)["dependency-groups"][GROUP + suffix]
@@ -69,17 +69,17 @@ def available(systems: Iterable[str]) -> list[str]:
     """Return the systems that can run here, and print why each of the others cannot."""
     usable = []
     for system in systems:
-        if reason := _why_not(system):
-            print(f"without {system}: {reason}", flush=True)
+        if reason := _find_obstacle(system):
+            print(f"skipping {system}: {reason}", flush=True)
         else:
             usable.append(system)
     return usable
 
 
-def _why_not(system: str) -> str:
+def _find_obstacle(system: str) -> str:
     """Return the reason why a system cannot run here, or "" if it can."""
     if system == "spark" and shutil.which("java") is None:
-        return "there is no Java"
+        return "Java is not installed"
     command = [python(system), "-c", f"import {PACKAGES[system]}"]
     environment = os.environ | build_environment()
     if subprocess.run(command, capture_output=True, check=False, env=environment).returncode:

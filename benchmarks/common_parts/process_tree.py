@@ -19,23 +19,23 @@ class _Process(NamedTuple):
 
 def tree_cpu_s(root: int) -> float:
     """Return the CPU seconds used by a process and its descendants, including those that exited."""
-    processes = _processes()
-    tree = [processes[process] for process in _tree(root, processes)]
+    processes = _read_processes()
+    tree = [processes[process] for process in _find_depths(root, processes)]
     return sum(entry.own_ticks + entry.ended_children_ticks for entry in tree) / CLOCK_TICKS
 
 
 def own_cpu_s(root: int) -> list[tuple[int, int, float]]:
     """Return the PID, the depth and the own CPU seconds of a process and each live descendant."""
-    processes = _processes()
+    processes = _read_processes()
     return [
         (process, depth, processes[process].own_ticks / CLOCK_TICKS)
-        for process, depth in _tree(root, processes).items()
+        for process, depth in _find_depths(root, processes).items()
     ]
 
 
 def descendants(root: int) -> list[int]:
     """Return the PIDs of all descendants of a process."""
-    return list(_tree(root, _processes()))[1:]
+    return list(_find_depths(root, _read_processes()))[1:]
 
 
 def main_thread_cpu_s(process: int) -> float:
@@ -69,7 +69,7 @@ def reset_peak(process: int) -> None:
         Path(f"/proc/{process}/clear_refs").write_text("5")
 
 
-def _processes() -> dict[int, _Process]:
+def _read_processes() -> dict[int, _Process]:
     processes = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -78,12 +78,13 @@ def _processes() -> dict[int, _Process]:
             except OSError:  # the process has exited, and its parent now accounts for its time
                 continue
             # Counted from after the command name, these are utime and stime, and cutime and cstime.
-            own, children = sum(map(int, fields[11:13])), sum(map(int, fields[13:15]))
+            own = sum(map(int, fields[11:13]))
+            children = sum(map(int, fields[13:15]))
             processes[int(entry.name)] = _Process(int(fields[1]), own, children)
     return processes
 
 
-def _tree(root: int, processes: dict[int, _Process]) -> dict[int, int]:
+def _find_depths(root: int, processes: dict[int, _Process]) -> dict[int, int]:
     """Map the PIDs of a process and its descendants to their depth below that process."""
     children: dict[int, list[int]] = defaultdict(list)
     for process, entry in processes.items():

@@ -15,8 +15,9 @@ from typing import Any, TypeVar
 
 ERROR_MAX = 0.05
 """A ratio is precise enough when its confidence interval is within this fraction of its value."""
-ROUNDS_MIN, ROUNDS_MAX = 5, 31
-"""The limits on the number of rounds, including the warm-up. Fewer rounds could agree by chance."""
+ROUNDS_MIN = 5
+"""The minimum number of rounds, including the warm-up. Fewer rounds could agree by chance."""
+ROUNDS_MAX = 31
 STUDENT = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23)
 """The 97.5 % quantiles of Student's t distribution, for 1 to 10 degrees of freedom."""
 
@@ -43,8 +44,8 @@ class Ratio:
 
     def __str__(self) -> str:
         ends = " ({:.2f} to {:.2f})".format(*self.range) if self.range else ""
-        doubt = "" if self.known else f": the limit came before it was known within {ERROR_MAX:.0%}"
-        return f"{self.value:.2f}{ends} after round {self.rounds}{doubt}"
+        warning = "" if self.known else f"; too few rounds for a precision of {ERROR_MAX:.0%}"
+        return f"{self.value:.2f}{ends} after round {self.rounds}{warning}"
 
 
 def measure(
@@ -75,11 +76,12 @@ def estimate(pairs: Sequence[tuple[float, float]]) -> Ratio | None:
     if not counted or not all(first and second for first, second in counted):
         return None
     logs = [log(first / second) for first, second in counted]
-    mean, freedom = fmean(logs), len(logs) - 1
-    if not freedom:
+    mean = fmean(logs)
+    degrees = len(logs) - 1
+    if not degrees:
         return Ratio(exp(mean), None, len(pairs))
     # Beyond the table, this formula is within 0.01.
-    quantile = STUDENT[freedom - 1] if freedom <= len(STUDENT) else 1.96 + 2.6 / freedom
+    quantile = STUDENT[degrees - 1] if degrees <= len(STUDENT) else 1.96 + 2.6 / degrees
     error = quantile * stdev(logs) / sqrt(len(logs))
     return Ratio(exp(mean), (exp(mean - error), exp(mean + error)), len(pairs))
 

@@ -27,12 +27,12 @@ class _Event:
         self.key = key
         self.value = value
 
-    def decoded(self) -> int:
+    def decode(self) -> int:
         decoded: list[int] = cbor2.loads(self.value)
         return decoded[0]
 
 
-def _round() -> float:
+def _time_round() -> float:
     """Return the CPU seconds of one round of a workload that resembles a run of the simulator."""
     began = time.process_time()
     heap: list[tuple[int, int, _Event]] = []
@@ -42,13 +42,13 @@ def _round() -> float:
         heapq.heappush(heap, (key, number, _Event(key, cbor2.dumps([number, "event"]))))
         if len(heap) > 100:
             _, _, event = heapq.heappop(heap)
-            seen[event.key] = event.decoded()
+            seen[event.key] = event.decode()
     return time.process_time() - began
 
 
 def reference_s() -> float:
     """Return the CPU seconds of the fixed reference workload, as the median of a few rounds."""
-    return round(statistics.median(_round() for _ in range(ROUNDS)), 3)
+    return round(statistics.median(_time_round() for _ in range(ROUNDS)), 3)
 
 
 def print_machine() -> float:

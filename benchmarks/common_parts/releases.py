@@ -17,7 +17,7 @@ def check_out(commit: str, parent: Path) -> list[Path]:
     try:
         archive = subprocess.check_output(["git", "archive", commit], cwd=Path(__file__).parents[2])
     except (OSError, subprocess.CalledProcessError):
-        print(f"without {commit}, which is not in this checkout", flush=True)
+        print(f"skipping {commit}, which is not in this checkout's git history", flush=True)
         return []
     folder = parent / commit
     folder.mkdir()

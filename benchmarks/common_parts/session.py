@@ -34,7 +34,9 @@ The result is a mapping, or an iterable of sorted lines that may be read lazily.
 an already computed summary, and None means that the result was written elsewhere.
 """
 
-QUIET_S, QUIET_CPU_S = 0.3, 0.06
+QUIET_S = 0.3
+QUIET_CPU_S = 0.06
+"""A system counts as idle once it uses at most this much CPU time within QUIET_S."""
 SETTLE_S_MAX = usually(10, trial=1)
 
 
@@ -43,19 +45,20 @@ def main(module: str, data: str) -> None:
     answers = os.fdopen(os.dup(1), "w", buffering=1)
     os.dup2(2, 1)  # keep whatever the system prints out of the responses
     with importlib.import_module(module).session(Path(data)) as works:
-        _settle()
+        _wait_until_idle()
         for line in sys.stdin:
-            answers.write(json.dumps(_do(works, *line.split())) + "\n")
+            answers.write(json.dumps(_run_workload(works, *line.split())) + "\n")
 
 
-def _do(works: Mapping[str, Work], name: str = "", *arguments: str) -> dict[str, Any]:
+def _run_workload(works: Mapping[str, Work], name: str = "", *arguments: str) -> dict[str, Any]:
     if not name:
         return {"works": list(works)}
-    before, began = tree_cpu_s(os.getpid()), time.perf_counter()
+    before = tree_cpu_s(os.getpid())
+    began = time.perf_counter()
     try:
         result = works[name](*arguments)
         seconds = time.perf_counter() - began
-        _settle()  # count the work that a system defers until after its result
+        _wait_until_idle()  # count the work that a system defers until after its result
         cpu_s = tree_cpu_s(os.getpid()) - before
         return {"cpu_s": cpu_s, "seconds": seconds, "summary": summary(result)}
     except Exception:
@@ -83,13 +86,14 @@ def summary(result: Result) -> list[Any]:
     return [count, total]
 
 
-def _settle() -> None:
+def _wait_until_idle() -> None:
     """Wait until the system is almost idle."""
     deadline = time.monotonic() + SETTLE_S_MAX
     used = tree_cpu_s(os.getpid())
     while time.monotonic() < deadline:
         time.sleep(QUIET_S)
-        before, used = used, tree_cpu_s(os.getpid())
+        before = used
+        used = tree_cpu_s(os.getpid())
         if used - before <= QUIET_CPU_S:
             return
 

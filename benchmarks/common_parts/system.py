@@ -70,12 +70,12 @@ class System:
         """
         while self._process is None:
             if self._failed_starts == FAILED_STARTS_MAX:
-                raise SystemFailed(f"{self.name}: it does not start")
+                raise SystemFailed(f"{self.name}: failed to start {FAILED_STARTS_MAX} times")
             try:
                 self._start()
             except SystemFailed as error:
                 self._failed_starts += 1
-                print(f"no start of {error}", flush=True)
+                print(f"cannot start {error}", flush=True)
         return self._works
 
     def pid(self) -> int:
@@ -113,6 +113,7 @@ class System:
     def _ask(
         self, work: str, limit_s: float, watch: Callable[[], None] | None = None
     ) -> dict[str, Any]:
+        """Send a workload's name to the process, and wait up to `limit_s` for the response."""
         process = self._process
         assert process is not None
         assert process.stdin is not None
@@ -132,12 +133,13 @@ class System:
         answer: dict[str, Any] = json.loads(process.stdout.readline() or "{}")
         if "error" in answer or not answer:
             self._end(END_S_MAX)
-            raise SystemFailed(f"{self.name}: {answer.get('error', 'its process has ended')}")
+            raise SystemFailed(f"{self.name}: {answer.get('error', 'its process has exited')}")
         return answer
 
     def _end(self, timeout_s: float) -> None:
         """Ask the process to exit, and kill it and its descendants if it exceeds the timeout."""
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is None:
             return
         assert process.stdin is not None

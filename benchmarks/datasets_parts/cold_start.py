@@ -32,7 +32,7 @@ print(os.times().children_user + os.times().children_system)
 """
 
 
-def program_cpu_s(data: Path, paths: Sequence[Path]) -> float:
+def time_program(data: Path, paths: Sequence[Path]) -> float:
     """Run the program with `paths` as its module path, and return the CPU time of all processes."""
     variables = {key: value for key, value in os.environ.items() if key != "PEERDISCO"}
     variables |= build_environment() | {"PYTHONPATH": os.pathsep.join(map(str, paths))}

@@ -12,7 +12,9 @@ from datasets_parts.data import cells
 
 from peerdisco import read
 
-DAYS, ROWS_PER_DAY, CORRECTIONS = 365, 100_000, 1000
+DAYS = 365
+ROWS_PER_DAY = 100_000
+CORRECTIONS = 1000
 TABLE = "tag://bench:daily"
 CHECKS = {"rows": "count(*)", "check_sum": "sum(cents * (id % 97))"}
 
@@ -40,7 +42,7 @@ def make_daily(folder: Path, size: float) -> None:
         corrections.write_parquet(str(folder / "corrections.parquet"))
 
 
-def expected_checks(folder: Path) -> list[Any]:
+def compute_expected_checks(folder: Path) -> list[Any]:
     """Return the row count and the checksum of the corrected table, as DuckDB computes them."""
     corrections = f"'{folder}/corrections.parquet'"
     kept = f"from '{folder}/daily.parquet' anti join {corrections} using (id)"
@@ -49,7 +51,7 @@ def expected_checks(folder: Path) -> list[Any]:
         return cells(database.execute(query).fetchall())
 
 
-def daily_works(folder: Path, peers: str) -> Mapping[str, Work]:
+def build_daily_works(folder: Path, peers: str) -> Mapping[str, Work]:
     """Return the workloads that load, correct, rewrite and check the table."""
 
     def replace_with(source: str) -> None:

@@ -31,7 +31,7 @@ def generate_tpcds(folder: Path, scale: float) -> None:
     )
 
 
-def counted_cells(rows: Iterable[Iterable[Any]]) -> list[Any]:
+def count_and_flatten(rows: Iterable[Iterable[Any]]) -> list[Any]:
     """Return the number of rows and then all values, so that empty answers are compared too."""
     rows = list(rows)
     return [len(rows), *cells(rows)]
@@ -39,10 +39,10 @@ def counted_cells(rows: Iterable[Iterable[Any]]) -> list[Any]:
 
 def cells(rows: Iterable[Iterable[Any]]) -> list[Any]:
     """Flatten the rows of a result into one list of values that JSON can represent."""
-    return [_plain(value) for row in rows for value in row]
+    return [_to_json_value(value) for row in rows for value in row]
 
 
-def _plain(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     if isinstance(value, date):
         return f"{value:%Y-%m-%d}"
     return float(value) if isinstance(value, Decimal) else value

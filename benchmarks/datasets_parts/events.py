@@ -6,7 +6,9 @@ from pathlib import Path
 
 import duckdb
 
-ROWS, KEYS, FILES = 30_000_000, 1_000_000, 6
+ROWS = 30_000_000
+KEYS = 1_000_000
+FILES = 6
 WINDOWS = {
     "top": ("row_number() over (partition by key order by amount desc, t)", "result <= 3"),
     "running": ("sum(amount) over (partition by key order by t)", "true"),
@@ -24,7 +26,8 @@ from range({start}, {end}) as numbers(n)
 def make_events(folder: Path, size: float) -> None:
     """Write the events as Parquet files. No two events have the same timestamp."""
     folder.mkdir(parents=True)
-    rows, keys = round(size * ROWS), round(size * KEYS)
+    rows = round(size * ROWS)
+    keys = round(size * KEYS)
     with duckdb.connect() as database:
         database.execute("set enable_progress_bar = false")
         for number in range(FILES):

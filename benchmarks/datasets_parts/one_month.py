@@ -20,14 +20,14 @@ IN_MONTH = "day between date '2026-01-01' and date '2026-01-31'"
 """A filter for January. It is the only month that exists when the benchmark is scaled down."""
 
 
-def expected_month(folder: Path) -> list[Any]:
+def compute_expected_month(folder: Path) -> list[Any]:
     """Return the row count and the checksum of the month's orders, as DuckDB computes them."""
     query = f"from '{folder}/daily.parquet' select {', '.join(CHECKS.values())} where {IN_MONTH}"
     with duckdb.connect() as database:
         return cells(database.execute(query).fetchall())
 
 
-def calendar_works(peers: str) -> Mapping[str, Work]:
+def build_calendar_works(peers: str) -> Mapping[str, Work]:
     """Return the join workload and the filter workload. Both read what `daily_load` writes."""
 
     def summarize(orders: Dataset) -> list[Any]:

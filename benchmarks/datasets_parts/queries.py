@@ -151,7 +151,8 @@ def q8(db: Database) -> Answer:
 
 def q9(db: Database) -> Answer:
     """Run TPC-H query 9, which sums the profit on certain parts by nation and year."""
-    parts, suppliers = db.part.filter("p_name like '%green%'"), _suppliers_in(db, db.nation)
+    parts = db.part.filter("p_name like '%green%'")
+    suppliers = _suppliers_in(db, db.nation)
     offers = db.partsupp.join(parts, {"ps_partkey": "p_partkey"}, broadcast=db.small)
     offers = offers.join(suppliers, {"ps_suppkey": "s_suppkey"}, broadcast=db.small)
     keys = {"l_partkey": "ps_partkey", "l_suppkey": "ps_suppkey"}

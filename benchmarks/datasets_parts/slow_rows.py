@@ -19,7 +19,7 @@ SLEEP_S = 0.05
 SLOTS = 8
 
 
-def slow(options: Any) -> dict[str, float]:
+def measure_slow_rows(options: Any) -> dict[str, float]:
     """Time `Dataset.map` and `peerdisco.map` alternately, on one node with warm workers."""
     numbers = list(range(max(SLOTS, round(ROWS * options.size))))
     rows = [{"n": number} for number in numbers]
@@ -32,7 +32,7 @@ def slow(options: Any) -> dict[str, float]:
     def measure(name: str, work: Callable[[], Iterable[int]]) -> float:
         began = time.monotonic()
         if list(work()) != numbers:
-            raise SystemFailed(f"the result of {name} is not the expected one")
+            raise SystemFailed(f"wrong result for {name}")
         seconds = time.monotonic() - began
         print(f"{name:32}{seconds:8.3f} s", flush=True)
         return seconds
@@ -44,6 +44,7 @@ def slow(options: Any) -> dict[str, float]:
         path = Path(directory, "rows.csv")
         path.write_text("n\n" + "".join(f"{number}\n" for number in numbers))
         table = peerdisco.read(path, peer=node.http)
+        # Warm up the workers for both kinds of job.
         table.map(dict).collect()
         list(peerdisco.map(dict, rows[:SLOTS], peer=node.http))
         ratios = [

@@ -21,14 +21,14 @@ from range({rows}) as numbers(n)
 """
 
 
-def expected_totals(rows: int) -> list[Any]:
+def compute_expected_totals(rows: int) -> list[Any]:
     """Return what DuckDB computes for the query over this number of rows."""
     query = f"from ({_ROWS.format(rows=rows)}) select shop, sum(cents) group by 1 order by 1"
     with duckdb.connect() as database:
         return cells(database.execute(query).fetchall())
 
 
-def small_file_works(peers: str) -> Mapping[str, Work]:
+def build_small_file_works(peers: str) -> Mapping[str, Work]:
     """Return the workloads that write and query a tag with a given number of parts."""
 
     def load(parts: str, rows: str) -> None:

@@ -22,10 +22,10 @@ def copy_queries(suite: str, folder: Path) -> None:
     (queries,) = environment.glob(f"lib/*/site-packages/pysail/data/{suite}/queries")
     for number in range(1, QUERY_COUNTS[suite] + 1):
         script = (queries / f"q{number}.sql").read_text()
-        (folder / f"{suite}{number}.sql").write_text(_first_query(script))
+        (folder / f"{suite}{number}.sql").write_text(_extract_first_query(script))
 
 
-def saved_queries(folder: Path) -> dict[str, str]:
+def read_saved_queries(folder: Path) -> dict[str, str]:
     """Return the SQL of the queries that `copy_queries` has saved, by name."""
     return {path.stem: path.read_text() for path in sorted(folder.glob("*.sql"))}
 
@@ -41,7 +41,7 @@ def break_ties(text: str, columns: int) -> str:
     return re.sub(r"(?i)(\slimit\s+\d+)?$", rf", {positions}\1", text, count=1)
 
 
-def _first_query(script: str) -> str:
+def _extract_first_query(script: str) -> str:
     """Return the first query of a script, in a form that both DuckDB and Sail can parse."""
     script = re.sub(r"--.*", "", script)
     # The two dialects quote names differently, so use names that need no quotes.

@@ -10,7 +10,7 @@ from statistics import geometric_mean, median
 from typing import Any
 
 from common_parts import peers
-from common_parts.comparison import OURS, are_equal, checked
+from common_parts.comparison import OURS, are_equal, run_and_check
 from common_parts.system import System, SystemFailed
 from datasets_parts.data import generate, generate_tpcds
 from datasets_parts.suites import QUERY_COUNTS, copy_queries
@@ -27,20 +27,22 @@ WARM_UP = {"tpch": ("tpch6", "tpch12"), "tpcds": ("tpcds3", "tpcds7")}
 Figures = dict[str, Any]
 
 
-def sql_equal(options: Any) -> Figures:
+def count_sql_equal(options: Any) -> Figures:
     """Count the queries of both suites whose rows equal DuckDB's, in the same order.
 
     The queries pass through all their stages, although many are small enough for a single task.
     """
+    if not _has_sail(options):  # The queries are read from Sail's package.
+        return {}
     figures = {}
-    for suite in QUERY_COUNTS if _has_sail(options) else ():
+    for suite in QUERY_COUNTS:
         folder = _prepare(options, suite, EQUAL_SCALE)
         count = 0
-        with _start("duckdb", folder, options) as judge, _start(OURS, folder, options) as ours:
-            for query in _chosen(options, suite):
-                expected = judge.do(query)["summary"]
+        with _start("duckdb", folder, options) as reference, _start(OURS, folder, options) as ours:
+            for query in _list_chosen_queries(options, suite):
+                expected = reference.do(query)["summary"]
                 try:
-                    _check(ours, judge, f"{query}_stages", expected)
+                    _check(ours, reference, f"{query}_stages", expected)
                     count += 1
                     print(f"{query:12}equal, {expected[0]} rows", flush=True)
                 except SystemFailed as error:
@@ -49,15 +51,15 @@ def sql_equal(options: Any) -> Figures:
     return figures
 
 
-def all22(options: Any) -> Figures:
+def measure_all_tpch(options: Any) -> Figures:
     """Time all 22 TPC-H queries in SQL, against Sail."""
-    ratios = list(_ratios_to_sail(options, "tpch"))
+    ratios = list(_compare_with_sail(options, "tpch"))
     return {"tpch22_x_sail": round(geometric_mean(ratios), 2)} if ratios else {}
 
 
-def tpcds(options: Any) -> Figures:
+def measure_tpcds(options: Any) -> Figures:
     """Time the TPC-DS queries against Sail, leaving out those that Sail cannot run."""
-    ratios = list(_ratios_to_sail(options, "tpcds"))
+    ratios = list(_compare_with_sail(options, "tpcds"))
     if not ratios:
         return {}
     return {
@@ -67,7 +69,7 @@ def tpcds(options: Any) -> Figures:
     }
 
 
-def growth(options: Any) -> Figures:
+def measure_growth(options: Any) -> Figures:
     """Compare the time per row at two scales, with limited memory."""
     if not _has_sail(options):
         return {}
@@ -81,47 +83,48 @@ def growth(options: Any) -> Figures:
     return {"tpch_growth": round(costs[1] / costs[0], 2)}
 
 
-def _ratios_to_sail(options: Any, suite: str) -> Iterator[float]:
+def _compare_with_sail(options: Any, suite: str) -> Iterator[float]:
+    """Yield our CPU time divided by Sail's, for each selected query that Sail can run."""
     if not _has_sail(options):
         return
     folder = _prepare(options, suite, SCALE)
     with (
-        _start("duckdb", folder, options) as judge,
+        _start("duckdb", folder, options) as reference,
         _start(OURS, folder, options) as ours,
         _start("sail", folder, options) as sail,
     ):
         _warm_up([ours, sail], suite)
-        for query in _chosen(options, suite):
-            answer = judge.do(query)
+        for query in _list_chosen_queries(options, suite):
+            answer = reference.do(query)
             rounds = range(options.rounds)
-            our_s = median(_check(ours, judge, query, answer["summary"]) for _ in rounds)
+            our_s = median(_check(ours, reference, query, answer["summary"]) for _ in rounds)
             line = f"{query:12}CPU s: duckdb {answer['cpu_s']:.2f}, {OURS} {our_s:.2f}"
             try:
                 # Sail's values are not compared: it rounds decimals and orders nulls differently.
                 sail_s = median(sail.do(query)["cpu_s"] for _ in rounds)
             except SystemFailed as error:
-                print(f"{line}, without {str(error).splitlines()[-1]}", flush=True)
+                print(f"{line}, skipping sail: {str(error).splitlines()[-1]}", flush=True)
                 _warm_up([sail], suite)
                 continue
             print(f"{line}, sail {sail_s:.2f}", flush=True)
             yield our_s / sail_s
 
 
-def _check(ours: System, judge: System, work: str, expected: Sequence[Any]) -> float:
+def _check(ours: System, reference: System, work: str, expected: Sequence[Any]) -> float:
     """Return our CPU time for a query, or raise SystemFailed if its result differs."""
     answer = ours.do(work)
     if not are_equal(expected, answer["summary"]):
         # SQL leaves the order of tied rows open, so both systems repeat the query without ties.
         query = work.removesuffix("_stages")
         print(f"{query:12}is compared again, with ties ordered by value", flush=True)
-        untied = judge.do(f"{query} untied")["summary"]
-        repeated = checked(ours, f"{query}_untied", untied)["summary"]
-        if _unordered_rows(*repeated) != _unordered_rows(*answer["summary"]):
-            raise SystemFailed(f"{OURS}: its result of {query} is not the expected one")
+        untied = reference.do(f"{query} untied")["summary"]
+        repeated = run_and_check(ours, f"{query}_untied", untied)["summary"]
+        if _count_rows(*repeated) != _count_rows(*answer["summary"]):
+            raise SystemFailed(f"{OURS}: wrong result for {query}")
     return float(answer["cpu_s"])
 
 
-def _unordered_rows(count: int, *values: Any) -> Counter[tuple[Any, ...]]:
+def _count_rows(count: int, *values: Any) -> Counter[tuple[Any, ...]]:
     width = len(values) // max(1, count)
     return Counter(values[row * width : (row + 1) * width] for row in range(count))
 
@@ -136,12 +139,13 @@ def _has_sail(options: Any) -> bool:
     return "sail" in options.peers and bool(peers.available(["sail"]))
 
 
-def _chosen(options: Any, suite: str) -> list[str]:
+def _list_chosen_queries(options: Any, suite: str) -> list[str]:
     numbers = range(1, QUERY_COUNTS[suite] + 1)
     return [f"{suite}{number}" for number in numbers if f"q{number}" in options.queries]
 
 
 def _prepare(options: Any, suite: str, scale: float) -> Path:
+    """Return the folder with a suite's tables and queries, generating them if necessary."""
     scale *= options.size
     folder: Path = options.inputs / (f"{scale:g}" if suite == "tpch" else f"{suite}-{scale:g}")
     make_once(folder, generate if suite == "tpch" else generate_tpcds, scale)

@@ -9,14 +9,15 @@ import time
 from collections.abc import Callable
 
 from common_parts.trial import usually
-from ddfs_parts.common import Figures, connect, listed, say
+from ddfs_parts.common import Figures, connect, format_median, say
 from ddfs_parts.processes import cpu_s
 
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.errors import PeerdiscoError
 
-HOT_THREADS, MANY_THREADS = usually(32, trial=3), usually(128, trial=3)
+HOT_THREADS = usually(32, trial=3)
+MANY_THREADS = usually(128, trial=3)
 
 Append = Callable[[Cluster, int, int], None]
 """A function that appends once, given a client, a thread number and a sequence number."""
@@ -24,7 +25,7 @@ ClusterOf = Callable[[int], Cluster]
 """A function that returns the client for the thread with the given number."""
 
 
-def hammer(
+def append_concurrently(
     cluster_of: ClusterOf, threads: int, seconds: float, limit: int, append: Append
 ) -> tuple[list[tuple[int, int]], float]:
     """Append from many threads, for `seconds` or until `limit` appends are acknowledged.
@@ -55,23 +56,25 @@ def hammer(
     return acked, time.perf_counter() - began
 
 
-def spread(nodes: list[DaemonProcess]) -> ClusterOf:
+def spread_clients(nodes: list[DaemonProcess]) -> ClusterOf:
     """Return a function that creates each thread's client, spreading them evenly over the nodes."""
     return lambda number: connect(nodes[number % len(nodes)].http)
 
 
-def cpu_of_all(nodes: list[DaemonProcess]) -> tuple[float, float]:
+def read_cpu_s(nodes: list[DaemonProcess]) -> tuple[float, float]:
     """Return the CPU seconds used so far by the daemons, and by this client process."""
     return cpu_s([node.pid for node in nodes]), cpu_s([os.getpid()])
 
 
-def each_ms(before: tuple[float, float], nodes: list[DaemonProcess], count: int) -> str:
+def format_cpu_per_operation(
+    before: tuple[float, float], nodes: list[DaemonProcess], count: int
+) -> str:
     """Format the CPU time per operation that the daemons and this client used since `before`."""
     daemons_ms, client_ms = (
-        1000 * (now - was) / max(1, count)
-        for now, was in zip(cpu_of_all(nodes), before, strict=True)
+        1000 * (now - earlier) / max(1, count)
+        for now, earlier in zip(read_cpu_s(nodes), before, strict=True)
     )
-    return f"CPU ms each: {daemons_ms:.2f} of the daemons, {client_ms:.2f} of the client"
+    return f"CPU ms per append: {daemons_ms:.2f} in the daemons, {client_ms:.2f} in the client"
 
 
 def measure_appends(nodes: list[DaemonProcess], seconds: float, repeat: int) -> Figures:
@@ -86,24 +89,28 @@ def measure_appends(nodes: list[DaemonProcess], seconds: float, repeat: int) -> 
 
     acked: dict[str, list[tuple[int, int]]] = {}
     rates = []
-    cpu = cpu_of_all(nodes)
+    cpu = read_cpu_s(nodes)
     for turn in range(repeat):
         name = f"bench:hot:{turn}"
-        acked[name], took = hammer(spread(nodes), HOT_THREADS, seconds, 10**9, append_to(name))
+        acked[name], took = append_concurrently(
+            spread_clients(nodes), HOT_THREADS, seconds, 10**9, append_to(name)
+        )
         rates.append(len(acked[name]) / took)
-    say(f"append, {HOT_THREADS} clients on one tag: {listed(rates)}/s, "
-        f"{each_ms(cpu, nodes, sum(map(len, acked.values())))}")  # fmt: skip
+    say(f"append, {HOT_THREADS} clients on one tag: {format_median(rates)}/s, "
+        f"{format_cpu_per_operation(cpu, nodes, sum(map(len, acked.values())))}")  # fmt: skip
 
     killer = threading.Thread(target=kill_and_restart, args=(nodes[2], seconds / 3))
     killer.start()
     name = "bench:storm"
-    acked[name], took = hammer(spread(nodes), HOT_THREADS, seconds, 10**9, append_to(name))
+    acked[name], took = append_concurrently(
+        spread_clients(nodes), HOT_THREADS, seconds, 10**9, append_to(name)
+    )
     killer.join()
     nodes[2].wait_ready(members=3)
     say(f"with a node killed and started again: {len(acked[name]) / took:.0f}/s")
     figures: Figures = {"append_p50_ms": statistics.median(times)}
     figures["append_hot_per_s"] = statistics.median(rates)
-    figures.update(compare(cluster, acked))
+    figures.update(check_appends(cluster, acked))
     return figures
 
 
@@ -116,7 +123,7 @@ def append_to(name: str) -> Append:
     return append
 
 
-def compare(cluster: Cluster, acked: dict[str, list[tuple[int, int]]]) -> Figures:
+def check_appends(cluster: Cluster, acked: dict[str, list[tuple[int, int]]]) -> Figures:
     """Count the acknowledged appends that are missing from their tags or stored twice."""
     lost = doubled = 0
     for tag, sent in acked.items():
@@ -141,17 +148,21 @@ def measure_tags(nodes: list[DaemonProcess], count: int, repeat: int) -> Figures
     rates = []
     for turn in range(repeat):
 
-        def many(cluster: Cluster, thread: int, number: int) -> None:
-            cluster.append(f"many:{turn}:{thread:03}:{number:06}", [["raw://x"]], brief=True)  # noqa: B023 - called within the turn
+        def append_to_new_tag(cluster: Cluster, thread: int, number: int) -> None:
+            name = f"many:{turn}:{thread:03}:{number:06}"  # noqa: B023 - called within the turn
+            cluster.append(name, [["raw://x"]], brief=True)
 
-        cpu = cpu_of_all(nodes)
-        acked, took = hammer(spread(nodes), MANY_THREADS, 900.0, count // repeat, many)
+        cpu = read_cpu_s(nodes)
+        acked, took = append_concurrently(
+            spread_clients(nodes), MANY_THREADS, 900.0, count // repeat, append_to_new_tag
+        )
         rates.append(len(acked) / took)
         say(f"append over many tags: {rates[-1]:.0f}/s ({len(acked)} new tags in {took:.0f} s), "
-            f"{each_ms(cpu, nodes, len(acked))}")  # fmt: skip
+            f"{format_cpu_per_operation(cpu, nodes, len(acked))}")  # fmt: skip
     cluster = connect(nodes[0].http)
     began = time.perf_counter()
-    names, after = 0, ""
+    names = 0
+    after = ""
     while True:
         page = cluster.tags(prefix="many:", after=after, limit=10_000)
         names += len(page.names)

@@ -27,11 +27,11 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
     deadline = time.monotonic() + SETTLE_S
     while not condition():
         if time.monotonic() > deadline:
-            raise SystemExit(f"not within {SETTLE_S:.0f} s: {what}")
+            raise SystemExit(f"timed out after {SETTLE_S:.0f} s while waiting for {what}")
         time.sleep(0.1)
 
 
-def listed(values: list[float], digits: int = 0) -> str:
+def format_median(values: list[float], digits: int = 0) -> str:
     """Format the median of some values, followed by all values if there are several."""
     median = f"{statistics.median(values):.{digits}f}"
     if len(values) == 1:

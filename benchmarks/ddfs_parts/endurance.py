@@ -36,7 +36,8 @@ CLIENTS = 32
 TAGS_AT_A_TIME = 24
 APPENDS_PER_TAG = 200
 READ_SHARE = 0.05
-GAP_S, LASTS_S = (1.0, 3.0), (2.0, 5.0)
+GAP_S = (1.0, 3.0)
+FAULT_S = (2.0, 5.0)
 SETTLE_S_MAX = 120.0
 DRAIN_EVERY_S = 20.0
 
@@ -53,7 +54,7 @@ class _Tag:
 
 
 @dataclass(slots=True)
-class Endured:
+class EnduranceResult:
     """The results of an endurance run.
 
     Attributes:
@@ -79,82 +80,85 @@ class Endured:
     seconds: float = 0.0
 
 
-def endure(appends: int, seed: int, say: Say) -> Endured | None:
+def run_endurance(appends: int, seed: int, say: Say) -> EnduranceResult | None:
     """Append under faults until `appends` appends are acknowledged, and check the histories.
 
     Return None if this machine cannot partition the network.
     """
     abilities = find_abilities()
     if abilities.no_network:
-        say(f"endurance: left out, since networks cannot be cut here: {abilities.no_network}")
+        say(f"skipping endurance, which cannot partition the network here: {abilities.no_network}")
         return None
     # Use ordinary directories, since the disks that simulate power loss are too small.
     with open_cluster(Abilities("", "not asked for")) as cluster:
-        return run_inside(cluster.client_host, lambda: _Storm(cluster, appends, seed).run())
+        return run_inside(cluster.client_host, lambda: _EnduranceRun(cluster, appends, seed).run())
 
 
-class _Storm:
+class _EnduranceRun:
     """One endurance run, which drives the clients and injects the faults in an open cluster."""
 
     def __init__(self, cluster: RealCluster, appends: int, seed: int) -> None:
         self._cluster = cluster
         self._wanted_appends = appends
         self._seed = seed
-        self._draws = random.Random(seed)
-        self._endured = Endured()
+        self._rng = random.Random(seed)
+        self._result = EnduranceResult()
         self._tags: list[_Tag] = []
-        self._open: list[_Tag] = []
+        self._active_tags: list[_Tag] = []
         self._lock = threading.Lock()
 
-    def run(self) -> Endured:
+    def run(self) -> EnduranceResult:
         """Start the nodes, run the clients under faults, heal the cluster and check all tags."""
         self._cluster.start(NODES)
         self._cluster.wait_settled()
         rest = self._cluster.rest()
-        _wait(lambda: len(rest.layout().nodes) == NODES and not rest.layout().moving)
+        _wait_until(lambda: len(rest.layout().nodes) == NODES and not rest.layout().moving)
         before = rest.layout().epoch
         threads = [
-            threading.Thread(target=self._append, args=(number,)) for number in range(CLIENTS)
+            threading.Thread(target=self._run_client, args=(number,)) for number in range(CLIENTS)
         ]
         began = time.monotonic()
         for thread in threads:
             thread.start()
-        self._torment(rest)
+        self._inject_faults(rest)
         for thread in threads:
             thread.join()
-        self._endured.seconds = time.monotonic() - began
+        self._result.seconds = time.monotonic() - began
         self._heal()
-        self._endured.epochs = rest.layout().epoch - before
+        self._result.epochs = rest.layout().epoch - before
         for tag in self._tags:
-            self._judge(rest, tag)
-        return self._endured
+            self._check_history(rest, tag)
+        return self._result
 
     # -- what clients do ----------------------------------------------------------------------
 
-    def _append(self, client: int) -> None:
+    def _run_client(self, client: int) -> None:
         rest = self._cluster.rest(first=client)
-        draws = random.Random(f"{self._seed}/{client}")
+        rng = random.Random(f"{self._seed}/{client}")
         number = 0
-        while self._endured.acked < self._wanted_appends:
+        while self._result.acked < self._wanted_appends:
             number += 1
-            tag = self._draw_tag(draws)
-            if draws.random() < READ_SHARE:
+            tag = self._pick_tag(rng)
+            if rng.random() < READ_SHARE:
                 self._read(rest, tag)
             else:
                 self._append_once(rest, tag, f"raw://{client}-{number}")
 
-    def _draw_tag(self, draws: random.Random) -> _Tag:
+    def _pick_tag(self, rng: random.Random) -> _Tag:
         """Pick a random active tag. Tags with enough appends are first replaced by new tags."""
         with self._lock:
-            self._open = [tag for tag in self._open if len(tag.appends) < APPENDS_PER_TAG]
-            while len(self._open) < TAGS_AT_A_TIME:
+            self._active_tags = [
+                tag for tag in self._active_tags if len(tag.appends) < APPENDS_PER_TAG
+            ]
+            while len(self._active_tags) < TAGS_AT_A_TIME:
                 tag = _Tag(f"endure:{len(self._tags):05}")
                 self._tags.append(tag)
-                self._open.append(tag)
-            return draws.choice(self._open)
+                self._active_tags.append(tag)
+            return rng.choice(self._active_tags)
 
     def _append_once(self, rest: Cluster, tag: _Tag, value: str) -> None:
-        call, end = time.monotonic(), NEVER
+        call = time.monotonic()
+        end = NEVER
         try:
             rest.append(tag.name, [[value]], brief=True)
             end = time.monotonic()
@@ -162,50 +166,55 @@ class _Storm:
             pass  # the outcome is unknown
         with self._lock:
             tag.appends.append(Append(call, end, (value,)))
-            self._endured.acked += end != NEVER
-            self._endured.unknown += end == NEVER
+            self._result.acked += end != NEVER
+            self._result.unknown += end == NEVER
 
     def _read(self, rest: Cluster, tag: _Tag) -> None:
         call = time.monotonic()
         try:
-            values = _values(rest, tag.name)
+            values = _read_entries(rest, tag.name)
         except PeerdiscoError:
             return
         with self._lock:
             tag.reads.append(Read(call, time.monotonic(), values))
-            self._endured.reads += 1
+            self._result.reads += 1
 
     # -- faults -------------------------------------------------------------------------------
 
-    def _torment(self, rest: Cluster) -> None:
+    def _inject_faults(self, rest: Cluster) -> None:
         """Inject one random fault after another until enough appends are acknowledged."""
-        kinds = {"kill": self._kill, "partition": self._partition, "one way": self._one_way}
+        kinds = {
+            "kill": self._kill,
+            "partition": self._partition,
+            "one way": self._partition_one_way,
+        }
         self._cluster.add()
-        self._endured.faults["join"] += 1
-        drained, next_change = "", time.monotonic() + DRAIN_EVERY_S
-        while self._endured.acked < self._wanted_appends:
+        self._result.faults["join"] += 1
+        drained = ""
+        next_change = time.monotonic() + DRAIN_EVERY_S
+        while self._result.acked < self._wanted_appends:
             if time.monotonic() >= next_change:
                 next_change = time.monotonic() + DRAIN_EVERY_S
                 drained = self._change_layout(rest, drained)
-            kind = self._draws.choice(list(kinds))
-            self._endured.faults[kind] += 1
-            kinds[kind](self._draws.uniform(*LASTS_S))
-            time.sleep(self._draws.uniform(*GAP_S))
+            kind = self._rng.choice(list(kinds))
+            self._result.faults[kind] += 1
+            kinds[kind](self._rng.uniform(*FAULT_S))
+            time.sleep(self._rng.uniform(*GAP_S))
 
     def _change_layout(self, rest: Cluster, drained: str) -> str:
         """Add the drained node back, or else drain one; return the node that is drained now."""
         action = LayoutAction.ADD if drained else LayoutAction.DRAIN
-        node = drained or self._draws.choice(list(self._cluster.daemons)[:NODES])
+        node = drained or self._rng.choice(list(self._cluster.daemons)[:NODES])
         try:
             rest.change_layout(LayoutRequest(action=action, node=node))
         except PeerdiscoError:  # too many handovers are under way, or no node responds
-            self._endured.faults[f"refused {action}"] += 1
+            self._result.faults[f"refused {action}"] += 1
             return drained
-        self._endured.faults[str(action)] += 1
+        self._result.faults[str(action)] += 1
         return "" if drained else node
 
     def _kill(self, seconds: float) -> None:
-        victim = self._draws.choice(list(self._cluster.daemons.values()))
+        victim = self._rng.choice(list(self._cluster.daemons.values()))
         victim.kill()
         time.sleep(seconds)
         victim.start()
@@ -214,27 +223,29 @@ class _Storm:
         minority, majority = self._split()
         self._cut(majority, minority)
         self._cut(minority, majority)
-        self._mend(seconds)
+        self._heal_after(seconds)
 
-    def _one_way(self, seconds: float) -> None:
+    def _partition_one_way(self, seconds: float) -> None:
         minority, majority = self._split()
-        deaf, others = self._draws.sample([minority, majority], 2)
-        self._cut(deaf, others)
-        self._mend(seconds)
+        receivers, others = self._rng.sample([minority, majority], 2)
+        self._cut(receivers, others)
+        self._heal_after(seconds)
 
     def _split(self) -> tuple[list[Daemon], list[Daemon]]:
+        """Split the daemons at random into a minority and a majority."""
         daemons = list(self._cluster.daemons.values())
-        self._draws.shuffle(daemons)
-        size = self._draws.randint(1, (len(daemons) - 1) // 2)
+        self._rng.shuffle(daemons)
+        size = self._rng.randint(1, (len(daemons) - 1) // 2)
         return daemons[:size], daemons[size:]
 
-    def _cut(self, deaf: list[Daemon], others: list[Daemon]) -> None:
+    def _cut(self, receivers: list[Daemon], others: list[Daemon]) -> None:
+        """Make the `receivers` drop all packets from the `others`."""
         sources = [daemon.host.address for daemon in others if daemon.host is not None]
-        for daemon in deaf:
+        for daemon in receivers:
             assert daemon.host is not None
             daemon.host.block(sources)
 
-    def _mend(self, seconds: float) -> None:
+    def _heal_after(self, seconds: float) -> None:
         time.sleep(seconds)
         for daemon in self._cluster.daemons.values():
             assert daemon.host is not None
@@ -246,32 +257,34 @@ class _Storm:
             if not daemon.is_running:
                 daemon.start()
         rest = self._cluster.rest()
-        _wait(lambda: all(node.alive for node in rest.layout().nodes) and not rest.layout().moving)
+        _wait_until(
+            lambda: all(node.alive for node in rest.layout().nodes) and not rest.layout().moving
+        )
 
     # -- checks -------------------------------------------------------------------------------
 
-    def _judge(self, rest: Cluster, tag: _Tag) -> None:
+    def _check_history(self, rest: Cluster, tag: _Tag) -> None:
         if not tag.appends:
             return
-        self._endured.tags += 1
-        final = _values(rest, tag.name)
+        self._result.tags += 1
+        final = _read_entries(rest, tag.name)
         stored_counts = Counter(final)
         acked = [append.values[0] for append in tag.appends if append.end != NEVER]
-        self._endured.lost += sum(value not in stored_counts for value in acked)
-        self._endured.doubled += sum(count - 1 for count in stored_counts.values())
-        self._endured.wrong += [
-            f"{tag.name}: {why}" for why in judge(tag.appends, tag.reads, final)
+        self._result.lost += sum(value not in stored_counts for value in acked)
+        self._result.doubled += sum(count - 1 for count in stored_counts.values())
+        self._result.wrong += [
+            f"{tag.name}: {reason}" for reason in judge(tag.appends, tag.reads, final)
         ]
 
 
-def _values(rest: Cluster, name: str) -> tuple[str, ...]:
+def _read_entries(rest: Cluster, name: str) -> tuple[str, ...]:
     """Return the entries of a tag, oldest first."""
     return tuple(entry[0] for entry in reversed(rest.tag(name).urls))
 
 
-def _wait(holds: Callable[[], bool]) -> None:
+def _wait_until(condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + SETTLE_S_MAX
-    while not holds():
+    while not condition():
         if time.monotonic() > deadline:
             raise SystemExit(f"the cluster did not settle in {SETTLE_S_MAX:.0f} s")
         time.sleep(0.2)

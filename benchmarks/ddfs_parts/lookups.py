@@ -42,15 +42,17 @@ class Network:
             contact.key for contact in self._rng.sample(self._contacts, count)
         )
         living = [contact for contact in self._contacts if contact.key not in self._dead]
-        hits, times = 0, []
+        hits = 0
+        times = []
         for _ in range(lookups):
-            origin, target = self._rng.choice(living), self._rng.randbytes(20)
+            origin = self._rng.choice(living)
+            target = self._rng.randbytes(20)
             nearest, took = self._lookup(origin, target)
             target_number = int.from_bytes(target, "big")
             expected = heapq.nsmallest(
                 TRUE_NEAREST,
                 (contact for contact in living if contact != origin),
-                key=lambda c: int.from_bytes(c.key, "big") ^ target_number,
+                key=lambda contact: int.from_bytes(contact.key, "big") ^ target_number,
             )
             hits += nearest[:TRUE_NEAREST] == expected
             times.append(took)
@@ -59,14 +61,15 @@ class Network:
     def _lookup(self, me: Contact, target: bytes) -> tuple[list[Contact], float]:
         table = self._tables[me.key]
         crawl = Crawl(me.key, target, table.nearest(target, BUCKET_SIZE))
-        order, now = itertools.count(), 0.0
+        order = itertools.count()
+        now = 0.0
         arriving: list[tuple[float, int, Contact]] = []
 
-        def send(asks: list[Query]) -> None:
-            for ask in asks:
-                if ask.contact.key not in self._dead:
+        def send(queries: list[Query]) -> None:
+            for query in queries:
+                if query.contact.key not in self._dead:
                     arrival = now + RTT_S * self._rng.uniform(0.5, 1.5)
-                    heapq.heappush(arriving, (arrival, next(order), ask.contact))
+                    heapq.heappush(arriving, (arrival, next(order), query.contact))
 
         send(crawl.start(now))
         while not crawl.done:

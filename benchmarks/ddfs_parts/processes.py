@@ -32,7 +32,9 @@ class Growth:
 
     def largest_mb(self) -> float:
         """Return the largest growth in MB, adding up the peaks of a process and its movers."""
-        return max(sum(map(peak_mb, _with_movers(pid))) - was for pid, was in self._before.items())
+        return max(
+            sum(map(peak_mb, _with_movers(pid))) - before for pid, before in self._before.items()
+        )
 
 
 def _with_movers(pid: int) -> list[int]:

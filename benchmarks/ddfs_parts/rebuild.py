@@ -24,17 +24,19 @@ from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 
 NODES = usually(10, trial=4)
 REPLICAS = 3
-UPLOADS, DISK_WRITERS = 4, 8
+UPLOADS = 4
+DISK_WRITERS = 8
 POLL_S = 0.5
 """The polling interval. Each poll makes every node count its blobs, which disturbs the figures."""
-REBUILD_S_MAX, METRICS_S_MAX = 600.0, 60.0
+REBUILD_S_MAX = 600.0
+METRICS_S_MAX = 60.0
 
 Connect = Callable[[str], Cluster]
 Say = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Rebuilt:
+class RebuildResult:
     """The results of a rebuild.
 
     Attributes:
@@ -50,11 +52,11 @@ class Rebuilt:
 
 def measure_rebuild(
     nodes: Sequence[DaemonProcess], connect: Connect, blobs: int, size: int, say: Say
-) -> Rebuilt:
+) -> RebuildResult:
     """Fill ten nodes, kill one, remove it, and wait until all blobs are fully replicated."""
-    disk_mb_s = _disk_mb_s(nodes[0].root.parent, size)
+    disk_mb_s = _measure_disk_mb_s(nodes[0].root.parent, size)
     cluster = connect(nodes[0].http)
-    _wait(lambda: len(cluster.layout().nodes) == NODES and not cluster.layout().moving)
+    _wait_until(lambda: len(cluster.layout().nodes) == NODES and not cluster.layout().moving)
     rng = random.Random(blobs)
 
     def put(_: int) -> None:
@@ -62,27 +64,30 @@ def measure_rebuild(
 
     with ThreadPoolExecutor(UPLOADS) as pool:
         list(pool.map(put, range(blobs)))
-    _wait(lambda: _copies(cluster) >= REPLICAS * blobs)  # a slow replica may have a substitute
-    lost, survivors = nodes[-1], nodes[:-1]
-    before = [_sent_and_stored(node) for node in survivors]
+    _wait_until(
+        lambda: _count_replicas(cluster) >= REPLICAS * blobs
+    )  # a slow replica may have a substitute
+    lost = nodes[-1]
+    survivors = nodes[:-1]
+    before = [_read_byte_counters(node) for node in survivors]
     lost.kill()
     began = time.perf_counter()
     cluster.change_layout(LayoutRequest(action=LayoutAction.REMOVE, node=lost.name, force=True))
-    _wait(lambda: _copies(cluster) >= REPLICAS * blobs)
+    _wait_until(lambda: _count_replicas(cluster) >= REPLICAS * blobs)
     seconds = time.perf_counter() - began
-    moved = list(map(_minus, map(_sent_and_stored, survivors), before))
+    moved = list(map(_subtract, map(_read_byte_counters, survivors), before))
     peers = sum(map(any, moved))
     senders = sum(sent > 0 for sent, _ in moved)
     receivers = sum(stored > 0 for _, stored in moved)
     copied = sum(stored for _, stored in moved)
     mb_s = copied / 1e6 / seconds
     say(f"one of {NODES} nodes lost: {copied / 1e6:.0f} MB copied in {seconds:.1f} s, {mb_s:.0f} "
-        f"MB/s; {senders} sent and {receivers} received of {len(survivors)}; the disk alone takes "
-        f"{disk_mb_s:.0f} MB/s in synced files")  # fmt: skip
-    return Rebuilt(mb_s, peers, disk_mb_s)
+        f"MB/s; of {len(survivors)} survivors, {senders} sent and {receivers} received data; "
+        f"the disk alone writes {disk_mb_s:.0f} MB/s in synced files")  # fmt: skip
+    return RebuildResult(mb_s, peers, disk_mb_s)
 
 
-def _copies(cluster: Cluster) -> int:
+def _count_replicas(cluster: Cluster) -> int:
     """Count the replicas on the nodes that are up, or return 0 until all have reported."""
     nodes = [node for node in cluster.layout().nodes if node.state == "up"]
     if any(node.blobs < 0 for node in nodes):
@@ -90,7 +95,7 @@ def _copies(cluster: Cluster) -> int:
     return sum(node.blobs for node in nodes)
 
 
-def _sent_and_stored(node: DaemonProcess) -> tuple[float, float]:
+def _read_byte_counters(node: DaemonProcess) -> tuple[float, float]:
     """Return the bytes that a node has sent for repairs so far, and the bytes it has stored."""
     url = f"http://{node.http}/metrics"
     with build_opener(ProxyHandler({})).open(url, timeout=METRICS_S_MAX) as response:
@@ -99,13 +104,14 @@ def _sent_and_stored(node: DaemonProcess) -> tuple[float, float]:
     return sent, float(values[b"peerdisco_stored_bytes_total"])
 
 
-def _minus(now: tuple[float, float], was: tuple[float, float]) -> tuple[float, float]:
-    return now[0] - was[0], now[1] - was[1]
+def _subtract(now: tuple[float, float], earlier: tuple[float, float]) -> tuple[float, float]:
+    return now[0] - earlier[0], now[1] - earlier[1]
 
 
-def _disk_mb_s(root: Path, size: int) -> float:
+def _measure_disk_mb_s(root: Path, size: int) -> float:
     """Measure the disk's throughput in MB/s, with several threads syncing files of `size` bytes."""
-    count, data = max(DISK_WRITERS, usually(512 << 20, trial=0) // size), os.urandom(size)
+    count = max(DISK_WRITERS, usually(512 << 20, trial=0) // size)
+    data = os.urandom(size)
     paths = [root / f"probe-{number}" for number in range(count)]
 
     def write(path: Path) -> None:
@@ -122,9 +128,11 @@ def _disk_mb_s(root: Path, size: int) -> float:
     return count * size / 1e6 / seconds
 
 
-def _wait(holds: Callable[[], bool]) -> None:
+def _wait_until(condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + REBUILD_S_MAX
-    while not holds():
+    while not condition():
         if time.monotonic() > deadline:
-            raise SystemExit(f"the cluster did not get there in {REBUILD_S_MAX:.0f} s")
+            raise SystemExit(
+                f"the cluster did not reach the expected state within {REBUILD_S_MAX:.0f} s"
+            )
         time.sleep(POLL_S)

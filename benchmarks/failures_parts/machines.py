@@ -163,13 +163,14 @@ class Machine:
         self._host.unplug()
         self.cut_at = time.monotonic()
 
-    def mend(self) -> None:
+    def reconnect(self) -> None:
         self._host.plug()
         self.cut_at = None
 
     def kill(self) -> None:
         """End all processes at once, by killing the first process of the namespace."""
-        keeper, self._keeper = self._keeper, None
+        keeper = self._keeper
+        self._keeper = None
         if keeper is None:
             return
         keeper.kill()
@@ -189,7 +190,7 @@ class Machine:
             self._disk.unmount()
             self._disk.mount()
         self.boot()
-        self.mend()
+        self.reconnect()
 
     def change_address(self, verb: str, address: str) -> None:
         """Add or delete a second IP address, and flush it from all machines' ARP caches.

@@ -40,6 +40,8 @@ def measure(case: Case, kind: type[System], limit_s: float, logs: Path | None) -
 
 
 class _Run:
+    """Drives one run of the program on one system, and injects the planned faults."""
+
     def __init__(self, case: Case, system: System) -> None:
         self._case = case
         self._system = system
@@ -56,12 +58,12 @@ class _Run:
         self._began_at = min(start.at for start in starts if start.what != program.PROGRAM)
         home = [start.machine for start in starts if start.what == program.PROGRAM][-1]
         roles = assign_roles([machine.name for machine in self._machines].index(home))
-        self._note(f"the first task started at {self._began_at}; the program is on {home}")
+        self._log(f"the first task started at {self._began_at}; the program is on {home}")
 
         idle_before, total_before = _read_cpu_ticks()
         took_s = self._follow(service, self._plan_actions(roles), limit_s)
         idle, total = _read_cpu_ticks()
-        self._note(f"the last line came after {took_s} s")
+        self._log(f"the last line came after {took_s} s")
 
         has_succeeded = took_s is not None and self._wait_for_success(service)
         rows = system.read_rows() if has_succeeded else None
@@ -83,7 +85,7 @@ class _Run:
         for at in dict.fromkeys(fault.at for fault in self._faults):
             faults = [fault for fault in self._faults if fault.at == at]
             numbers = [roles[fault.target] for fault in faults]
-            actions.append((at, partial(self._inflict, faults[0], numbers)))
+            actions.append((at, partial(self._inject, faults[0], numbers)))
             actions.append((at + OUTAGE_S[faults[0].kind], partial(self._heal, faults[0], numbers)))
         return sorted(actions, key=lambda action: action[0])
 
@@ -101,7 +103,8 @@ class _Run:
             if has_ended:
                 break
             while actions and actions[0][0] <= now:
-                actions.pop(0)[1]()
+                _, action = actions.pop(0)
+                action()
             self._system.pause()
         return None
 
@@ -111,13 +114,13 @@ class _Run:
             self._system.pause()
         return service.process is not None and service.process.poll() == 0
 
-    def _inflict(self, fault: Fault, numbers: Sequence[int]) -> None:
+    def _inject(self, fault: Fault, numbers: Sequence[int]) -> None:
         victims = [self._machines[number] for number in numbers]
         self._system.supervisor.faults += 1
         # All links are cut before any process dies, because a reset would announce the death.
         for machine in victims:
             machine.cut()
-        self._note(f"{fault.kind} {' '.join(machine.name for machine in victims)}")
+        self._log(f"{fault.kind} {' '.join(machine.name for machine in victims)}")
         if fault.kind != "split":
             stop = Machine.cut_power if fault.kind == "power" else Machine.kill
             for machine in victims:
@@ -131,10 +134,10 @@ class _Run:
             elif fault.kind == "power":
                 self._machines[number].restore_power()
             else:
-                self._machines[number].mend()
-            self._note(f"{self._machines[number].name} is connected")
+                self._machines[number].reconnect()
+            self._log(f"{self._machines[number].name} is connected")
 
-    def _note(self, text: str) -> None:
+    def _log(self, text: str) -> None:
         """Write a line that relates the systems' logs to the run's clock."""
         since_s = time.monotonic() - self._began_at
         with (self._folder / "logs" / "faults").open("a") as file:

@@ -16,7 +16,8 @@ from common_parts.trial import usually
 import peerdisco
 from peerdisco.client.errors import BadJob
 
-JOBS, JOBS_MIN = 100, usually(5, trial=3)
+JOBS = 100
+JOBS_MIN = usually(5, trial=3)
 QUIET_S = 1.0
 """How long to wait after the last job, since nodes archive a job after returning its results."""
 KINDS: dict[str, dict[str, Any]] = {
@@ -39,7 +40,7 @@ def measure(size: float, rounds_max: int) -> dict[str, ratios.Ratio | None]:
                 list(peerdisco.map(time.sleep, [0.3] * 3 * len(nodes), peer=cluster, **options))
                 _run(cluster, options, JOBS_MIN)
         except BadJob as error:
-            print(f"{'environment':20}left out: {error}", flush=True)
+            print(f"{'environment':20}skipped: {error}", flush=True)
             return {}
 
         def cost(kind: str) -> float:

@@ -14,11 +14,13 @@ from pathlib import Path
 from typing import Any
 
 from common_parts import ratios
-from common_parts.comparison import checked
+from common_parts.comparison import run_and_check
 from common_parts.system import System, SystemFailed
 from jobs_parts.data import make_once
 
-ORDERS, CUSTOMERS, COUNTRIES = 80_000_000, 200_000, 200
+ORDERS = 80_000_000
+CUSTOMERS = 200_000
+COUNTRIES = 200
 PARTS = 8
 """The number of files that hold the orders. The customers are in a single file."""
 WORKS = ("groupby", "join")
@@ -35,7 +37,8 @@ def measure(folder: Path, size: float, rounds_max: int, limit_s: float) -> dict[
     fails or returns a different result.
     """
     if any(find_spec(name) is None for name in LIBRARIES):
-        print(f"without tables: .venv/bin/python -m pip install {' '.join(LIBRARIES)}", flush=True)
+        command = f".venv/bin/python -m pip install {' '.join(LIBRARIES)}"
+        print(f"skipping columns: run `{command}`", flush=True)
         return {}
     tables = folder.with_name(f"tables-{size:g}")
     make_once(tables, make, size)
@@ -44,14 +47,14 @@ def measure(folder: Path, size: float, rounds_max: int, limit_s: float) -> dict[
         for name, key in JOBS.items():
             with closing(System("jobs_parts", name, tables, limit_s)) as ours:
                 for work in WORKS:
-                    ratio = _ratio(ours, polars, work, rounds_max)
+                    ratio = _measure_ratio(ours, polars, work, rounds_max)
                     figures |= ratios.report(f"{key}_{work}_x_polars", ratio)
     return figures
 
 
-def _ratio(ours: System, polars: System, work: str, rounds_max: int) -> ratios.Ratio | None:
+def _measure_ratio(ours: System, polars: System, work: str, rounds_max: int) -> ratios.Ratio | None:
     def cost(system: System) -> float:
-        cpu_s: float = checked(system, work, expected)["cpu_s"]
+        cpu_s: float = run_and_check(system, work, expected)["cpu_s"]
         print(f"{work:20}{system.name:12}{cpu_s:7.2f} CPU s", flush=True)
         return cpu_s
 
@@ -61,7 +64,7 @@ def _ratio(ours: System, polars: System, work: str, rounds_max: int) -> ratios.R
     except SystemFailed as error:
         if not str(error).startswith(f"{polars.name}:"):
             raise
-        print(f"{work:20}without {error}", flush=True)
+        print(f"{work:20}skipping {error}", flush=True)
         return None
 
 

@@ -12,8 +12,10 @@ from typing import Any
 
 KEY_BYTES = 10
 SAMPLED_LINES = 500
-ROUNDS, DAMPING = 5, 0.85
-PRODUCT, SALE = 0, 1
+ROUNDS = 5
+DAMPING = 0.85
+PRODUCT = 0
+SALE = 1
 
 
 def words(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
@@ -22,7 +24,7 @@ def words(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
         yield word, 1
 
 
-def hits(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
+def parse_hit(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
     """Yield a log line's client address with its response size, and its page with a count of 1."""
     fields = line.split(" ")
     yield fields[0], int(fields[9])
@@ -37,12 +39,12 @@ def add_up(records: Iterable[tuple[Any, Any]], params: Any = None) -> dict[Any, 
     return sums
 
 
-def keyed(line: bytes, params: Any = None) -> Iterator[tuple[bytes, bytes]]:
+def split_key(line: bytes, params: Any = None) -> Iterator[tuple[bytes, bytes]]:
     """Split a line into its sort key and the remainder."""
     yield line[:KEY_BYTES], line[KEY_BYTES:]
 
 
-def splitters(paths: Iterable[str], parts: int) -> list[bytes]:
+def sample_boundaries(paths: Iterable[str], parts: int) -> list[bytes]:
     """Sample the files, and return the keys that split them into sorted ranges of similar size."""
     sample = []
     for path in paths:
@@ -52,12 +54,12 @@ def splitters(paths: Iterable[str], parts: int) -> list[bytes]:
     return [sample[len(sample) * part // parts] for part in range(1, parts)]
 
 
-def part_of(key: bytes, parts: int, limits: Sequence[bytes]) -> int:
+def find_range(key: bytes, parts: int, limits: Sequence[bytes]) -> int:
     """Return the index of the key range that contains `key`, given the ranges' boundaries."""
     return bisect_right(limits, key)
 
 
-def trade(line: str, params: Any = None) -> Iterator[tuple[int, tuple[int, Any]]]:
+def key_by_product(line: str, params: Any = None) -> Iterator[tuple[int, tuple[int, Any]]]:
     """Key a product's or a sale's line by the product, with its category or its price."""
     first, second, third = line.split(",")
     if second.startswith("category"):
@@ -78,13 +80,13 @@ def join(records: Iterable[tuple[int, tuple[int, Any]]], params: Any = None) -> 
     return add_up((categories[product], price) for product, price in sales)
 
 
-def link(line: str, params: Any = None) -> Iterator[tuple[int, int]]:
+def parse_link(line: str, params: Any = None) -> Iterator[tuple[int, int]]:
     """Parse a line into the pair of a page and the page that it links to."""
     source, target = line.split()
     yield int(source), int(target)
 
 
-def gathered(records: Iterable[tuple[int, int]]) -> dict[int, list[int]]:
+def group_links(records: Iterable[tuple[int, int]]) -> dict[int, list[int]]:
     """Group links by their source page, and return the targets of each page."""
     links: dict[int, list[int]] = {}
     for source, target in records:
@@ -92,7 +94,7 @@ def gathered(records: Iterable[tuple[int, int]]) -> dict[int, list[int]]:
     return links
 
 
-def shares(links: Mapping[int, list[int]], ranks: Mapping[int, float]) -> dict[int, float]:
+def divide_ranks(links: Mapping[int, list[int]], ranks: Mapping[int, float]) -> dict[int, float]:
     """Divide each page's rank among its links, and return the total that each target receives."""
     received: dict[int, float] = {}
     for source, targets in links.items():
@@ -102,17 +104,17 @@ def shares(links: Mapping[int, list[int]], ranks: Mapping[int, float]) -> dict[i
     return received
 
 
-def by_part(given: Mapping[int, float], count: int) -> list[dict[int, float]]:
+def partition_by_page(contributions: Mapping[int, float], count: int) -> list[dict[int, float]]:
     """Split the rank contributions into `count` partitions by their target page."""
     parts: list[dict[int, float]] = [{} for _ in range(count)]
-    for page, share in given.items():
+    for page, share in contributions.items():
         parts[page % count][page] = share
     return parts
 
 
-def ranked(pages: Iterable[int], given: Mapping[int, float]) -> dict[int, float]:
+def compute_ranks(pages: Iterable[int], contributions: Mapping[int, float]) -> dict[int, float]:
     """Return the new rank of each page, from the contributions that it received in a round."""
-    return {page: 1 - DAMPING + DAMPING * given.get(page, 0.0) for page in pages}
+    return {page: 1 - DAMPING + DAMPING * contributions.get(page, 0.0) for page in pages}
 
 
 def read_all(paths: Iterable[str]) -> Iterator[str]:

@@ -16,7 +16,17 @@ from zlib import crc32
 from common_parts.session import Work
 from jobs_parts import programs
 from jobs_parts.data import files
-from jobs_parts.programs import ROUNDS, add_up, hits, keyed, link, part_of, splitters, trade, words
+from jobs_parts.programs import (
+    ROUNDS,
+    add_up,
+    find_range,
+    key_by_product,
+    parse_hit,
+    parse_link,
+    sample_boundaries,
+    split_key,
+    words,
+)
 
 PARTS = 4
 
@@ -37,16 +47,18 @@ class Graph(Protocol):
 def works(graph: Graph, data: Path, target: Path) -> Mapping[str, Work]:
     """Return all workloads by name. The sort writes its output to files below `target`."""
 
-    def count(cut: Callable[..., Any], function: Callable[..., Any], name: str) -> dict[Any, Any]:
-        parts = [graph.split(cut, function, path) for path in files(data, name)]
-        return _merged(
+    def count(
+        partition: Callable[..., Any], function: Callable[..., Any], name: str
+    ) -> dict[Any, Any]:
+        parts = [graph.split(partition, function, path) for path in files(data, name)]
+        return _merge(
             graph.results([graph.call(_add_up, *part) for part in zip(*parts, strict=True)])
         )
 
     def sort() -> Iterable[bytes]:
         paths = files(data, "lines")
-        limits = splitters(paths, PARTS)
-        parts = [graph.split(_cut_lines, path, limits) for path in paths]
+        limits = sample_boundaries(paths, PARTS)
+        parts = [graph.split(_partition_lines, path, limits) for path in paths]
         written = [
             graph.call(_write_sorted, str(target / str(number)), *part)
             for number, part in enumerate(zip(*parts, strict=True))
@@ -55,49 +67,45 @@ def works(graph: Graph, data: Path, target: Path) -> Mapping[str, Work]:
 
     def join() -> dict[str, int]:
         paths = [*files(data, "products"), *files(data, "sales")]
-        parts = [graph.split(_cut_by_number, trade, path) for path in paths]
-        return add_up(
-            chain.from_iterable(
-                sums.items()
-                for sums in graph.results(
-                    [graph.call(_join, *part) for part in zip(*parts, strict=True)]
-                )
-            )
-        )
+        parts = [graph.split(_partition_by_number, key_by_product, path) for path in paths]
+        joined = graph.results([graph.call(_join, *part) for part in zip(*parts, strict=True)])
+        return add_up(chain.from_iterable(sums.items() for sums in joined))
 
     def pagerank() -> dict[int, float]:
-        parts = [graph.split(_cut_by_number, link, path) for path in files(data, "links")]
-        links = [graph.call(_gathered, *part) for part in zip(*parts, strict=True)]
+        parts = [
+            graph.split(_partition_by_number, parse_link, path) for path in files(data, "links")
+        ]
+        links = [graph.call(_group_links, *part) for part in zip(*parts, strict=True)]
         ranks = [graph.call(_first_ranks, part_links) for part_links in links]
         for _ in range(ROUNDS):
-            given = [
-                graph.split(_shares, *links_and_ranks)
+            contributions = [
+                graph.split(_divide_ranks, *links_and_ranks)
                 for links_and_ranks in zip(links, ranks, strict=True)
             ]
             ranks = [
-                graph.call(_ranked, part_links, *part)
-                for part_links, part in zip(links, zip(*given, strict=True), strict=True)
+                graph.call(_compute_ranks, part_links, *part)
+                for part_links, part in zip(links, zip(*contributions, strict=True), strict=True)
             ]
-        return _merged(graph.results(ranks))
+        return _merge(graph.results(ranks))
 
     return {
-        "wordcount": partial(count, _cut_sums, words, "words"),
-        "groupby": partial(count, _cut_records, hits, "hits"),
-        "groupby_combiner": partial(count, _cut_sums, hits, "hits"),
+        "wordcount": partial(count, _partition_sums, words, "words"),
+        "groupby": partial(count, _partition_records, parse_hit, "hits"),
+        "groupby_combiner": partial(count, _partition_sums, parse_hit, "hits"),
         "sort": sort,
         "join": join,
         "pagerank": pagerank,
     }
 
 
-def _merged(parts: Iterable[dict[Any, Any]]) -> dict[Any, Any]:
+def _merge(parts: Iterable[dict[Any, Any]]) -> dict[Any, Any]:
     merged: dict[Any, Any] = {}
     for part in parts:
         merged.update(part)
     return merged
 
 
-def _cut_records(function: Callable[..., Any], path: str) -> list[list[Any]]:
+def _partition_records(function: Callable[..., Any], path: str) -> list[list[Any]]:
     parts: list[list[Any]] = [[] for _ in range(PARTS)]
     with open(path) as file:
         for line in file:
@@ -106,7 +114,7 @@ def _cut_records(function: Callable[..., Any], path: str) -> list[list[Any]]:
     return parts
 
 
-def _cut_sums(function: Callable[..., Any], path: str) -> list[list[Any]]:
+def _partition_sums(function: Callable[..., Any], path: str) -> list[list[Any]]:
     sums: dict[str, int] = {}
     with open(path) as file:
         for line in file:
@@ -118,7 +126,7 @@ def _cut_sums(function: Callable[..., Any], path: str) -> list[list[Any]]:
     return parts
 
 
-def _cut_by_number(function: Callable[..., Any], path: str) -> list[list[Any]]:
+def _partition_by_number(function: Callable[..., Any], path: str) -> list[list[Any]]:
     parts: list[list[Any]] = [[] for _ in range(PARTS)]
     with open(path) as file:
         for line in file:
@@ -127,12 +135,12 @@ def _cut_by_number(function: Callable[..., Any], path: str) -> list[list[Any]]:
     return parts
 
 
-def _cut_lines(path: str, limits: Sequence[bytes]) -> list[list[Any]]:
+def _partition_lines(path: str, limits: Sequence[bytes]) -> list[list[Any]]:
     parts: list[list[Any]] = [[] for _ in range(PARTS)]
     with open(path, "rb") as file:
         for line in file:
-            for record in keyed(line):
-                parts[part_of(record[0], PARTS, limits)].append(record)
+            for record in split_key(line):
+                parts[find_range(record[0], PARTS, limits)].append(record)
     return parts
 
 
@@ -151,17 +159,21 @@ def _join(*parts: list[Any]) -> dict[str, int]:
     return programs.join(chain(*parts))
 
 
-def _gathered(*parts: list[Any]) -> dict[int, list[int]]:
-    return programs.gathered(chain(*parts))
+def _group_links(*parts: list[Any]) -> dict[int, list[int]]:
+    return programs.group_links(chain(*parts))
 
 
 def _first_ranks(links: Mapping[int, Any]) -> dict[int, float]:
     return dict.fromkeys(links, 1.0)
 
 
-def _shares(links: Mapping[int, Any], ranks: Mapping[int, float]) -> list[dict[int, float]]:
-    return programs.by_part(programs.shares(links, ranks), PARTS)
+def _divide_ranks(links: Mapping[int, Any], ranks: Mapping[int, float]) -> list[dict[int, float]]:
+    return programs.partition_by_page(programs.divide_ranks(links, ranks), PARTS)
 
 
-def _ranked(links: Mapping[int, Any], *given: Mapping[int, float]) -> dict[int, float]:
-    return programs.ranked(links, add_up(chain.from_iterable(shares.items() for shares in given)))
+def _compute_ranks(
+    links: Mapping[int, Any], *contributions: Mapping[int, float]
+) -> dict[int, float]:
+    return programs.compute_ranks(
+        links, add_up(chain.from_iterable(shares.items() for shares in contributions))
+    )

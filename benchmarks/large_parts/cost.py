@@ -29,10 +29,14 @@ def measure() -> dict[str, object]:
 
     A single client works sequentially, so that no operations are batched into one call.
     """
-    return {key: ms for count in usually((3, 9), trial=(1,)) for key, ms in _on(count).items()}
+    return {
+        key: ms
+        for count in usually((3, 9), trial=(1,))
+        for key, ms in _measure_cluster(count).items()
+    }
 
 
-def _on(count: int) -> dict[str, float]:
+def _measure_cluster(count: int) -> dict[str, float]:
     with (
         TemporaryDirectory(prefix="peerdisco-bench-") as directory,
         daemons(Path(directory), count, ["--slots", "2"]) as nodes,
@@ -41,14 +45,16 @@ def _on(count: int) -> dict[str, float]:
         peers = peers_of(nodes)
         ddfs = DDFS(peers)
         return {
-            f"job_cpu_ms_{count}": _cpu_ms(nodes, JOBS, lambda _: run_job(peers)),
-            f"append_cpu_ms_{count}": _cpu_ms(
-                nodes, APPENDS, lambda n: ddfs.tag(f"t{n % TAGS}", [f"raw://{n}"])
+            f"job_cpu_ms_{count}": _measure_cpu_ms(nodes, JOBS, lambda _: run_job(peers)),
+            f"append_cpu_ms_{count}": _measure_cpu_ms(
+                nodes, APPENDS, lambda number: ddfs.tag(f"t{number % TAGS}", [f"raw://{number}"])
             ),
         }
 
 
-def _cpu_ms(nodes: Sequence[DaemonProcess], count: int, work: Callable[[int], object]) -> float:
+def _measure_cpu_ms(
+    nodes: Sequence[DaemonProcess], count: int, work: Callable[[int], object]
+) -> float:
     """Return the nodes' median CPU milliseconds per call of `work`, after a warm-up round."""
     used_s = []
     for first in range(0, (ROUNDS + 1) * count, count):

@@ -29,7 +29,9 @@ DEAD_AFTER_S = 60
 """How long a node may be down before its data is rebuilt, instead of the default ten minutes."""
 LINES = usually(1_000_000, trial=50_000)
 CHUNKS = usually(128, trial=16)
-APPENDERS, TAGS_EACH, PAUSE_S = 4, 15, 0.2
+APPENDERS = 4
+TAGS_EACH = 15
+PAUSE_S = 0.2
 WAIT_S = 240.0
 
 
@@ -38,8 +40,8 @@ def measure() -> dict[str, object]:
 
     Raises AssertionError for a wrong result, or the client's error if there is no result.
     """
-    if why := find_abilities().no_network:
-        print(f"failures: left out, since there are no network namespaces here: {why}")
+    if reason := find_abilities().no_network:
+        print(f"skipping failures, because network namespaces are unavailable: {reason}")
         return {}
     switch = DelayingSwitch(f"{PREFIX}{os.getpid()}", NODES + 1, DELAY_S)
     with open_cluster(Abilities("", "not asked for"), switch) as cluster:
@@ -51,10 +53,11 @@ def _run(cluster: RealCluster) -> dict[str, object]:
         slots = MOST_SLOTS if number == NODES else 2
         cluster.add("--slots", str(slots), "--set", f"layout.dead_after_s={DEAD_AFTER_S}")
         time.sleep(START_EVERY_S)
-    _await_promise(cluster, NODES)
-    round_trip_s = min(_round_trip_s(cluster) for _ in range(5))
-    lines, stop = _store_lines(cluster), threading.Event()
-    _await_promise(cluster, NODES)
+    _wait_until_tolerant(cluster, NODES)
+    round_trip_s = min(_time_round_trip(cluster) for _ in range(5))
+    lines = _store_lines(cluster)
+    stop = threading.Event()
+    _wait_until_tolerant(cluster, NODES)
     with ThreadPoolExecutor(APPENDERS) as pool:
         appenders = [pool.submit(_append, cluster, number, stop) for number in range(APPENDERS)]
         try:
@@ -70,7 +73,7 @@ def _run(cluster: RealCluster) -> dict[str, object]:
             results = job.wait(timeout=WAIT_S)
             sort_s = time.monotonic() - began
             print(f"sorted in {sort_s:.0f} s; {cluster.rest().status().verdict.headline}")
-            _await_promise(cluster, NODES - 2)
+            _wait_until_tolerant(cluster, NODES - 2)
             healed_s = time.monotonic() - killed_at
         finally:
             stop.set()
@@ -88,13 +91,15 @@ def _run(cluster: RealCluster) -> dict[str, object]:
     }
 
 
-def _await_promise(cluster: RealCluster, nodes: int) -> None:
+def _wait_until_tolerant(cluster: RealCluster, nodes: int) -> None:
     """Wait until `nodes` nodes are alive and have joined, and the cluster can lose any two."""
-    rest, deadline = cluster.rest(), time.monotonic() + WAIT_S
+    rest = cluster.rest()
+    deadline = time.monotonic() + WAIT_S
     headline = ""
     while True:
         view = rest.status()
-        if headline != (headline := view.verdict.headline):
+        if view.verdict.headline != headline:
+            headline = view.verdict.headline
             print(time.strftime("%X"), headline, flush=True)
         if (view.alive, view.verdict.can_lose, view.facts.joining) == (nodes, 2, ()):
             assert not view.facts.lost_blobs, view.verdict
@@ -103,15 +108,15 @@ def _await_promise(cluster: RealCluster, nodes: int) -> None:
         time.sleep(1.0)
 
 
-def _round_trip_s(cluster: RealCluster) -> float:
+def _time_round_trip(cluster: RealCluster) -> float:
     began = time.monotonic()
     with socket.create_connection(cluster.daemons["n1"].http_address, WAIT_S):
         return time.monotonic() - began
 
 
 def _store_lines(cluster: RealCluster) -> list[str]:
-    draws = random.Random(1)
-    lines = [draws.randbytes(50).hex() for _ in range(LINES)]
+    rng = random.Random(1)
+    lines = [rng.randbytes(50).hex() for _ in range(LINES)]
     with TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         paths = [Path(directory, f"{number}.txt") for number in range(CHUNKS)]
         for number, path in enumerate(paths):
@@ -125,12 +130,13 @@ def _kill_two(cluster: RealCluster, job: Job) -> float:
 
     Return the time of the kills.
     """
-    rest, deadline = cluster.rest(), time.monotonic() + WAIT_S
+    rest = cluster.rest()
+    deadline = time.monotonic() + WAIT_S
     while not any(stage.name == "map" and stage.done for stage in rest.job(job.name).stages):
-        assert time.monotonic() < deadline, "no map has finished"
+        assert time.monotonic() < deadline, "no map task has finished"
         time.sleep(PAUSE_S)
     view = rest.job(job.name)
-    assert view.state == "active", "the job has ended before the kills"
+    assert view.state == "active", "the job ended before the nodes could be killed"
     other = next(name for name in view.voters if name not in (view.coordinator, f"n{NODES}"))
     for name in (view.coordinator, other):
         cluster.daemons[name].kill()
@@ -140,15 +146,17 @@ def _kill_two(cluster: RealCluster, job: Job) -> float:
 
 def _append(cluster: RealCluster, client: int, stop: threading.Event) -> list[float]:
     """Append until stopped, then check the tags; return the duration of each append."""
-    ddfs, waits = DDFS(cluster.rest(client)), []
+    ddfs = DDFS(cluster.rest(client))
+    waits = []
     sent: dict[str, list[str]] = {}
     for number in count():
         if stop.wait(PAUSE_S):
             break
-        tag, began = f"appended:{client}:{number % TAGS_EACH}", time.monotonic()
+        tag = f"appended:{client}:{number % TAGS_EACH}"
+        began = time.monotonic()
         ddfs.tag(tag, [f"raw://{number}"])
         waits.append(time.monotonic() - began)
         sent.setdefault(tag, []).append(f"raw://{number}")
     for tag, urls in sent.items():
-        assert urls[::-1] == [entry[0] for entry in ddfs.urls(tag)], f"{tag} has other entries"
+        assert urls[::-1] == [entry[0] for entry in ddfs.urls(tag)], f"wrong entries in {tag}"
     return waits

@@ -26,14 +26,16 @@ QUERIES: Mapping[str, Sequence[str]] = {
 """For each route, the query strings that make its page do different work."""
 
 
-def addresses(routes: Iterable[str], examples: Mapping[str, Sequence[str]]) -> Iterator[str]:
+def list_page_paths(routes: Iterable[str], examples: Mapping[str, Sequence[str]]) -> Iterator[str]:
     """Yield the URL paths of all pages, by filling in the routes' parameters.
 
     `examples` maps the path segment before a parameter, such as `jobs`, to the values to use.
     """
     for route in routes:
-        paths = [] if route in NO_PAGES else [route]
-        for before, parameter in re.findall(r"([^/]*)/(\{[^}]*\})", route) if paths else ():
+        if route in NO_PAGES:
+            continue
+        paths = [route]
+        for before, parameter in re.findall(r"([^/]*)/(\{[^}]*\})", route):
             if before not in examples:
                 raise SystemExit(f"the benchmark has no example for {parameter} in {route}")
             values = [quote(value, safe=":@") for value in examples[before]]
@@ -52,21 +54,26 @@ class Tab:
     def __init__(self, node: str, address: str) -> None:
         self.address = address
         self._connection = HTTPConnection(node, timeout=TIMEOUT_S)
-        self._known: dict[str, str] = {}
+        self._conditional_headers: dict[str, str] = {}
         self.is_live = False
         self.html = b""
 
     def load(self, *, refresh: bool = False) -> float:
         """Request the page, and return how many milliseconds the response took."""
-        headers = {REFRESH_HEADER: "1", **self._known} if refresh else {"Accept": "text/html"}
+        headers = (
+            {REFRESH_HEADER: "1", **self._conditional_headers}
+            if refresh
+            else {"Accept": "text/html"}
+        )
         began = time.perf_counter()
         self._connection.request("GET", self.address, headers=headers)
         response = self._connection.getresponse()
         body = response.read()
         took_ms = 1000 * (time.perf_counter() - began)
         if response.status == HTTPStatus.OK:
-            self.html, self.is_live = body, b" data-live" in body
-            self._known = {"If-None-Match": response.headers["ETag"]}
+            self.html = body
+            self.is_live = b" data-live" in body
+            self._conditional_headers = {"If-None-Match": response.headers["ETag"]}
         elif response.status != HTTPStatus.NOT_MODIFIED:
             raise SystemExit(f"{self.address}: status {response.status}\n{body[-1500:].decode()}")
         return took_ms
@@ -76,7 +83,7 @@ class Tab:
         self._connection.close()
 
 
-def opened(stack: ExitStack, node: str, pages: Iterable[str]) -> list[Tab]:
+def open_tabs(stack: ExitStack, node: str, pages: Iterable[str]) -> list[Tab]:
     """Open a tab for each page, load the pages, and return the tabs."""
     tabs = [stack.enter_context(closing(Tab(node, page))) for page in pages]
     for tab in tabs:
@@ -84,11 +91,11 @@ def opened(stack: ExitStack, node: str, pages: Iterable[str]) -> list[Tab]:
     return tabs
 
 
-def keep_fresh(tabs: Sequence[Tab], seconds: float) -> float:
+def refresh_tabs(tabs: Sequence[Tab], seconds: float) -> float:
     """Refresh the tabs periodically for `seconds`, and return the slowest response in ms."""
     began = time.monotonic()
 
-    def keep(tab: Tab) -> float:
+    def refresh_tab(tab: Tab) -> float:
         slowest_ms = 0.0
         while tab.is_live and time.monotonic() - began < seconds - PERIOD_S / 2:
             slowest_ms = max(slowest_ms, tab.load(refresh=True))
@@ -96,6 +103,6 @@ def keep_fresh(tabs: Sequence[Tab], seconds: float) -> float:
         return slowest_ms
 
     with ThreadPoolExecutor(len(tabs)) as threads:
-        slowest_ms = max(threads.map(keep, tabs))
+        slowest_ms = max(threads.map(refresh_tab, tabs))
     time.sleep(max(0.0, began + seconds - time.monotonic()))
     return slowest_ms

@@ -26,18 +26,18 @@ POLL_S = 1.0
 
 
 @dataclass(slots=True)
-class Spent:
+class Cost:
     """The time that the measured daemon used during an interval, in all of its threads.
 
     Attributes:
-        hold_ms: The longest callback or garbage collection, which `held_by` names.
+        blocked_ms: The longest callback or garbage collection, which `blocked_by` names.
         turn_ms: The longest turn of the event loop: all callbacks that were due together.
     """
 
     seconds: float = 0.0
     cpu_s: float = 0.0
-    hold_ms: float = 0.0
-    held_by: str = ""
+    blocked_ms: float = 0.0
+    blocked_by: str = ""
     turn_ms: float = 0.0
 
     @property
@@ -52,7 +52,7 @@ class Cluster:
     def __init__(self, folder: Path, size: Size) -> None:
         self._folder = folder
         self._size = size
-        self._holds = folder / "holds"
+        self._blocking_log = folder / "holds"
         self._may_end = folder / "may-end"
         self._crowd: subprocess.Popen[str] | None = None
         self.node = DaemonProcess(folder, MEASURED)
@@ -72,13 +72,13 @@ class Cluster:
             cwd=BENCHMARKS,
         )
         self.routes = json.loads(self._crowd.stdout.readline())
-        self._until(self._knows_all, "the nodes did not find each other")
+        self._wait_until(self._knows_all, "the nodes did not find each other")
 
     def start_daemon(self) -> None:
         """Start the measured node."""
         node = self.node
         command = [
-            sys.executable, "-m", "pages_parts.probe", str(self._holds),
+            sys.executable, "-m", "pages_parts.probe", str(self._blocking_log),
             "--data", str(node.root), "--name", node.name, "--slots", "1",
             "--listen", f"{HOST}:{node.peer_port}", "--http", node.http,
             *(f"--set={name}={value}" for name, value in SETTINGS.items()),
@@ -101,7 +101,8 @@ class Cluster:
         Its last task waits for `end_job`, both on the other nodes and in a second attempt on this
         node.
         """
-        last, may_end = self._size.tasks - 1, self._may_end
+        last = self._size.tasks - 1
+        may_end = self._may_end
 
         def wait(line: str, params: Any) -> Iterator[tuple[str, int]]:
             time.sleep(1)
@@ -112,18 +113,18 @@ class Cluster:
         inputs = [f"raw://{number}" for number in range(self._size.tasks)]
         name = Job("large", connect(self.node.http)).run(input=inputs, map=wait).name
 
-        def is_far() -> bool:
+        def is_mostly_done() -> bool:
             stages = self.job(name)["stages"]
             return bool(stages) and stages[0]["done"] >= int(QUICK_SHARE * len(inputs)) - 1
 
-        self._until(is_far, "the job does not get on")
+        self._wait_until(is_mostly_done, "the job makes no progress")
         return name
 
     def end_job(self, name: str) -> None:
         """Let the waiting tasks end, and wait until the job is archived."""
         self._may_end.touch()
         print(file=self._crowd.stdin, flush=True)
-        self._until(lambda: is_archived(self.node, name), "the job does not end")
+        self._wait_until(lambda: is_archived(self.node, name), "the job does not finish")
 
     def begin_count(self) -> None:
         """Make the node count the sizes of all tags again, unless a count is already running."""
@@ -132,51 +133,60 @@ class Cluster:
 
     def finish_count(self) -> None:
         """Wait until the node has finished counting the sizes of all tags."""
-        self._until(lambda: self._get("usage/tree?wait_s=0")["tags_read"] is None, "no sizes")
+        self._wait_until(
+            lambda: self._get("usage/tree?wait_s=0")["tags_read"] is None,
+            "the count of tags does not finish",
+        )
 
     def finish_search(self) -> None:
         """Repeat a job search until the node has read all jobs."""
-        self._until(lambda: not self._get("jobs?owner=nobody&wait_s=10")["unsearched"], "no end")
+        self._wait_until(
+            lambda: not self._get("jobs?owner=nobody&wait_s=10")["unsearched"],
+            "the search for jobs does not finish",
+        )
 
     def job(self, name: str) -> dict[str, Any]:
         """Return the status of a job, as decoded JSON."""
         return self._get(f"jobs/{name}")
 
     @contextmanager
-    def spending(self) -> Iterator[Spent]:
-        """Yield a `Spent`, which is filled with the daemon's costs when the block ends."""
-        spent, began, cpu_s = Spent(), time.monotonic(), self._cpu_s()
-        with self._holds.open() as file:
+    def measure_cost(self) -> Iterator[Cost]:
+        """Yield a `Cost`, which is filled with the daemon's costs when the block ends."""
+        cost = Cost()
+        began = time.monotonic()
+        cpu_s = self._read_cpu_s()
+        with self._blocking_log.open() as file:
             file.seek(0, os.SEEK_END)
-            yield spent
-            spent.seconds, spent.cpu_s = time.monotonic() - began, self._cpu_s() - cpu_s
+            yield cost
+            cost.seconds = time.monotonic() - began
+            cost.cpu_s = self._read_cpu_s() - cpu_s
             time.sleep(0.01)  # the last callback is logged only after it has sent its response
-            noted = [json.loads(line) for line in file if line.startswith("[") and "\n" in line]
-        holds = [(ms, what) for kind, ms, what in noted if kind == "hold"]
-        spent.hold_ms, spent.held_by = max(holds, default=(0.0, ""))
-        spent.turn_ms = max((ms for _, ms, _ in noted), default=0.0)
+            entries = [json.loads(line) for line in file if line.startswith("[") and "\n" in line]
+        holds = [(ms, what) for kind, ms, what in entries if kind == "hold"]
+        cost.blocked_ms, cost.blocked_by = max(holds, default=(0.0, ""))
+        cost.turn_ms = max((ms for _, ms, _ in entries), default=0.0)
 
-    def _cpu_s(self) -> float:
+    def _read_cpu_s(self) -> float:
         if sys.platform == "linux":  # the process's own clock is not rounded to ticks
+            # This is how Linux encodes the ID of another process's CPU clock.
             return time.clock_gettime(~self.node.pid << 3 | 2)
         return sum(psutil.Process(self.node.pid).cpu_times()[:2])
 
     def _knows_all(self) -> bool:
         members = self._get("members")["members"]
-        return sum(member["state"] == "alive" and member["slots"] > 0 for member in members) == (
-            self._size.nodes
-        )
+        ready = sum(member["state"] == "alive" and member["slots"] > 0 for member in members)
+        return ready == self._size.nodes
 
     def _get(self, path: str) -> Any:
         return self.node.ask("GET", f"/api/v1/{path}")
 
-    def _until(self, holds: Callable[[], bool], otherwise: str) -> None:
+    def _wait_until(self, condition: Callable[[], bool], error_message: str) -> None:
         deadline = time.monotonic() + PATIENCE_S
         while time.monotonic() < deadline and self._crowd.poll() is None:
             try:
-                if holds():
+                if condition():
                     return
             except OSError:
                 self.node.is_ready()  # raises if it has exited
             time.sleep(POLL_S)
-        raise SystemExit(f"{otherwise}:\n{self.node.tail()}")
+        raise SystemExit(f"{error_message}:\n{self.node.tail()}")

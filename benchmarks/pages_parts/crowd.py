@@ -90,7 +90,7 @@ class Tasks:
         return Finished((output,), records, records, cpu_s=1.0, bytes_in=100 * records)
 
 
-async def _nothing(*_: object, **__: object) -> None:
+async def _do_nothing(*_: object, **__: object) -> None:
     pass
 
 
@@ -136,6 +136,7 @@ class Crowd:
             await run_node(light, config, self._ready.put_nowait, observe=self._lighten)
 
     def _lighten(self, node: Node) -> None:
+        """Turn off the parts of a node that would be too expensive for hundreds in one process."""
         gossip = node.membership.run
 
         async def gossip_later() -> None:
@@ -151,18 +152,19 @@ class Crowd:
                 counted.append(await count())
             return counted[0]
 
-        count, counted = node.storage.health._counter.count, []
+        count = node.storage.health._counter.count
+        counted = []
         _override(node.storage.health._counter, count=count_once)
         _override(node, _serve_clients=nullcontext)
-        _override(node._clock, run=_nothing)
+        _override(node._clock, run=_do_nothing)
         _override(node.membership, run=gossip_later)
-        _override(node.layout_group, _lead=_nothing)
+        _override(node.layout_group, _lead=_do_nothing)
         _override(node.runner, _attempt=self._tasks.attempt, _discard=lambda _: None)
-        _override(node.runner._pool, supervise=_nothing)
+        _override(node.runner._pool, supervise=_do_nothing)
         _override(node.storage, kademlia=None)
         _override(node.storage._repair, _scan=scan_nothing)
-        _override(node.storage.health._scrub, run=_nothing)
-        _override(node.storage.few_copies, load=_nothing)
+        _override(node.storage.health._scrub, run=_do_nothing)
+        _override(node.storage.few_copies, load=_do_nothing)
 
 
 async def main(folder: str, seed: str, count: str, result: str) -> None:
@@ -186,5 +188,5 @@ if __name__ == "__main__":
     logging.basicConfig(level=logging.ERROR)
     gc.set_threshold(100_000)
     gc.disable()
-    with patch("peerdisco.node.node.keep_saving_members", _nothing):
+    with patch("peerdisco.node.node.keep_saving_members", _do_nothing):
         asyncio.run(main(*sys.argv[1:]))

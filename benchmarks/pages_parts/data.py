@@ -45,7 +45,9 @@ from peerdisco_dht.registers.messages import RegisterValue
 from peerdisco_dht.tags.head import Entry, TagHead
 
 MEASURED = "node-1"
-TEXT_TAG, LONG_TAG, SMALL_TAG = "books:text", "books:many", "small"
+TEXT_TAG = "books:text"
+LONG_TAG = "books:many"
+SMALL_TAG = "small"
 LONG_TAG_FILES = 1000
 JOB_EVERY_S = 60
 FAILED_EVERY = 20
@@ -68,17 +70,17 @@ def make(folder: Path, share: float) -> None:
     """Write a data directory for each node."""
     size = Size().times(share)
     with daemons(folder, 1, ["--slots", "1"]) as [node]:
-        ready, failed = _use(node.http, max(1, round(LONG_TAG_FILES * share)), folder)
+        ready, failed = _create_examples(node.http, max(1, round(LONG_TAG_FILES * share)), folder)
         while not all(is_archived(node, name) for name in (ready, failed)):
             time.sleep(0.1)
         result = node.ask("GET", f"/api/v1/jobs/{ready}")["results"][0][0]
     known_names = {"ready": ready, "failed": failed, "result": result}
     (folder / "examples.json").write_text(json.dumps(known_names))
     (folder / MEASURED / "metadata" / "reserve").unlink(missing_ok=True)
-    asyncio.run(_fill(folder, size, ready, failed))
+    asyncio.run(_fill_stores(folder, size, ready, failed))
 
 
-def _use(address: str, files: int, folder: Path) -> tuple[str, str]:
+def _create_examples(address: str, files: int, folder: Path) -> tuple[str, str]:
     """Store files and run two jobs. Return the names of the successful job and the failed job."""
 
     def words(line: str, params: Any) -> Iterator[tuple[str, int]]:
@@ -90,7 +92,8 @@ def _use(address: str, files: int, folder: Path) -> tuple[str, str]:
     def fail(line: str, params: Any) -> Iterator[tuple[str, int]]:
         raise ValueError(f"cannot read {line!r}")
 
-    cluster, paths = connect(address), [folder / f"part-{n}.txt" for n in range(files)]
+    cluster = connect(address)
+    paths = [folder / f"part-{number}.txt" for number in range(files)]
     for path in paths:
         path.write_text("".join(f"line {line} of {path.name}\n" for line in range(100)))
     ddfs = DDFS(cluster)
@@ -119,9 +122,10 @@ def is_archived(node: DaemonProcess, job: str) -> bool:
     return job not in str(node.ask("GET", "/api/v1/raft"))
 
 
-async def _fill(folder: Path, size: Size, ready: str, failed: str) -> None:
-    names = await _identities(folder, size.nodes)
-    log, index = (_store(folder / MEASURED, name) for name in ("log", "index"))
+async def _fill_stores(folder: Path, size: Size, ready: str, failed: str) -> None:
+    """Copy the first node's rows under many names, and write them to the stores of all nodes."""
+    names = await _create_identities(folder, size.nodes)
+    log, index = (_open_store(folder / MEASURED, name) for name in ("log", "index"))
     old = decode_layout(log.get(LAYOUT_ROW) or b"")
     nodes = tuple(StorageNode(node) for node in sorted(names))
     layout = replace(old, epoch=old.epoch + 1, since=old.epoch + 1, nodes=nodes, previous=())
@@ -140,12 +144,14 @@ async def _fill(folder: Path, size: Size, ready: str, failed: str) -> None:
     for node, name in names.items():
         cluster.writes[node, "log"].append((LAYOUT_ROW, encode_layout(layout)))
         for kind in ("log", "index"):
-            store = _store(folder / name, kind)
-            await store.commit(sorted(cluster.writes.pop((node, kind), ()), key=lambda w: w[0]))
+            store = _open_store(folder / name, kind)
+            await store.commit(
+                sorted(cluster.writes.pop((node, kind), ()), key=lambda write: write[0])
+            )
             await store.close()
 
 
-async def _identities(folder: Path, count: int) -> dict[str, str]:
+async def _create_identities(folder: Path, count: int) -> dict[str, str]:
     """Create an identity for each additional node, and return all nodes' names by their IDs."""
     with closing(HostDisk(folder / MEASURED)) as disk:
         first = await load_identity(disk, os.urandom)
@@ -157,7 +163,7 @@ async def _identities(folder: Path, count: int) -> dict[str, str]:
     return names
 
 
-def _store(root: Path, kind: str) -> SqliteStore:
+def _open_store(root: Path, kind: str) -> SqliteStore:
     return SqliteStore(root / "metadata" / f"{kind}.sqlite")
 
 
@@ -191,7 +197,8 @@ class _Rows:
         assert isinstance(first, Entry)
         data = self._index.get(blob_store.INLINE + blob_id(first.urls[0]).encode())
         job = decode(data or b"", ArchivedJob)
-        at, took_s = named_at(name), job.status.ended - job.status.submitted
+        at = named_at(name)
+        took_s = job.status.ended - job.status.submitted
         status = replace(job.status, name=name, submitted=at, ended=at + took_s)
         self.add_tag(JOB_TAG + name, encode(replace(job, status=status)), like=JOB_TAG + like)
         self._add_register(f"r/job/{name}", like=f"r/job/{like}")

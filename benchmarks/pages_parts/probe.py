@@ -18,15 +18,16 @@ from typing import Any, TextIO
 
 from peerdisco.cli import main
 
-NOTED_S = 0.002
+LOGGED_S_MIN = 0.002
 
 
-def _place(handle: Any) -> str:
+def _describe_callback(handle: Any) -> str:
     """Return a callback's name, or for a task, the coroutines in which it is now waiting."""
     task = getattr(handle._callback, "__self__", None)
     if not isinstance(task, asyncio.Task):
         return getattr(handle._callback, "__qualname__", "callback")
-    names, step = [], task.get_coro()
+    names = []
+    step = task.get_coro()
     while hasattr(step, "cr_code"):
         names.append(step.__qualname__)
         step = step.cr_await
@@ -36,16 +37,17 @@ def _place(handle: Any) -> str:
 def watch(file: TextIO) -> None:
     """Patch asyncio to write slow callbacks, loop iterations and collections to `file`."""
 
-    def note(kind: str, took_s: float, what: str) -> None:
+    def write_line(kind: str, took_s: float, what: str) -> None:
         file.write(json.dumps([kind, 1000 * took_s, what]) + "\n")
 
-    def timed(kind: str, run: Callable[[Any], None], name: Callable[[Any], str]) -> Any:
+    def add_timing(kind: str, run: Callable[[Any], None], name: Callable[[Any], str]) -> Any:
         def wrapper(self: Any) -> None:
-            began, before_s = time.thread_time(), collected_s
+            began = time.thread_time()
+            before_s = collected_s
             run(self)
-            if (took_s := time.thread_time() - began) > NOTED_S:
+            if (took_s := time.thread_time() - began) > LOGGED_S_MIN:
                 is_collection = collected_s - before_s > took_s / 2
-                note(kind, took_s, "garbage collection" if is_collection else name(self))
+                write_line(kind, took_s, "garbage collection" if is_collection else name(self))
 
         return wrapper
 
@@ -55,12 +57,14 @@ def watch(file: TextIO) -> None:
         nonlocal collecting_since, collected_s
         if phase == "start":
             collecting_since = time.thread_time()
-        elif (took_s := time.thread_time() - collecting_since) > NOTED_S:
+        elif (took_s := time.thread_time() - collecting_since) > LOGGED_S_MIN:
             collected_s += took_s
-            note("hold", took_s, "garbage collection")
+            write_line("hold", took_s, "garbage collection")
 
-    asyncio.Handle._run = timed("hold", asyncio.Handle._run, _place)
-    asyncio.BaseEventLoop._run_once = timed("turn", asyncio.BaseEventLoop._run_once, lambda _: "")
+    asyncio.Handle._run = add_timing("hold", asyncio.Handle._run, _describe_callback)
+    asyncio.BaseEventLoop._run_once = add_timing(
+        "turn", asyncio.BaseEventLoop._run_once, lambda _: ""
+    )
     gc.callbacks.append(on_collection)
 
 

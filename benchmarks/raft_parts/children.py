@@ -46,17 +46,17 @@ class Child:
     def answer(self, timeout_s: float = ANSWER_TIMEOUT_S) -> Answer:
         response = self.poll(timeout_s)
         if response is None:
-            raise SystemExit(f"process {self.pid} does not answer:\n{self._tail()}")
+            raise SystemExit(f"process {self.pid} does not respond:\n{self._read_log_tail()}")
         return response
 
     def poll(self, timeout_s: float) -> Answer | None:
         """Return the next response, or None if none arrives within the timeout."""
-        line = self._line(time.monotonic() + timeout_s)
+        line = self._read_line(time.monotonic() + timeout_s)
         if line is None:
             return None
         response: Answer = json.loads(line)
         if "error" in response:
-            raise SystemExit(f"process {self.pid}: {response['error']}\n{self._tail()}")
+            raise SystemExit(f"process {self.pid}: {response['error']}\n{self._read_log_tail()}")
         return response
 
     def kill(self) -> float:
@@ -76,7 +76,7 @@ class Child:
         if self._process.stdout is not None:
             self._process.stdout.close()
 
-    def _line(self, deadline: float) -> bytes | None:
+    def _read_line(self, deadline: float) -> bytes | None:
         assert self._process.stdout is not None
         descriptor = self._process.stdout.fileno()
         while b"\n" not in self._unread:
@@ -85,12 +85,12 @@ class Child:
                 return None
             piece = os.read(descriptor, 1 << 16)
             if not piece:
-                raise SystemExit(f"process {self.pid} has ended:\n{self._tail()}")
+                raise SystemExit(f"process {self.pid} has exited:\n{self._read_log_tail()}")
             self._unread += piece
         line, self._unread = self._unread.split(b"\n", 1)
         return line
 
-    def _tail(self) -> str:
+    def _read_log_tail(self) -> str:
         return self._log.read_text(errors="replace")[-2000:]
 
 

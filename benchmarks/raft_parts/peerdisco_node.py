@@ -53,6 +53,8 @@ class Counter:
 
 
 class Node:
+    """Runs one node's Raft groups, and handles the benchmark's requests."""
+
     def __init__(self, settings: dict[str, Any]) -> None:
         keys = [bytes.fromhex(key) for key in settings["keys"]]
         self.ids = [node_id_of_private(key) for key in keys]
@@ -72,15 +74,15 @@ class Node:
             lambda peer, frame: self.groups.receive(peer, frame),
             lambda peer: self.groups.link_lost(peer),
         )
-        self.seal = PacketCipher(
+        self.cipher = PacketCipher(
             KeyRing([ClusterSecret(secret).gossip_key]), self.me, os.urandom(8)
         )
         self.groups: Groups
-        self.watched = asyncio.Event()
+        self.group_changed = asyncio.Event()
         self.standing_down = False
 
     async def run(self) -> None:
-        datagrams = await Datagrams.open(self.me, self.seal, HOST, self.port, open_asyncio_port)
+        datagrams = await Datagrams.open(self.me, self.cipher, HOST, self.port, open_asyncio_port)
         self.groups = Groups(
             self.me,
             self.store,
@@ -93,27 +95,27 @@ class Node:
         routes = web.RouteTableDef()
         async with self.peers.listening(HOST, self.port, routes), asyncio.TaskGroup() as tasks:
             serving = tasks.create_task(self.groups.run())
-            await self._obey()
+            await self._serve_requests()
             serving.cancel()
         await datagrams.aclose()
         await self.store.close()
 
-    async def _obey(self) -> None:
+    async def _serve_requests(self) -> None:
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader()
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-        say({"ready": self.me})
+        send_response({"ready": self.me})
         async with asyncio.TaskGroup() as tasks:
             while line := await reader.readline():
                 request = json.loads(line)
-                do = getattr(self, f"do_{request.pop('do')}")
-                tasks.create_task(self._do(do(**request)))
+                handler = getattr(self, f"do_{request.pop('do')}")
+                tasks.create_task(self._respond(handler(**request)))
 
-    async def _do(self, doing: Coroutine[Any, Any, dict[str, Any]]) -> None:
+    async def _respond(self, handling: Coroutine[Any, Any, dict[str, Any]]) -> None:
         try:
-            say(await doing)
+            send_response(await handling)
         except (RaftError, OSError) as error:
-            say({"error": f"{type(error).__name__}: {error}"})
+            send_response({"error": f"{type(error).__name__}: {error}"})
 
     async def do_form(self, names: list[str], leader: int) -> dict[str, Any]:
         """Create Raft groups. The node with the number `leader` starts their elections.
@@ -138,7 +140,8 @@ class Node:
         names = [name for name in self.groups.names() if name.startswith(prefix)]
         groups = [group for name in names if (group := self.groups.get(name)) and group.is_leader]
         latencies: list[float] = []
-        before, began = self._cpu(), time.monotonic()
+        before = self._read_cpu_s()
+        began = time.monotonic()
         end = began + seconds
 
         async def propose(group: Group) -> None:
@@ -154,8 +157,8 @@ class Node:
         return {
             "operations": len(latencies),
             "seconds": took,
-            "cpu_s": self._cpu() - before,
-            "latencies_ms": percentiles(latencies),
+            "cpu_s": self._read_cpu_s() - before,
+            "latencies_ms": compute_percentiles(latencies),
         }
 
     async def do_commits(self, seconds: float) -> dict[str, Any]:
@@ -168,7 +171,7 @@ class Node:
             rows = [(b"bench/%d" % number, PAYLOAD), (b"bench/hard", PAYLOAD[:40])]
             await self.store.commit(rows)
             latencies.append(time.monotonic() - start)
-        return {"latencies_ms": percentiles(latencies)}
+        return {"latencies_ms": compute_percentiles(latencies)}
 
     async def do_syncs(self, count: int) -> dict[str, Any]:
         """Time `fdatasync` after small appends to a file on the same disk as the store."""
@@ -181,13 +184,14 @@ class Node:
                 os.fdatasync(file.fileno())
                 latencies.append(time.monotonic() - start)
         path.unlink()
-        return {"latencies_ms": percentiles(latencies)}
+        return {"latencies_ms": compute_percentiles(latencies)}
 
     async def do_usage(self) -> dict[str, Any]:
         gc.collect()
-        return {"cpu_s": self._cpu(), "rss_mb": resident_mb()}
+        return {"cpu_s": self._read_cpu_s(), "rss_mb": read_resident_mb()}
 
     async def do_leads(self, prefix: str) -> dict[str, Any]:
+        """Count the matching groups that this node leads, knows a leader of, or has committed."""
         names = [name for name in self.groups.names() if name.startswith(prefix)]
         groups = [group for name in names if (group := self.groups.get(name))]
         return {
@@ -211,22 +215,22 @@ class Node:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 while not self.standing_down:
-                    self.watched.clear()
+                    self.group_changed.clear()
                     if group.is_leader:
                         # Returns when the first entry of the term is committed, and no sooner.
                         await group.read_index(timeout=PROPOSE_TIMEOUT_S)
                         return {"committed_at": time.monotonic()}
-                    await self.watched.wait()
+                    await self.group_changed.wait()
         return {"committed_at": None}
 
     async def do_stand_down(self) -> dict[str, Any]:
         """Stop waiting for leadership."""
         self.standing_down = True
-        self.watched.set()
+        self.group_changed.set()
         return {}
 
     def _watch(self, group: Group) -> None:
-        group.subscribe(lambda _: self.watched.set())
+        group.subscribe(lambda _: self.group_changed.set())
 
     async def do_warm(self, name: str) -> dict[str, Any]:
         """Commit one proposal to warm up the group, if this node is its leader."""
@@ -236,12 +240,12 @@ class Node:
         return {}
 
     @staticmethod
-    def _cpu() -> float:
+    def _read_cpu_s() -> float:
         used = resource.getrusage(resource.RUSAGE_SELF)
         return used.ru_utime + used.ru_stime
 
 
-def percentiles(seconds: list[float]) -> dict[str, float]:
+def compute_percentiles(seconds: list[float]) -> dict[str, float]:
     ordered = sorted(seconds)
     if not ordered:
         return {}
@@ -251,12 +255,12 @@ def percentiles(seconds: list[float]) -> dict[str, float]:
     }
 
 
-def resident_mb() -> float:
+def read_resident_mb() -> float:
     pages = int(Path("/proc/self/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
-def say(answer: dict[str, Any]) -> None:
+def send_response(answer: dict[str, Any]) -> None:
     print(json.dumps(answer), flush=True)
 
 

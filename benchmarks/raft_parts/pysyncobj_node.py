@@ -33,8 +33,11 @@ class Log(SyncObj):
         return self.count
 
 
-def sync_what_is_promised() -> None:
-    add, remove, store = FileJournal.add, FileJournal.deleteEntriesFrom, MetaStorer.storeMeta
+def patch_to_sync() -> None:
+    """Patch PySyncObj to sync its journal and its vote before it acknowledges them."""
+    add = FileJournal.add
+    remove = FileJournal.deleteEntriesFrom
+    store = MetaStorer.storeMeta
 
     def add_and_flush(self: FileJournal, command: bytes, idx: int, term: int) -> None:
         add(self, command, idx, term)
@@ -99,7 +102,7 @@ def main() -> None:
     settings = json.loads(sys.argv[1])
     options: dict[str, Any] = {"autoTick": True}
     if settings["synced"]:
-        sync_what_is_promised()
+        patch_to_sync()
         options["journalFile"] = f"{settings['directory']}/journal"
     own = settings["addresses"][settings["number"]]
     others = [address for address in settings["addresses"] if address != own]

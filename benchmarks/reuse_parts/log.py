@@ -11,9 +11,11 @@ from typing import Any
 from common_parts.session import summary
 from jobs_parts.data import log_lines
 
-LOG, MORE, EXPECTED = "log.txt", "more.txt", "expected.json"
+LOG = "log.txt"
+MORE = "more.txt"
+EXPECTED = "expected.json"
 LINES_PER_GB = 11_550_000
-CUT_LINE = "10.0.0.1 - - [10/Oct/2026:23:59"
+TRUNCATED_LINE = "10.0.0.1 - - [10/Oct/2026:23:59"
 
 
 def make(folder: Path, gigabytes: float) -> None:
@@ -23,18 +25,18 @@ def make(folder: Path, gigabytes: float) -> None:
     lines = (f"{line}\n" for line in log_lines(count + count // 100))
     with (folder / LOG).open("w") as file:
         file.writelines(islice(lines, count))
-        file.write(f"{CUT_LINE}\n")
+        file.write(f"{TRUNCATED_LINE}\n")
     (folder / MORE).write_text("".join(lines))
-    pages = _pages(folder / LOG)
-    counts = {"log": summary(pages), "grown": summary(pages + _pages(folder / MORE))}
+    pages = _count_pages(folder / LOG)
+    counts = {"log": summary(pages), "grown": summary(pages + _count_pages(folder / MORE))}
     (folder / EXPECTED).write_text(json.dumps(counts))
 
 
-def expected(folder: Path) -> Any:
+def read_expected(folder: Path) -> Any:
     """Return the summaries of the correct results, before and after the log has grown."""
     return json.loads((folder / EXPECTED).read_text())
 
 
-def _pages(path: Path) -> Counter[str]:
+def _count_pages(path: Path) -> Counter[str]:
     with path.open() as file:
         return Counter(line.split(" ")[6] for line in file if '"GET ' in line)

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from typing import Any
 
 
-def careless(line: str, params: Any) -> Iterator[tuple[str, int]]:
+def map_page_with_bug(line: str, params: Any) -> Iterator[tuple[str, int]]:
     """Yield the page that a log line requests. Raises IndexError for a truncated line."""
     yield line.split(" ")[6], 1
 
 
-def page(line: str, params: Any) -> Iterator[tuple[str, int]]:
+def map_page(line: str, params: Any) -> Iterator[tuple[str, int]]:
     """Yield the page that a log line requests, and skip truncated lines."""
     fields = line.split(" ")
     if len(fields) > 6:

@@ -28,7 +28,8 @@ from peerdisco_gossip.limits import HEADER_BYTES, TAG_BYTES  # noqa: E402
 from peerdisco_gossip.members import MemberState  # noqa: E402
 from tests.gossip.world import World  # noqa: E402
 
-LAN, LOCAL = GossipConfig(), GossipConfig.local()
+LAN = GossipConfig()
+LOCAL = GossipConfig.local()
 SWIM = replace(LAN, suspicion_mult=5.0, suspicion_max_mult=1.0, confirmations=0, awareness_max=1)
 
 MEMBERS = 128
@@ -45,48 +46,51 @@ BUSY_S = 20.0
 def measure() -> dict[str, object]:
     """Run all gossip experiments, and return their figures."""
     return (
-        detection()
-        | false_deaths()
+        measure_detection()
+        | measure_false_deaths()
         | {
-            "gossip_join_1000_s": join_s(1000),
-            "gossip_busy_bytes_s": busy_bytes_s(),
+            "gossip_join_1000_s": time_mass_join(1000),
+            "gossip_busy_bytes_s": measure_busy_traffic(),
         }
     )
 
 
-def letters(count: int) -> list[str]:
+def make_names(count: int) -> list[str]:
     """Return `count` distinct node names of three letters each."""
     names = itertools.product("abcdefghijklmnop", repeat=3)
     return ["".join(name) for name in itertools.islice(names, count)]
 
 
-def detection() -> dict[str, object]:
+def measure_detection() -> dict[str, object]:
     """Measure how soon all nodes learn that one was killed, with and without a hint.
 
     This uses the settings for a cluster on one machine. It also counts false deaths after a pause.
     """
-    plain, hinted, false = [], [], 0
+    plain = []
+    hinted = []
+    paused_deaths = 0
     for seed, size in itertools.product(range(SEEDS), SIZES):
-        plain.append(killed_s(seed, size, hint=False))
-        hinted.append(killed_s(seed, size, hint=True))
-        false += paused(seed, size)
+        plain.append(time_detection(seed, size, hint=False))
+        hinted.append(time_detection(seed, size, hint=True))
+        paused_deaths += count_deaths_after_pause(seed, size)
     return {
         "gossip_killed_s": [round(statistics.median(plain), 2), round(max(plain), 2)],
         "gossip_killed_with_hint_s": [round(statistics.median(hinted), 2), round(max(hinted), 2)],
-        "gossip_paused_dead": false,
+        "gossip_paused_dead": paused_deaths,
     }
 
 
-def _local(seed: int, size: int) -> tuple[World, list[str]]:
-    world, names = World(LOCAL, seed), letters(size)
+def _start_local_cluster(seed: int, size: int) -> tuple[World, list[str]]:
+    world = World(LOCAL, seed)
+    names = make_names(size)
     world.cluster(names)
     world.run(3.0)
     return world, names
 
 
-def killed_s(seed: int, size: int, *, hint: bool) -> float:
+def time_detection(seed: int, size: int, *, hint: bool) -> float:
     """Kill a node, and return the seconds until all other nodes consider it dead."""
-    world, names = _local(seed, size)
+    world, names = _start_local_cluster(seed, size)
     world.crash(names[-1])
     if hint:
         world.suspect(names[0], names[-1])
@@ -96,28 +100,28 @@ def killed_s(seed: int, size: int, *, hint: bool) -> float:
     return took
 
 
-def paused(seed: int, size: int) -> int:
+def count_deaths_after_pause(seed: int, size: int) -> int:
     """Pause a node for one second, and return how many times it is declared dead."""
-    world, names = _local(seed, size)
+    world, names = _start_local_cluster(seed, size)
     world.stall(names[-1], 1.0)
     world.run(6.0)
     return len(world.seen(MemberState.DEAD))
 
 
-def false_deaths() -> dict[str, object]:
+def measure_false_deaths() -> dict[str, object]:
     """Count false deaths with peerdisco's settings and with plain SWIM, and compare them."""
-    ours = sum(blocked(LAN, *cell) for cell in GRID)
-    plain = sum(blocked(SWIM, *cell) for cell in GRID)
+    ours = sum(count_false_deaths(LAN, *cell) for cell in GRID)
+    plain = sum(count_false_deaths(SWIM, *cell) for cell in GRID)
     return {
         "gossip_false_pct_of_swim": round(100 * ours / plain, 1),
         "gossip_false_deaths": [ours, plain],
     }
 
 
-def blocked(config: GossipConfig, count: int, blocked_s: float, free_s: float) -> int:
+def count_false_deaths(config: GossipConfig, count: int, blocked_s: float, free_s: float) -> int:
     """Block `count` members repeatedly, and return how often other members are declared dead."""
     world = World(config)
-    world.introduce(letters(MEMBERS))
+    world.introduce(make_names(MEMBERS))
     world.run(5.0)
     victims = dict.fromkeys(world.rng.sample(list(world.nodes), count))
     until = world.now + BLOCKED_FOR_S
@@ -128,18 +132,19 @@ def blocked(config: GossipConfig, count: int, blocked_s: float, free_s: float) -
     return sum(event.about not in victims for event in world.seen(MemberState.DEAD))
 
 
-def join_s(count: int) -> float:
+def time_mass_join(count: int) -> float:
     """Start `count` nodes at once, and return the seconds until they all know each other."""
     world = World(LAN)
-    world.cluster(letters(count))
+    world.cluster(make_names(count))
     while any(len(node.core.members) < count for node in world.nodes.values()):
         world.run(0.25)
     return world.now
 
 
-def busy_bytes_s() -> float:
+def measure_busy_traffic() -> float:
     """Return the bytes per second that a node gossips while tasks constantly start and end."""
-    world, names = World(LAN), letters(BUSY_NODES)
+    world = World(LAN)
+    names = make_names(BUSY_NODES)
     world.introduce(names)
     reported: dict[str, NodeLoad] = {}
 
@@ -155,7 +160,8 @@ def busy_bytes_s() -> float:
         world.at(world.rng.random() * INTERVAL_S, lambda name=name: report(name))  # type: ignore[misc]  # mypy infers no lambda with defaults
     settle_s = 60.0
     world.run(settle_s)
-    packets, size = world.packets, world.packet_bytes + world.exchanged_bytes
+    packets = world.packets
+    size = world.packet_bytes + world.exchanged_bytes
     world.run(BUSY_S)
     size = world.packet_bytes + world.exchanged_bytes - size
     size += (world.packets - packets) * (HEADER_BYTES + TAG_BYTES + 1)

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from scale_parts._cluster import peers_of, three_nodes
 from scale_parts._works import run_job
 
-from peerdisco_sim.measure.many_jobs import measure as simulated
+from peerdisco_sim.measure.many_jobs import measure as simulate
 from peerdisco_sim.measure.meter import Meter
 
 JOBS = 300
@@ -24,7 +24,7 @@ def measure() -> dict[str, object]:
             list(clients.map(lambda _: run_job(peers), range(JOBS)))
         took_s = time.monotonic() - began
         logs = [node.log.read_text(errors="replace") for node in nodes]
-    finished = simulated(JOBS, Meter())
+    finished = simulate(JOBS, Meter())
     return {
         "jobs_300_s": round(took_s, 1),
         "jobs_300_suspicions": sum(log.count("state=SUSPECT") for log in logs),

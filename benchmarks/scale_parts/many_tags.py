@@ -48,7 +48,9 @@ def measure() -> dict[str, object]:
         cluster = connect(nodes[0].http)
         cpu_before = cpu_s(nodes)
         for _ in range(ROUNDS):
-            began, listed, after = time.perf_counter(), 0, ""
+            began = time.perf_counter()
+            listed = 0
+            after = ""
             while True:
                 page = cluster.tags(prefix="many:", after=after, limit=PAGE)
                 listed += len(page.names)

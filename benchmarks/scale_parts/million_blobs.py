@@ -49,44 +49,46 @@ from peerdisco_dht.tags.tags import PREFIX
 
 BLOBS = int(os.environ.get("BLOBS", "1000000"))
 NODES = 5
-FOLLOWED_S = 60.0
+OBSERVED_S = 60.0
 FILL_ROWS = 20_000
 SHOWN = 5
 
 
-class Longest:
+class CallbackTimer:
     """Times every asyncio callback in this process, and keeps the slowest few."""
 
     def __init__(self) -> None:
-        self.found: list[tuple[float, str]] = []
+        self.slowest: list[tuple[float, str]] = []
 
     def install(self) -> None:
         """Start measuring."""
         run = asyncio.Handle._run  # noqa: SLF001 - asyncio offers nothing else
 
-        def measured(handle: asyncio.Handle) -> None:
+        def run_and_time(handle: asyncio.Handle) -> None:
             began = time.thread_time()
             run(handle)
             took = time.thread_time() - began
-            if len(self.found) < SHOWN or took > self.found[0][0]:
-                heapq.heappush(self.found, (took, _name(handle)))
-                if len(self.found) > SHOWN:
-                    heapq.heappop(self.found)
+            if len(self.slowest) < SHOWN or took > self.slowest[0][0]:
+                heapq.heappush(self.slowest, (took, _describe_callback(handle)))
+                if len(self.slowest) > SHOWN:
+                    heapq.heappop(self.slowest)
 
-        asyncio.Handle._run = measured  # noqa: SLF001
+        asyncio.Handle._run = run_and_time  # noqa: SLF001
 
     def take(self, phase: str) -> float:
         """Print and reset the slowest callbacks of a phase. Return the longest time in ms."""
-        slowest, self.found = sorted(self.found, reverse=True), []
+        slowest = sorted(self.slowest, reverse=True)
+        self.slowest = []
         for took, name in slowest:
             print(f"{phase}: {1000 * took:7.1f} ms  {name}", flush=True)
         return 1000 * slowest[0][0] if slowest else 0.0
 
 
-def _name(handle: asyncio.Handle) -> str:
+def _describe_callback(handle: asyncio.Handle) -> str:
     callback = handle._callback  # noqa: SLF001
     task = getattr(callback, "__self__", None)
-    waiting, names = task.get_coro() if isinstance(task, asyncio.Task) else None, []
+    waiting = task.get_coro() if isinstance(task, asyncio.Task) else None
+    names = []
     while (name := getattr(waiting, "__qualname__", None)) is not None:
         names.append(name)
         waiting = getattr(waiting, "cr_await", None)
@@ -123,24 +125,32 @@ class Node:
     """One storage node, which also implements the `Rpc` and `Members` interfaces in memory."""
 
     def __init__(self, cluster: Cluster, name: str, root: Path) -> None:
-        self.cluster, self.name = cluster, name
+        self.cluster = cluster
+        self.name = name
         self.handlers: dict[str, Callable[..., Any]] = {}
         self.serve = self.serve_fetch = self.serve_push = self.handlers.__setitem__
         self.movers = NoMovers()
-        self.log, self.index = SqliteStore(root / "log"), SqliteStore(root / "index")
+        self.log = SqliteStore(root / "log")
+        self.index = SqliteStore(root / "index")
         self.disk = HostDisk(root)
         context = StorageContext(
-            name,
-            self.log,
-            self.index,
-            self.disk,
-            self,
-            self,
-            random.Random(name),
-            os.urandom,
+            me=name,
+            log=self.log,
+            index=self.index,
+            disk=self.disk,
+            rpc=self,
+            members=self,
+            rng=random.Random(name),
+            entropy=os.urandom,
             # All nodes share one thread, which must not look like a failure.
-            StorageConfig(60.0, 60.0, 600.0, repair_interval_s=1e9, collection_interval_s=1e9),
-            time.time,
+            config=StorageConfig(
+                call_timeout_s=60.0,
+                transfer_timeout_s=60.0,
+                operation_timeout_s=600.0,
+                repair_interval_s=1e9,
+                collection_interval_s=1e9,
+            ),
+            wall_time=time.time,
         )
         self.storage = Storage(context, datagrams=None)
 
@@ -184,7 +194,7 @@ class Node:
 
 
 @functools.cache
-def _row(size: int) -> bytes:
+def _encode_row(size: int) -> bytes:
     return encode(BlobRow(size, Where.INLINE, Role.REPLICA, Pins(("@tags/1",)), 1.0))
 
 
@@ -193,7 +203,7 @@ async def fill(cluster: Cluster, blobs: dict[str, bytes]) -> None:
     writes: dict[str, list[tuple[bytes, bytes | None]]] = {name: [] for name in cluster.nodes}
     storage = next(iter(cluster.nodes.values())).storage
     for blob, data in sorted(blobs.items()):
-        row = _row(len(data))
+        row = _encode_row(len(data))
         for name in storage.replica_set(key_of_blob(blob)):
             rows = writes[name]
             rows += [(ROWS + blob.encode(), row), (INLINE + blob.encode(), data)]
@@ -204,9 +214,10 @@ async def fill(cluster: Cluster, blobs: dict[str, bytes]) -> None:
         await cluster.nodes[name].index.commit(rows)
 
 
-async def name_all(storage: Storage, ids: Iterable[str]) -> None:
+async def tag_all(storage: Storage, ids: Iterable[str]) -> None:
     """Create one tag that lists all blobs, without checking that each blob exists."""
-    segments, remaining_ids = [], iter(ids)
+    segments = []
+    remaining_ids = iter(ids)
     while entries := tuple(
         (f"blob:{blob}",) for blob in islice(remaining_ids, SEGMENT_ENTRIES_MAX)
     ):
@@ -219,16 +230,17 @@ async def name_all(storage: Storage, ids: Iterable[str]) -> None:
 
 
 @contextmanager
-def timed(what: str) -> Iterator[None]:
+def print_duration(what: str) -> Iterator[None]:
     """Print how long something takes."""
     began = time.monotonic()
     yield
     print(f"{what}: {time.monotonic() - began:.0f} s", flush=True)
 
 
-async def play(root: Path) -> float:
+async def run_phases(root: Path) -> float:
     """Run all phases, and return the duration of the longest callback in milliseconds."""
-    longest, cluster = Longest(), Cluster(root)
+    timer = CallbackTimer()
+    cluster = Cluster(root)
     cluster.change(AddNodes(tuple(StorageNode(name) for name in cluster.nodes)))
     blobs = {chunk_list_of(data).id: data for data in map(b"%d".__mod__, range(BLOBS))}
     first, *_, drained, lost = cluster.nodes.values()
@@ -239,21 +251,21 @@ async def play(root: Path) -> float:
         }
         for node in cluster.nodes.values():
             await node.storage.wait_started()
-        await name_all(first.storage, blobs)
-        with timed("fill"):
+        await tag_all(first.storage, blobs)
+        with print_duration("fill"):
             await fill(cluster, blobs)
         del blobs
         reduce_gc()  # as a daemon does when it has started
-        longest.install()
+        timer.install()
         await sweep_for_a_while(first.storage)
-        longest_ms.append(longest.take("collection"))
+        longest_ms.append(timer.take("collection"))
 
         tasks[lost.name].cancel()
         cluster.up.remove(lost.name)
         cluster.change(RemoveNodes((lost.name,)))
-        longest_ms.append(await follow(cluster, first.storage, longest, "lost machine"))
+        longest_ms.append(await observe(cluster, first.storage, timer, "lost machine"))
         cluster.change(SetState(drained.name, NodeState.DRAINING))
-        longest_ms.append(await follow(cluster, first.storage, longest, "drain"))
+        longest_ms.append(await observe(cluster, first.storage, timer, "drain"))
         for task in tasks.values():
             task.cancel()
     for node in cluster.nodes.values():
@@ -263,15 +275,15 @@ async def play(root: Path) -> float:
 
 
 async def sweep_for_a_while(storage: Storage) -> None:
-    """Run a garbage collection until it ends, or until it has swept for FOLLOWED_S."""
-    with timed("marking"):
+    """Run a garbage collection until it ends, or until it has swept for OBSERVED_S."""
+    with print_duration("marking"):
         await storage.collector.start()
         progress = await storage.collector.progress()
         while progress.phase in ("begin", "mark"):
             await asyncio.sleep(1.0)
             progress = await storage.collector.progress()
     assert progress.references >= BLOBS, progress
-    until = time.monotonic() + FOLLOWED_S
+    until = time.monotonic() + OBSERVED_S
     while progress.phase == "sweep" and time.monotonic() < until:
         await asyncio.sleep(1.0)
         progress = await storage.collector.progress()
@@ -279,10 +291,10 @@ async def sweep_for_a_while(storage: Storage) -> None:
     print(f"collection: {progress.counts}", flush=True)
 
 
-async def follow(cluster: Cluster, storage: Storage, longest: Longest, phase: str) -> float:
+async def observe(cluster: Cluster, storage: Storage, timer: CallbackTimer, phase: str) -> float:
     """Poll the storage's health as the web UI does, and return the longest callback in ms."""
     await cluster.hand_over()
-    until = time.monotonic() + FOLLOWED_S
+    until = time.monotonic() + OBSERVED_S
     while time.monotonic() < until:
         await asyncio.sleep(2.0)
         conditions = await storage.health.conditions()
@@ -290,10 +302,10 @@ async def follow(cluster: Cluster, storage: Storage, longest: Longest, phase: st
     sent = sum(condition.repair.blobs_sent for condition in conditions.values())
     checked = sum(condition.repair.checked for condition in conditions.values())
     print(f"{phase}: {checked} copies checked, {sent} sent", flush=True)
-    return longest.take(phase)
+    return timer.take(phase)
 
 
 def measure() -> dict[str, object]:
     """Return the longest time for which storage of a million blobs blocks the event loop."""
     with tempfile.TemporaryDirectory(prefix="peerdisco-scale-") as root:
-        return {"loop_ms_max_million_blobs": round(asyncio.run(play(Path(root))), 1)}
+        return {"loop_ms_max_million_blobs": round(asyncio.run(run_phases(Path(root))), 1)}

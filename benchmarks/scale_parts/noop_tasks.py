@@ -19,9 +19,11 @@ def measure() -> dict[str, object]:
     with three_nodes() as nodes:
         peers = peers_of(nodes)
         run_tasks(peers, WARM_UP_TASKS)
-        cpu_before, began = cpu_s(nodes), time.monotonic()
+        cpu_before = cpu_s(nodes)
+        began = time.monotonic()
         run_tasks(peers, TASKS)
-        took_s, used_s = time.monotonic() - began, cpu_s(nodes) - cpu_before
+        took_s = time.monotonic() - began
+        used_s = cpu_s(nodes) - cpu_before
     return {
         "noop_cpu_ms": round(1000 * used_s / TASKS, 3),
         "noop_per_s": round(TASKS / took_s),

@@ -20,7 +20,8 @@ from scale_parts._works import run_job, run_tasks
 
 from peerdisco_sim.measure import operations
 
-JOBS, TASKS = usually(100, trial=1), usually(10_000, trial=10)
+JOBS = usually(100, trial=1)
+TASKS = usually(10_000, trial=10)
 EVENTS = {
     "raw_syscalls:sys_enter": "system_calls",
     "page-faults": "page_faults",
@@ -33,22 +34,20 @@ def measure() -> dict[str, object]:
     with three_nodes() as nodes:
         peers = peers_of(nodes)
 
-        def jobs() -> None:
+        def run_jobs() -> None:
             for _ in range(JOBS):
                 run_job(peers)
 
-        jobs()
-        per_job, per_task = (
-            _in_kernel(jobs, JOBS),
-            _in_kernel(lambda: run_tasks(peers, TASKS), TASKS),
-        )
+        run_jobs()
+        per_job = _count_kernel_events(run_jobs, JOBS)
+        per_task = _count_kernel_events(lambda: run_tasks(peers, TASKS), TASKS)
     return {
         "small_job_operations": operations.of_small_job() | per_job,
         "task_operations": operations.of_task() | per_task,
     }
 
 
-def _in_kernel(work: Callable[[], None], units: int) -> dict[str, float | None]:
+def _count_kernel_events(work: Callable[[], None], units: int) -> dict[str, float | None]:
     """Count the kernel events of this process tree during `work`, divided by `units`."""
     counts: dict[str, float | None] = dict.fromkeys(EVENTS.values())
     if shutil.which("perf") is None:

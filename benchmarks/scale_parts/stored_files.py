@@ -20,7 +20,7 @@ def measure() -> dict[str, object]:
     with three_nodes() as nodes, tempfile.TemporaryDirectory() as directory:
         ddfs = DDFS(peers_of(nodes))
 
-        def used_s(count: int, name: str) -> float:
+        def time_push(count: int, name: str) -> float:
             paths = []
             for number in range(count):
                 path = Path(directory) / f"{name}-{number}"
@@ -30,7 +30,7 @@ def measure() -> dict[str, object]:
             ddfs.push(name, paths)
             return cpu_s(nodes) - before
 
-        used_s(FILES, "warm-up")
-        many = sum(used_s(FILES, f"many-{number}") for number in range(ROUNDS))
-        few = sum(used_s(2, f"few-{number}") for number in range(ROUNDS))
+        time_push(FILES, "warm-up")
+        many = sum(time_push(FILES, f"many-{number}") for number in range(ROUNDS))
+        few = sum(time_push(2, f"few-{number}") for number in range(ROUNDS))
     return {"file_cpu_ms": round(1000 * (many - few) / (ROUNDS * (FILES - 2)), 2)}

@@ -40,7 +40,7 @@ def digest(*columns: np.ndarray, times: np.ndarray | None = None) -> Digest:
     return Digest(int(times.sum()), int((hashes * times.astype(np.uint64)).sum()))
 
 
-def batches(folder: Path, *columns: str) -> Iterator[list[pa.Array]]:
+def read_batches(folder: Path, *columns: str) -> Iterator[list[pa.Array]]:
     """Yield batches of columns from the Parquet files in a folder, in order of file name."""
     for path in sorted(folder.glob("[!._]*")):
         with parquet.ParquetFile(path) as file:
@@ -49,7 +49,7 @@ def batches(folder: Path, *columns: str) -> Iterator[list[pa.Array]]:
                     yield [batch[name] for name in columns]
 
 
-def matrix(texts: pa.Array, width: int) -> np.ndarray:
+def to_byte_matrix(texts: pa.Array, width: int) -> np.ndarray:
     """Return a byte matrix with a row per string. Raises ValueError if a length is not `width`."""
     fixed = texts.cast(pa.binary(width))
     data = np.frombuffer(fixed.buffers()[1], np.uint8, len(fixed) * width, fixed.offset * width)

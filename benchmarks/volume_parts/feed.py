@@ -13,7 +13,7 @@ from common_parts.releases import check_out
 from common_parts.system import SystemFailed
 from volume_parts import lines, table
 from volume_parts.checks import Digest
-from volume_parts.run import Figures, Run, ratio
+from volume_parts.run import Figures, Run, divide
 
 BEFORE = "af11ff38"
 
@@ -42,7 +42,7 @@ def measure(run: Run) -> Figures:
                 run.output.mkdir()
                 system.do("download")
             if not is_right():
-                raise SystemFailed(f"peerdisco: its result of {label}{suffix} is wrong")
+                raise SystemFailed(f"peerdisco: the result of {label}{suffix} is wrong")
             shutil.rmtree(run.output)
         shutil.rmtree(run.input)
 
@@ -51,12 +51,12 @@ def measure(run: Run) -> Figures:
     groups = table.write(run)
     compare("table", "push", "table", lambda: table.read(run.output) == groups)
     return {
-        "loop_cpu_x_before": ratio(now["loop_cpu_s"], before["loop_cpu_s"], digits=3),
-        "daemon_cpu_x_before": ratio(now["daemon_cpu_s"], before["daemon_cpu_s"]),
+        "loop_cpu_x_before": divide(now["loop_cpu_s"], before["loop_cpu_s"], digits=3),
+        "daemon_cpu_x_before": divide(now["daemon_cpu_s"], before["daemon_cpu_s"]),
         "cores_fed": _cores_fed(fed[""]),
         "cores_fed_before": _cores_fed(fed[" before"]),
     }
 
 
 def _cores_fed(used: Counter[str]) -> float | None:
-    return ratio(used["cpu_s"] - used["daemon_cpu_s"] - used["client_cpu_s"], used["loop_cpu_s"])
+    return divide(used["cpu_s"] - used["daemon_cpu_s"] - used["client_cpu_s"], used["loop_cpu_s"])

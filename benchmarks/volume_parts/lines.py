@@ -11,12 +11,15 @@ from pathlib import Path
 import numpy as np
 from common_parts.system import System
 from common_parts.trial import usually
-from volume_parts.checks import ODD, Digest, batches, digest, matrix
-from volume_parts.run import Figures, Run, listed, ratio
+from volume_parts.checks import ODD, Digest, digest, read_batches, to_byte_matrix
+from volume_parts.run import Figures, Run, divide, format_figures
 
-LINES, LINE_BYTES, KEY_BYTES = 1_000_000, 100, 10
-"""The number of lines in one file, and the lengths of a line and of its sort key."""
-SMALL_FILES, LARGE_FILES = usually(5, trial=1), usually(50, trial=2)
+LINES = 1_000_000
+"""The number of lines in one file."""
+LINE_BYTES = 100
+KEY_BYTES = 10
+SMALL_FILES = usually(5, trial=1)
+LARGE_FILES = usually(50, trial=2)
 SAVED_FILES = usually(30, trial=2)
 WEIGHTS = np.cumprod(np.full(LINE_BYTES // 4, ODD))
 
@@ -65,12 +68,12 @@ def _sort(run: Run, system: System, digests: list[Digest], stored: Figures) -> F
         "job_peak": large["disk_mb"],
     }
     costs = {
-        "sort_cpu_s_per_gb": {key: ratio(used, input_mb / 1000) for key, used in cpu_s.items()},
-        "sort_disk_per_byte": {key: ratio(used, input_mb) for key, used in disk_mb.items()},
+        "sort_cpu_s_per_gb": {key: divide(used, input_mb / 1000) for key, used in cpu_s.items()},
+        "sort_disk_per_byte": {key: divide(used, input_mb) for key, used in disk_mb.items()},
     }
     for key, figures in costs.items():
-        print(f"{key:22}{listed(figures)}", flush=True)
-    growth = ratio(large["cpu_s"] / LARGE_FILES, small["cpu_s"] / SMALL_FILES)
+        print(f"{key:22}{format_figures(figures)}", flush=True)
+    growth = divide(large["cpu_s"] / LARGE_FILES, small["cpu_s"] / SMALL_FILES)
     return {"sort_growth": growth, **costs}
 
 
@@ -88,10 +91,12 @@ def write(run: Run, files: int) -> list[Digest]:
 
 def read(folder: Path) -> tuple[Digest, bool]:
     """Return the digest of the output's key-value pairs, and whether their keys are sorted."""
-    total, is_sorted, last = Digest(), True, b""
-    for keys, values in batches(folder, "key", "value"):
-        starts = matrix(keys, KEY_BYTES)
-        total += _digest(np.hstack([starts, matrix(values, LINE_BYTES - KEY_BYTES)]))
+    total = Digest()
+    is_sorted = True
+    last = b""
+    for keys, values in read_batches(folder, "key", "value"):
+        starts = to_byte_matrix(keys, KEY_BYTES)
+        total += _digest(np.hstack([starts, to_byte_matrix(values, LINE_BYTES - KEY_BYTES)]))
         texts = starts.view(f"S{KEY_BYTES}").ravel()
         is_sorted &= bool(last <= texts[0] and (texts[:-1] <= texts[1:]).all())
         last = texts[-1]

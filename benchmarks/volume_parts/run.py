@@ -88,7 +88,7 @@ class Run:
             answer = system.do(work, watch)
             usage.sample()
             if check is not None:
-                _verify(check, answer["summary"], f"{system.name}: its result of {label}")
+                _verify(check, answer["summary"], f"{system.name}: the result of {label}")
             written = sum(path.stat().st_size for path in self.output.rglob("*"))
         finally:
             shutil.rmtree(self.output)
@@ -121,12 +121,12 @@ class Run:
                 except Stopped:
                     self._record(label, name, {"cpu_s_more_than": cpu_s_max})
                 except SystemFailed as error:
-                    print(f"{label:12}without {error}", flush=True)
+                    print(f"{label:12}skipping {error}", flush=True)
         return best if best < inf else None
 
     def _record(self, label: str, system: str, figures: Figures) -> None:
         self.works.setdefault(label, {})[system] = figures
-        print(f"{label:11} {system:10}{listed(figures)}", flush=True)
+        print(f"{label:11} {system:10}{format_figures(figures)}", flush=True)
 
 
 def _verify(check: Check, returned: list[Any], subject: str) -> None:
@@ -138,11 +138,11 @@ def _verify(check: Check, returned: list[Any], subject: str) -> None:
         raise SystemFailed(f"{subject} is wrong")
 
 
-def listed(figures: Figures) -> str:
+def format_figures(figures: Figures) -> str:
     """Format figures as one line of comma-separated names and values."""
     return ", ".join(f"{key} {value}" for key, value in figures.items())
 
 
-def ratio(one: float, other: float | None, digits: int = 2) -> float | None:
-    """Return `one / other`, rounded, or None if `other` is zero or was not measured."""
-    return round(one / other, digits) if other else None
+def divide(value: float, base: float | None, digits: int = 2) -> float | None:
+    """Return `value / base`, rounded, or None if `base` is zero or was not measured."""
+    return round(value / base, digits) if base else None

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from volume_parts.run import Figures, Run, listed
+from volume_parts.run import Figures, Run, format_figures
 
 from peerdisco_sim.measure.big_job import Plan
 from peerdisco_sim.measure.big_job import measure as simulate
 from peerdisco_sim.measure.meter import Meter
 
-NODES, MAPS, PARTITIONS = 200, 80_000, 20_000
+NODES = 200
+MAPS = 80_000
+PARTITIONS = 20_000
 NODES_MIN = 6
 """The fewest nodes that leave one to kill, apart from the job's voters and its client."""
-TASK_S, KILLED_AT_S = 2.0, 3.0
-"""The duration of a task, and when a machine is killed.
-
-Tasks are shorter than real ones, which is harder for the coordinator. The reduce tasks run in four
-waves, and the machine is killed during the second.
-"""
+TASK_S = 2.0
+"""The duration of a task. Tasks are shorter than real ones, which is harder for the coordinator."""
+KILLED_AT_S = 3.0
+"""When a machine is killed, which is during the second of the four waves of reduce tasks."""
 
 
 def measure(run: Run) -> Figures:
@@ -41,7 +41,7 @@ def measure(run: Run) -> Figures:
         "busiest_cpu_s": measured.busiest_s,
     }
     run.works["simulated"] = {"peerdisco": figures | others}
-    print(f"{'simulated':12}{'peerdisco':10}{listed(figures | others)}", flush=True)
+    print(f"{'simulated':12}{'peerdisco':10}{format_figures(figures | others)}", flush=True)
     for callback in measured.slowest[:3]:
         print(
             f"{1000 * callback.cost_s:20.1f} ms at {callback.at:.1f} s: {callback.name}", flush=True

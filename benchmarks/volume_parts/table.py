@@ -9,10 +9,12 @@ import numpy as np
 import pyarrow as pa
 from common_parts.trial import usually
 from pyarrow import parquet
-from volume_parts.checks import Digest, batches, digest
-from volume_parts.run import Figures, Run, ratio
+from volume_parts.checks import Digest, digest, read_batches
+from volume_parts.run import Figures, Run, divide
 
-FILES, FILE_ROWS, USERS = usually(30, trial=2), 6_000_000, 60_000_000
+FILES = usually(30, trial=2)
+FILE_ROWS = 6_000_000
+USERS = 60_000_000
 
 
 def measure(run: Run) -> Figures:
@@ -27,16 +29,19 @@ def measure(run: Run) -> Figures:
         ours = run.measure("table", system, "table", check)["cpu_s"]
     polars = run.best_cpu_s("table", ["polars"], "table", check)
     peer = run.best_cpu_s("table", ["dask", "spark", "ray"], "table", check)
-    return {"table_x_polars": ratio(ours, polars), "table_x_peer": ratio(ours, peer)}
+    return {"table_x_polars": divide(ours, polars), "table_x_peer": divide(ours, peer)}
 
 
 def write(run: Run) -> Digest:
     """Write the input files, and return the digest of the correct result."""
     rng = np.random.default_rng(3)
-    rows, users = run.scaled(FILE_ROWS), run.scaled(USERS)
-    sums, maxima = np.zeros(users, np.int64), np.full(users, -1.0)
+    rows = run.scaled(FILE_ROWS)
+    users = run.scaled(USERS)
+    sums = np.zeros(users, np.int64)
+    maxima = np.full(users, -1.0)
     for number in range(FILES):
-        user, amount = rng.integers(0, users, rows), rng.integers(0, 1 << 30, rows)
+        user = rng.integers(0, users, rows)
+        amount = rng.integers(0, 1 << 30, rows)
         score = rng.random(rows)
         table = pa.table({"user": user, "amount": amount, "score": score})
         parquet.write_table(table, run.new_input(number, ".parquet"))
@@ -48,6 +53,6 @@ def write(run: Run) -> Digest:
 
 def read(folder: Path) -> Digest:
     total = Digest()
-    for columns in batches(folder, "user", "amount_sum", "score_max"):
+    for columns in read_batches(folder, "user", "amount_sum", "score_max"):
         total += digest(*(column.to_numpy() for column in columns))
     return total

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import isqrt
 
-from volume_parts.run import Figures, Run, ratio
+from volume_parts.run import Figures, Run, divide
 
 RECORDS = 1_000_000
 """The number of shuffled records, which is the number of map tasks times the partitions."""
@@ -21,4 +21,4 @@ def measure(run: Run) -> Figures:
     with run.system() as system:
         ours = run.measure("wide", system, work, check)
     spark = run.best_cpu_s("wide", ["spark"], work, check)
-    return {"wide_1000_x_spark": ratio(ours["cpu_s"], spark), "wide_daemon_mb": ours["daemon_mb"]}
+    return {"wide_1000_x_spark": divide(ours["cpu_s"], spark), "wide_daemon_mb": ours["daemon_mb"]}

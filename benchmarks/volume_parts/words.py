@@ -11,10 +11,13 @@ from string import ascii_lowercase
 
 import numpy as np
 from common_parts.trial import usually
-from volume_parts.checks import Digest, batches, digest, matrix
+from volume_parts.checks import Digest, digest, read_batches, to_byte_matrix
 from volume_parts.run import Figures, Run
 
-FILES, LINES, LINE_WORDS, LETTERS = usually(50, trial=2), 1_100_000, 10, 8
+FILES = usually(50, trial=2)
+LINES = 1_100_000
+LINE_WORDS = 10
+LETTERS = 8
 EXPONENT = 1.2
 SCATTER = 2654435761
 """A multiplier that spreads the frequent words over the alphabet."""
@@ -33,7 +36,9 @@ def measure(run: Run) -> Figures:
 
 
 def write(run: Run) -> Digest:
+    """Write the input files, and return the digest of all words in them."""
     rng = np.random.default_rng(2)
+    # A word consists of two halves of four letters, so each half fits into one uint32.
     spelled = "".join("".join(half)[::-1] for half in product(ascii_lowercase, repeat=LETTERS // 2))
     halves = np.frombuffer(spelled.encode(), np.uint32)
     written = Digest()
@@ -42,7 +47,8 @@ def write(run: Run) -> Digest:
         second, first = np.divmod(ranks * SCATTER % len(halves) ** 2, len(halves))
         words = np.column_stack([halves[first], halves[second]]).view(np.uint64).ravel()
         text = np.empty(len(words), [("word", np.uint64), ("end", "S1")])
-        text["word"], text["end"] = words, b" "
+        text["word"] = words
+        text["end"] = b" "
         text["end"][LINE_WORDS - 1 :: LINE_WORDS] = b"\n"
         run.new_input(number, ".txt").write_bytes(text.view(np.uint8))
         written += digest(words)
@@ -51,9 +57,10 @@ def write(run: Run) -> Digest:
 
 def read(folder: Path) -> tuple[Digest, bool]:
     """Return the digest of the counted words, and whether each word occurs in only one row."""
-    total, seen = Digest(), [np.empty(0, np.uint64)]
-    for keys, counts in batches(folder, "key", "value"):
-        seen.append(matrix(keys, LETTERS).view(np.uint64).ravel())
+    total = Digest()
+    seen = [np.empty(0, np.uint64)]
+    for keys, counts in read_batches(folder, "key", "value"):
+        seen.append(to_byte_matrix(keys, LETTERS).view(np.uint64).ravel())
         total += digest(seen[-1], times=counts.to_numpy())
     words = np.sort(np.concatenate(seen))
     return total, bool((words[:-1] != words[1:]).all())

@@ -38,7 +38,8 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 def _read(data: Path, table: str, columns: str, *filters: tuple[str, str, Any]) -> dd.DataFrame:
-    stored = read_schema(path := data / f"{table}.parquet")
+    path = data / f"{table}.parquet"
+    stored = read_schema(path)
     # Arrow cannot filter string views, which the files' schema specifies.
     fields = (
         field.with_type(pa.large_string()) if field.type == pa.string_view() else field
@@ -51,10 +52,10 @@ def _read(data: Path, table: str, columns: str, *filters: tuple[str, str, Any]) 
         filters=list(filters) or None,
         arrow_to_pandas={"types_mapper": pd.ArrowDtype},
     )
-    return rows.map_partitions(_native, meta=_native(dd.utils.make_meta(rows)))
+    return rows.map_partitions(_to_numpy_types, meta=_to_numpy_types(dd.utils.make_meta(rows)))
 
 
-def _native(rows: pd.DataFrame) -> pd.DataFrame:
+def _to_numpy_types(rows: pd.DataFrame) -> pd.DataFrame:
     table = pa.Table.from_pandas(rows, preserve_index=False)
     fields = (
         field.with_type(pa.float64()) if pa.types.is_decimal(field.type) else field
@@ -93,7 +94,8 @@ def q1(read: Read) -> pd.DataFrame:
 
 
 def q3(read: Read) -> pd.DataFrame:
-    day, columns = date(1995, 3, 15), "o_orderkey o_custkey o_orderdate o_shippriority"
+    day = date(1995, 3, 15)
+    columns = "o_orderkey o_custkey o_orderdate o_shippriority"
     customers = read("customer", "c_custkey", ("c_mktsegment", "==", "BUILDING"))
     orders = read("orders", columns, ("o_orderdate", "<", day))
     orders = _join(orders, customers, o_custkey="c_custkey")

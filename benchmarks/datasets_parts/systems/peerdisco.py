@@ -15,15 +15,15 @@ from typing import Any
 from common_parts.clusters import peerdisco_cluster
 from common_parts.readme_program import map, reduce  # noqa: A004
 from common_parts.session import Work
-from datasets_parts.daily import daily_works
-from datasets_parts.data import cells, counted_cells
+from datasets_parts.daily import build_daily_works
+from datasets_parts.data import cells, count_and_flatten
 from datasets_parts.events import CHECKS, WINDOWS
-from datasets_parts.one_month import calendar_works
+from datasets_parts.one_month import build_calendar_works
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.queries import QUERIES, WORST_ORDER, Database
 from datasets_parts.round_trips import count_round_trips
-from datasets_parts.small_files import small_file_works
-from datasets_parts.suites import break_ties, find_tables, saved_queries
+from datasets_parts.small_files import build_small_file_works
+from datasets_parts.suites import break_ties, find_tables, read_saved_queries
 from jobs_parts.data import files
 
 import peerdisco
@@ -59,9 +59,9 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         kept = read(f"file://{path_of(data, form)}", peer=peers).filter(CONDITION)
         return cells(sorted(kept.group_by(*KEYS).agg(**AGGREGATES).collect().rows()))
 
-    def window(text: str, kept: str) -> list[Any]:
+    def window(text: str, condition: str) -> list[Any]:
         urls = [path.as_uri() for path in sorted(data.glob("events-*.parquet"))]
-        rows = read(urls, peer=peers).with_columns(result=text).filter(kept)
+        rows = read(urls, peer=peers).with_columns(result=text).filter(condition)
         return cells(rows.group_by().agg(**CHECKS).collect().rows())
 
     def words() -> dict[str, int]:
@@ -77,15 +77,15 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         if (data / "words").exists():
             DDFS(peers).chunk(WORDS, files(data, "words"))
         yield {
-            **_sql_works(data, peers),
-            **small_file_works(peers),
+            **_build_sql_works(data, peers),
+            **build_small_file_works(peers),
             **{name: partial(query, name, True) for name in QUERIES},
             **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},
             **{form: partial(orders, form) for form in ROW_BYTES},
             **{f"{name}_worst": partial(worst, name) for name in WORST_ORDER},
             **{name: partial(window, *texts) for name, texts in WINDOWS.items()},
-            **daily_works(data, peers),
-            **calendar_works(peers),
+            **build_daily_works(data, peers),
+            **build_calendar_works(peers),
             "tiny_query": tiny_query,
             "tiny_query_requests": lambda: [count_round_trips(tiny_query)],
             "tiny_job": tiny_job,
@@ -94,17 +94,17 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         }
 
 
-def _sql_works(data: Path, peers: str) -> dict[str, Work]:
+def _build_sql_works(data: Path, peers: str) -> dict[str, Work]:
     """Return three workloads per saved query: as is, with all its stages, and with ties broken."""
-    texts = saved_queries(data)
+    texts = read_saved_queries(data)
     paths = find_tables(data) if texts else []
     tables = {path.stem: read(path.as_uri(), peer=peers) for path in paths}
 
     def whole_query(text: str, memory: str | None = None) -> list[Any]:
-        return counted_cells(peerdisco.query(text, **tables).collect(memory=memory).rows())
+        return count_and_flatten(peerdisco.query(text, **tables).collect(memory=memory).rows())
 
     def distributed_query(text: str) -> list[Any]:
-        return counted_cells(peerdisco.query(text, **tables).collect(single_task=False).rows())
+        return count_and_flatten(peerdisco.query(text, **tables).collect(single_task=False).rows())
 
     def untied_query(text: str) -> list[Any]:
         return distributed_query(break_ties(text, len(peerdisco.query(text, **tables).columns)))

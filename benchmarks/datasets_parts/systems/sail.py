@@ -16,7 +16,7 @@ from typing import Any
 from common_parts.session import Work
 from datasets_parts.data import cells
 from datasets_parts.statements import STATEMENTS
-from datasets_parts.suites import find_tables, saved_queries
+from datasets_parts.suites import find_tables, read_saved_queries
 from pysail.spark import SparkConnectServer
 from pyspark.sql import SparkSession
 
@@ -42,5 +42,5 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         stack.callback(spark.stop)
         for path in find_tables(data):
             spark.read.parquet(str(path)).createTempView(path.stem)
-        statements = STATEMENTS | saved_queries(data)
+        statements = STATEMENTS | read_saved_queries(data)
         yield {name: partial(answer, text) for name, text in statements.items()}

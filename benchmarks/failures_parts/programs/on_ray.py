@@ -20,7 +20,8 @@ def main(folder, head):
         warm_up = ray.remote(lambda: time.sleep(2))
         ray.get([warm_up.remote() for _ in range(2 * ALL_SLOTS)])
     remote = ray.remote(max_retries=-1)
-    run_task, sum_partition = remote(program.run_task), remote(program.sum_partition)
+    run_task = remote(program.run_task)
+    sum_partition = remote(program.sum_partition)
 
     def run_job(job, seed):
         outputs = [run_task.remote(folder, job, seed, task) for task in range(program.TASKS)]

@@ -30,7 +30,7 @@ class Peerdisco(System):
         # the string from before the other nodes joined.
         saved = machines[0].run(["cat", self.site.disk / "node" / "identity" / "client"], {})
         self._client = {"PEERDISCO": saved.strip()}
-        printed = re.search(r"^peerdisco (--join .*)", self._ask("token", "join"), re.MULTILINE)
+        printed = re.search(r"^peerdisco (--join .*)", self._run_cli("token", "join"), re.MULTILINE)
         if printed is None:
             raise NotMeasured("`peerdisco token join` printed no command")
         self._join_options = shlex.split(printed[1])
@@ -47,15 +47,15 @@ class Peerdisco(System):
         self._start_node(machine, self._join_options)
 
     def read_rows(self) -> list[str]:
-        return self._ask("ddfs", "cat", "results").splitlines(keepends=True)
+        return self._run_cli("ddfs", "cat", "results").splitlines(keepends=True)
 
     def _start_node(self, machine: Machine, options: Sequence[str]) -> Service:
         command = [*COMMAND, *options, "--data", self.site.disk / "node", "--slots", SLOTS]
         return self.supervisor.add(Service("node", machine, command))
 
-    def _ask(self, *arguments: str) -> str:
+    def _run_cli(self, *arguments: str) -> str:
         return self.site.outside.run([*COMMAND, *arguments], self._client)
 
     def _is_tolerant(self) -> bool:
-        status = json.loads(self._ask("status", "--json") or "{}")
+        status = json.loads(self._run_cli("status", "--json") or "{}")
         return status.get("alive") == MACHINES and status["verdict"]["can_lose"] >= 1

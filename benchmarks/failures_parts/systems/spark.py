@@ -57,7 +57,8 @@ class Spark(System):
         active = self._start_master(machines[0], 0)
         self.wait_for_line(active, "I have been elected leader")
         standby = self._start_master(machines[1], 1)
-        active.twin, standby.twin = standby, active
+        active.twin = standby
+        standby.twin = active
         workers = [self._start_worker(machine) for machine in machines]
         for worker in workers:
             self.wait_for_line(worker, "Successfully registered")
@@ -69,7 +70,8 @@ class Spark(System):
 
     def _start_zookeeper(self) -> None:
         """Start one server that never fails, and write the settings that refer to it."""
-        outside, folder = self.site.outside, self.site.folder
+        outside = self.site.outside
+        folder = self.site.folder
         # Spark asks for sessions of a minute, so the server must shorten them.
         zookeeper = {"tickTime": 500, "maxSessionTimeout": TIMEOUT_S * 1000, "clientPort": 2181}
         zookeeper |= {"dataDir": self.site.disk, "admin.enableServer": "false"}

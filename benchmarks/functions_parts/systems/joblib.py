@@ -14,7 +14,8 @@ from joblib import Parallel, delayed
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """Start this system, and yield its workloads by name for `common_parts.session`."""
-    items, run = Items(data), Parallel(SLOTS)
+    items = Items(data)
+    run = Parallel(SLOTS)
     run(map(delayed(compute), range(SLOTS)))  # starts its processes
 
     def shared() -> list[int]:

@@ -19,31 +19,33 @@ from peerdisco import Columns
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """Start this system, and yield its workloads by name for `common_parts.session`."""
-    with table_jobs(data, table_in) as run:
+    with table_jobs(data, read_table) as run:
         yield {
-            "groupby": lambda: checks(run("orders", map=by_customer, reduce=add_up)),
-            "join": lambda: countries(run("orders", "customers", map=by_table, reduce=join)),
+            "groupby": lambda: compute_checksum(run("orders", map=sum_by_customer, reduce=add_up)),
+            "join": lambda: collect_countries(
+                run("orders", "customers", map=partition_table, reduce=join)
+            ),
         }
 
 
-def checks(sums: pa.Table) -> dict[str, int]:
+def compute_checksum(sums: pa.Table) -> dict[str, int]:
     """Return the row count and a checksum of the totals by customer, for comparing results."""
     weighted = pc.sum(pc.multiply(sums["customer"], sums["amount"]))
     return {"customers": sums.num_rows, "checksum": weighted.as_py()}
 
 
-def countries(parts: pa.Table) -> dict[str, int]:
+def collect_countries(parts: pa.Table) -> dict[str, int]:
     """Add up the partial totals of all partitions, and return the total for each country."""
     country, amount = sums(parts, "country").to_pydict().values()
     return dict(zip(country, amount, strict=True))
 
 
-def table_in(file: BinaryIO, size: int, url: str, params: Any) -> Iterator[pa.Table]:
+def read_table(file: BinaryIO, size: int, url: str, params: Any) -> Iterator[pa.Table]:
     """Read a Parquet file, and yield it as one Arrow table."""
     yield parquet.ParquetFile(file).read(use_threads=False)
 
 
-def by_customer(orders: Any, params: Any) -> Iterator[Columns]:
+def sum_by_customer(orders: Any, params: Any) -> Iterator[Columns]:
     """Yield the total amount per customer in one file, partitioned by customer."""
     yield Columns(sums(orders, "customer"), "customer")
 
@@ -53,7 +55,7 @@ def add_up(records: Any, params: Any) -> Iterator[Columns]:
     yield Columns(sums(records.to_arrow(), "customer"))
 
 
-def by_table(table: Any, params: Any) -> Iterator[Columns]:
+def partition_table(table: Any, params: Any) -> Iterator[Columns]:
     """Partition either table by customer. Orders are aggregated first, to shrink the shuffle."""
     if "amount" in table.schema.names:
         yield Columns(sums(table, "customer"), "customer", "orders")
@@ -63,7 +65,8 @@ def by_table(table: Any, params: Any) -> Iterator[Columns]:
 
 def join(records: Any, params: Any) -> Iterator[Columns]:
     """Join one partition's orders with its customers, and yield the total for each country."""
-    orders, customers = records.to_arrow("orders"), records.to_arrow("customers")
+    orders = records.to_arrow("orders")
+    customers = records.to_arrow("customers")
     joined = orders.join(customers, "customer", join_type="inner", use_threads=False)
     yield Columns(sums(joined, "country"))
 

@@ -27,22 +27,22 @@ class _Dask:
         self._client = client
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        return self._client.submit(_unpacked, function, *arguments, pure=False)
+        return self._client.submit(_unpickle_and_call, function, *arguments, pure=False)
 
     def split(self, function: Callable[..., Any], *arguments: Any) -> Sequence[Any]:
-        packed = self._client.submit(_packed, function, *arguments, pure=False)
-        return [self._client.submit(getitem, packed, part, pure=False) for part in range(PARTS)]
+        pickled = self._client.submit(_call_and_pickle, function, *arguments, pure=False)
+        return [self._client.submit(getitem, pickled, part, pure=False) for part in range(PARTS)]
 
     def results(self, references: Sequence[Any]) -> list[Any]:
-        packed = [self._client.submit(pickle.dumps, future, 5) for future in references]
-        return list(map(pickle.loads, self._client.gather(packed)))
+        pickled = [self._client.submit(pickle.dumps, future, 5) for future in references]
+        return list(map(pickle.loads, self._client.gather(pickled)))
 
 
-def _packed(function: Callable[..., Any], *arguments: Any) -> list[bytes]:
+def _call_and_pickle(function: Callable[..., Any], *arguments: Any) -> list[bytes]:
     return [pickle.dumps(part, 5) for part in function(*arguments)]
 
 
-def _unpacked(function: Callable[..., Any], *arguments: Any) -> Any:
+def _unpickle_and_call(function: Callable[..., Any], *arguments: Any) -> Any:
     return function(
         *[pickle.loads(value) if isinstance(value, bytes) else value for value in arguments]
     )

@@ -9,7 +9,16 @@ from pathlib import Path
 
 from common_parts.session import Work
 from jobs_parts.data import files
-from jobs_parts.programs import ROUNDS, gathered, hits, link, ranked, read_all, shares, words
+from jobs_parts.programs import (
+    ROUNDS,
+    compute_ranks,
+    divide_ranks,
+    group_links,
+    parse_hit,
+    parse_link,
+    read_all,
+    words,
+)
 
 
 @contextmanager
@@ -26,7 +35,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
     def groupby() -> dict[str, int]:
         sums: dict[str, int] = {}
         for line in read_all(files(data, "hits")):
-            for key, value in hits(line, None):
+            for key, value in parse_hit(line, None):
                 sums[key] = sums.get(key, 0) + value
         return sums
 
@@ -53,12 +62,12 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         return sums
 
     def pagerank() -> dict[int, float]:
-        links = gathered(
-            pair for line in read_all(files(data, "links")) for pair in link(line, None)
+        links = group_links(
+            pair for line in read_all(files(data, "links")) for pair in parse_link(line, None)
         )
         ranks = dict.fromkeys(links, 1.0)
         for _ in range(ROUNDS):
-            ranks = ranked(links, shares(links, ranks))
+            ranks = compute_ranks(links, divide_ranks(links, ranks))
         return ranks
 
     with tempfile.TemporaryDirectory() as directory:

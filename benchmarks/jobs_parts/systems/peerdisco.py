@@ -14,7 +14,15 @@ from common_parts.readme_program import map, reduce  # noqa: A004
 from common_parts.session import Work
 from jobs_parts import programs
 from jobs_parts.data import files
-from jobs_parts.programs import ROUNDS, add_up, hits, keyed, part_of, splitters, trade
+from jobs_parts.programs import (
+    ROUNDS,
+    add_up,
+    find_range,
+    key_by_product,
+    parse_hit,
+    sample_boundaries,
+    split_key,
+)
 
 from peerdisco import DDFS, Job, Stage
 from peerdisco.functions import sum_combiner
@@ -62,11 +70,11 @@ def _works(peers: str, data: Path) -> Mapping[str, Work]:
         return dict(run(name, **settings).result())
 
     def sort() -> Iterable[bytes]:
-        limits = splitters(files(data, "lines"), PARTS)
+        limits = sample_boundaries(files(data, "lines"), PARTS)
         job = run(
             "lines",
-            map=keyed,
-            partition=part_of,
+            map=split_key,
+            partition=find_range,
             partitions=PARTS,
             params=limits,
             sort=True,
@@ -78,20 +86,22 @@ def _works(peers: str, data: Path) -> Mapping[str, Work]:
         return (key + rest for key, rest in job.result())
 
     def join() -> dict[str, int]:
-        job = run("products", "sales", map=trade, reduce=_join, partitions=PARTS)
+        job = run("products", "sales", map=key_by_product, reduce=_join, partitions=PARTS)
         return add_up(job.result())
 
     def pagerank() -> dict[int, float]:
         steps = [_first_round, *[_next_round] * (ROUNDS - 1), _last_ranks]
         rounds = [("group_label", Stage(process=step, combine=True)) for step in steps]
-        job = run("links", pipeline=[("split", Stage(process=_cut)), *rounds], temporary=True)
+        job = run(
+            "links", pipeline=[("split", Stage(process=_partition_links)), *rounds], temporary=True
+        )
         ranks: dict[int, float] = {}
         for _, part_ranks in job.result():
             ranks.update(part_ranks)
         job.purge()
         return ranks
 
-    sums: dict[str, Any] = {"map": hits, "reduce": _add_up, "partitions": PARTS}
+    sums: dict[str, Any] = {"map": parse_hit, "reduce": _add_up, "partitions": PARTS}
     return {
         "wordcount": partial(count, "words", map=map, reduce=reduce),
         "wordcount_combiner": partial(
@@ -116,38 +126,39 @@ def _join(records: Iterable[Any], params: Any) -> Iterable[Any]:
 # PageRank as in examples/pagerank.py, with the functions and the parts of `task_graphs.py`.
 
 
-def _cut(interface: Any, state: Any, label: int, lines: Iterable[str]) -> None:
+def _partition_links(interface: Any, state: Any, label: int, lines: Iterable[str]) -> None:
     adds = [interface.output(part).add for part in range(PARTS)]
     for line in lines:
-        for source, target in programs.link(line):
+        for source, target in programs.parse_link(line):
             adds[source % PARTS](source, target)
 
 
 def _first_round(interface: Any, state: Any, label: int, records: Iterable[Any]) -> None:
-    links = programs.gathered(records)
+    links = programs.group_links(records)
     _spread(interface, label, links, dict.fromkeys(links, 1.0))
 
 
 def _next_round(interface: Any, state: Any, label: int, records: Iterable[Any]) -> None:
-    _spread(interface, label, *_ranked(records))
+    _spread(interface, label, *_compute_ranks(records))
 
 
 def _last_ranks(interface: Any, state: Any, label: int, records: Iterable[Any]) -> None:
-    interface.output(label).add("ranks", _ranked(records)[1])
+    interface.output(label).add("ranks", _compute_ranks(records)[1])
 
 
 def _spread(interface: Any, label: int, links: Links, ranks: dict[int, float]) -> None:
     interface.output(label).add("links", links)
-    for part, given in enumerate(programs.by_part(programs.shares(links, ranks), PARTS)):
-        interface.output(part).add("given", given)
+    parts = programs.partition_by_page(programs.divide_ranks(links, ranks), PARTS)
+    for part, contributions in enumerate(parts):
+        interface.output(part).add("given", contributions)
 
 
-def _ranked(records: Iterable[Any]) -> tuple[Links, dict[int, float]]:
+def _compute_ranks(records: Iterable[Any]) -> tuple[Links, dict[int, float]]:
     links: Links = {}
-    given = []
+    contributions = []
     for kind, value in records:
         if kind == "links":
             links = value
         else:
-            given.append(value.items())
-    return links, programs.ranked(links, add_up(chain.from_iterable(given)))
+            contributions.append(value.items())
+    return links, programs.compute_ranks(links, add_up(chain.from_iterable(contributions)))

@@ -16,11 +16,11 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
     orders, customers = (pl.scan_parquet(data / name) for name in ("orders", "customers"))
 
     def groupby() -> dict[str, int]:
-        return checks(sums(orders, "customer").collect(engine="streaming"))
+        return compute_checksum(sums(orders, "customer").collect(engine="streaming"))
 
     def join() -> dict[str, int]:
         joined = orders.join(customers, on="customer")
-        return countries(sums(joined, "country").collect(engine="streaming"))
+        return collect_countries(sums(joined, "country").collect(engine="streaming"))
 
     yield {"groupby": groupby, "join": join}
 
@@ -30,12 +30,12 @@ def sums(orders: pl.LazyFrame, key: str) -> pl.LazyFrame:
     return orders.group_by(key).agg(pl.col("amount").sum())
 
 
-def checks(sums: pl.DataFrame) -> dict[str, int]:
+def compute_checksum(sums: pl.DataFrame) -> dict[str, int]:
     """Return the row count and a checksum of the totals by customer, for comparing results."""
     weighted = (pl.col("customer") * pl.col("amount")).sum()
     return {"customers": len(sums), "checksum": sums.select(weighted).item()}
 
 
-def countries(sums: pl.DataFrame) -> dict[str, int]:
+def collect_countries(sums: pl.DataFrame) -> dict[str, int]:
     """Convert the small table of totals by country into a dict."""
     return dict(sums.iter_rows())

@@ -12,7 +12,7 @@ from pathlib import Path
 from common_parts.clusters import spark_cluster
 from common_parts.session import Work
 from jobs_parts.data import files
-from jobs_parts.programs import DAMPING, KEY_BYTES, ROUNDS, hits, link, words
+from jobs_parts.programs import DAMPING, KEY_BYTES, ROUNDS, parse_hit, parse_link, words
 from pyspark import RDD, SparkContext
 
 PARTS = 4
@@ -33,7 +33,7 @@ def _works(context: SparkContext, data: Path, target: Path) -> Mapping[str, Work
         return dict(read("words").flatMap(words).reduceByKey(add, PARTS).collect())
 
     def groupby() -> dict[str, int]:
-        return dict(read("hits").flatMap(hits).reduceByKey(add, PARTS).collect())
+        return dict(read("hits").flatMap(parse_hit).reduceByKey(add, PARTS).collect())
 
     def sort() -> Iterable[bytes]:
         folder = target / f"sorted-{len(list(target.iterdir()))}"
@@ -56,7 +56,7 @@ def _works(context: SparkContext, data: Path, target: Path) -> Mapping[str, Work
         return dict(sums.collect())
 
     def pagerank() -> dict[int, float]:
-        links = read("links").flatMap(link).groupByKey(PARTS).mapValues(list).cache()
+        links = read("links").flatMap(parse_link).groupByKey(PARTS).mapValues(list).cache()
         ranks = links.mapValues(lambda _: 1.0)
         for _ in range(ROUNDS):
             contributions = links.join(ranks, PARTS).flatMap(

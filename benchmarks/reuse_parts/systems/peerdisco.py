@@ -11,7 +11,7 @@ from common_parts.clusters import peerdisco_cluster
 from common_parts.session import Work
 from common_parts.trial import usually
 from reuse_parts.log import LOG, MORE
-from reuse_parts.program import careless, page
+from reuse_parts.program import map_page, map_page_with_bug
 
 from peerdisco import DDFS, Job
 from peerdisco.client.resolve import find
@@ -34,7 +34,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         failed: list[Job] = []
 
         def run(source: str = f"tag://{TAG}", **options: Any) -> Job:
-            functions = {"map": page, "combiner": sum_combiner, "reduce": sum_reduce}
+            functions = {"map": map_page, "combiner": sum_combiner, "reduce": sum_reduce}
             return Job("pages", peer=peers).run(input=[source], **functions | options)
 
         def count(**options: Any) -> dict[str, int]:
@@ -48,9 +48,10 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             storage.chunk(TAG, [data / MORE])
 
         def fail() -> None:
-            failed.append(run(map=careless))
-            if not isinstance(error := failed[-1].exception(), IndexError):
-                raise TypeError(f"the job was to fail at its last line, but ended with {error!r}")
+            failed.append(run(map=map_page_with_bug))
+            error = failed[-1].exception()
+            if not isinstance(error, IndexError):
+                raise TypeError(f"the job should fail on its last line, but ended with {error!r}")
 
         run(str(data / MORE)).wait()  # so that no measured run starts the nodes' workers
         yield {

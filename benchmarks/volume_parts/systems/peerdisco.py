@@ -35,7 +35,8 @@ class _Works:
     def __init__(self, nodes: list[DaemonProcess], data: Path) -> None:
         self._node = nodes[0]
         self._peers = ",".join(node.http for node in nodes)
-        self._input, self._output = data / "input", data / "output"
+        self._input = data / "input"
+        self._output = data / "output"
         self._written = {"output": self._output.as_uri(), "output_format": "parquet"}
 
     def wide(self, tasks: str) -> list[int]:
