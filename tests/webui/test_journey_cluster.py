@@ -47,7 +47,7 @@ def test_charts_begin_by_themselves(browser, monkeypatch):
     monkeypatch.setattr(history, "STEP_S", 0.5)
     with closing(WholeNode()) as node:
         browser.visit(f"http://{node.address}/")
-        browser.wait_for("2 in all")
+        browser.wait_for("2 in total")
         assert browser.violations() == []
         browser.click("All events")
         browser.wait_for("has received since")
