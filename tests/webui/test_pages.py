@@ -162,8 +162,8 @@ async def test_the_first_page_shows_full_disks_and_rebuilding(members, web):
     async with web.get("/") as response:
         text = await response.text()
     assert ">disk full</small>" in text
-    assert "<small>sends 3.2 GB, 1 min 5 s left</small>" in text
-    assert text.count("<small>sends") == 1
+    assert "<small>has to send 3.2 GB, 1 min 5 s left</small>" in text
+    assert text.count("<small>has to send") == 1
 
 
 async def test_stages_missing_in_a_list_are_fetched_once_for_ended_jobs(jobs, web):
