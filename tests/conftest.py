@@ -12,6 +12,7 @@ import inspect
 import os
 import shutil
 import sys
+import tempfile
 import threading
 import time
 from collections import deque
@@ -70,16 +71,19 @@ def _own_garbage():
 
 @pytest.fixture(scope="session", autouse=True)
 def _own_modules_found_once():
-    """Look for the program's modules only when something has changed that decides about them.
+    """Cache the search for the program's own modules, and leave out the other test files.
 
-    Each job does so several times, and this process has loaded thousands of modules. Hundreds
-    of them are other files of tests, which a job needs only if some module imports from them.
+    Each job repeats this search several times, and then scans its pickles for every module found.
+    This process has loaded thousands of modules. Hundreds of them are other test files, which a
+    job needs only if some module imports from them.
     """
     of_tests = [module for name, module in sys.modules.items() if name.startswith("tests.")]
     unused = {
         module for module in of_tests if module.__name__.rpartition(".")[2].startswith("test_")
     }
     for module in of_tests:
+        if hasattr(module, "__path__"):
+            continue  # A package has each of its modules as an attribute, without using them.
         for value in vars(module).values():
             is_code = isinstance(value, FunctionType | type | ModuleType)
             if (home := inspect.getmodule(value if is_code else type(value))) is not module:
@@ -95,7 +99,10 @@ def _own_modules_found_once():
         ]
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(modules, "find_own_modules", find_once)
+        # Several modules have imported the function by its name.
+        for name, module in sys.modules.copy().items():
+            if name.startswith("peerdisco.") and vars(module).get("find_own_modules") is find:
+                patch.setattr(module, "find_own_modules", find_once)
         yield
 
 
@@ -250,7 +257,13 @@ def pytest_sessionfinish(session):
 
 
 @pytest.fixture
-def distributed_queries(monkeypatch):
+def inline_jobs_in_memory(monkeypatch):
+    """Keep the many small files of inline jobs off the disk, like those in `tmp_path`."""
+    monkeypatch.setattr(tempfile, "tempdir", os.environ.get("PYTEST_DEBUG_TEMPROOT"))
+
+
+@pytest.fixture
+def distributed_queries(monkeypatch, inline_jobs_in_memory):
     """Make `single_task=False` the default, so that small test data passes through all stages."""
     pytest.importorskip("duckdb")
     monkeypatch.setattr("peerdisco.dataset.execution.planning.SINGLE_TASK_DEFAULT", False)
