@@ -163,7 +163,8 @@ class WholeNode:
         self._task = asyncio.current_task()
         with (
             TemporaryDirectory(prefix="peerdisco-", dir=os.environ.get(TEMPROOT)) as directory,
-            host_machine(Path(directory), setting) as machine,
+            # No test fills this node's disk, so it need not allocate a reserve of 64 MB.
+            host_machine(Path(directory), setting, durable=False) as machine,
             suppress(asyncio.CancelledError),
         ):
             if self._secret is not None:
