@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, environment, take_out
+from tests.released.nodes import ROOT, Node, environment
 
 pytest.importorskip("duckdb")
 
@@ -44,11 +44,8 @@ PROGRAMS = {"0.4.0": PROGRAM, "0.5.0": PROGRAM + SINCE_0_5_0}
 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", PROGRAMS)
-def test_datasets_of_a_release_run_on_an_upgraded_node(tmp_path, version):
-    try:
-        released = take_out(RELEASES[version].commit, tmp_path / "released")
-    except NoHistory as reason:
-        pytest.skip(str(reason))
+def test_datasets_of_a_release_run_on_an_upgraded_node(source_of, tmp_path, version):
+    released = source_of(version)
     (program := tmp_path / "program.py").write_text(PROGRAMS[version])
     node = Node(tmp_path, "node", ("--slots", "2"))
 
@@ -91,11 +88,10 @@ except AssertionError as error:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "reused"), [("unchanged", 2), ("replanned", 0)])
-def test_a_failed_query_of_0_5_0_is_resumed_after_an_upgrade(tmp_path, capfd, kind, reused):
-    try:
-        released = take_out(RELEASES["0.5.0"].commit, tmp_path / "released")
-    except NoHistory as reason:
-        pytest.skip(str(reason))
+def test_a_failed_query_of_0_5_0_is_resumed_after_an_upgrade(
+    source_of, tmp_path, capfd, kind, reused
+):
+    released = source_of("0.5.0")
     (program := tmp_path / "program.py").write_text(RESUMED)
     node = Node(tmp_path, "node", ("--slots", "1"))
 

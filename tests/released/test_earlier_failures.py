@@ -8,7 +8,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from peerdisco import Job, JobError
-from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, environment, take_out
+from tests.released.nodes import ROOT, Node, environment
 
 PROGRAM = """
 import sys
@@ -41,13 +41,10 @@ except AssertionError:
         ("0.4.0", "query", "planned by 0.4.0"),
     ],
 )
-def test_resume_says_why_it_keeps_nothing(tmp_path, release, kind, reason):
+def test_resume_says_why_it_keeps_nothing(source_of, tmp_path, release, kind, reason):
     if kind == "query":
         pytest.importorskip("duckdb")
-    try:
-        released = take_out(RELEASES[release].commit, tmp_path / "released")
-    except NoHistory as why:
-        pytest.skip(str(why))
+    released = source_of(release)
     (program := tmp_path / "program.py").write_text(PROGRAM)
     node = Node(tmp_path, "node", ("--slots", "1"))
 

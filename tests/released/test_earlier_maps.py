@@ -5,9 +5,7 @@ import os
 import subprocess
 import sys
 
-import pytest
-
-from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, environment, take_out
+from tests.released.nodes import ROOT, Node, environment
 
 PROGRAM = """
 import dataclasses, json, sys
@@ -40,11 +38,8 @@ else:
 """
 
 
-def test_a_map_of_the_last_release_is_read_and_resumed(tmp_path):
-    try:
-        released = take_out(RELEASES["0.3.0"].commit, tmp_path / "released")
-    except NoHistory as reason:
-        pytest.skip(str(reason))
+def test_a_map_of_the_last_release_is_read_and_resumed(source_of, tmp_path):
+    released = source_of("0.3.0")
     (program := tmp_path / "program.py").write_text(PROGRAM)
     node = Node(tmp_path, "node", ("--slots", "2"))
 

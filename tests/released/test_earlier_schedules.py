@@ -10,7 +10,7 @@ import pytest
 
 from peerdisco.client.errors import Refused
 from tests.peerdisco.end_to_end.conftest import client
-from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, environment, take_out
+from tests.released.nodes import ROOT, Node, environment
 
 LOAD = """
 import os, sys, peerdisco
@@ -33,11 +33,8 @@ print(view.state, *(run.state for run in view.runs))
 
 
 @pytest.mark.slow
-def test_a_stored_schedule_continues_and_is_held_after_an_upgrade(tmp_path):
-    try:
-        released = take_out(RELEASES["0.6.0"].commit, tmp_path / "released")
-    except NoHistory as reason:
-        pytest.skip(str(reason))
+def test_a_stored_schedule_continues_and_is_held_after_an_upgrade(source_of, tmp_path):
+    released = source_of("0.6.0")
     (tmp_path / "load.py").write_text(LOAD)
     node = Node(tmp_path, "node", ("--slots", "2"))
 

@@ -18,7 +18,7 @@ import peerdisco.util
 from peerdisco.program import class_ids
 from peerdisco.program.pickling import dumps
 from peerdisco.worker.loading import PlainLoader
-from tests.released.nodes import RELEASES, ROOT, NoHistory, environment, take_out
+from tests.released.nodes import ROOT, environment
 
 pytestmark = pytest.mark.quick
 
@@ -116,11 +116,8 @@ print(json.dumps(missing))
 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", ["0.2.0", "0.6.0"])
-def test_a_release_and_this_code_load_each_others_pickles_of_public_names(tmp_path, version):
-    try:
-        release = take_out(RELEASES[version].commit, tmp_path)
-    except NoHistory as reason:
-        pytest.skip(str(reason))
+def test_a_release_and_this_code_load_each_others_pickles_of_public_names(source_of, version):
+    release = source_of(version)
 
     def run(source, program, given=None):
         variables = {**os.environ, **environment(source)}

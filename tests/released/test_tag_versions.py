@@ -7,7 +7,7 @@ import pytest
 from peerdisco import DDFS
 from peerdisco.client.errors import NotFound, Refused
 from peerdisco.demo.nodes import join_token_of
-from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, take_out
+from tests.released.nodes import ROOT, Node
 
 pytestmark = pytest.mark.slow
 
@@ -20,11 +20,8 @@ def eventually(holds):
     raise AssertionError("the condition never held")
 
 
-def test_versions_are_kept_once_every_node_is_upgraded(tmp_path):
-    try:
-        released = take_out(RELEASES["0.5.0"].commit, tmp_path / "released")
-    except NoHistory as reason:
-        pytest.skip(str(reason))
+def test_versions_are_kept_once_every_node_is_upgraded(source_of, tmp_path):
+    released = source_of("0.5.0")
     old, new = (Node(tmp_path, name, ("--slots", "1")) for name in ("old", "new"))
     try:
         old.run(released)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -9,16 +10,15 @@ import pytest
 from peerdisco import Refused, connect
 from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.security.tokens import grant_in
-from tests.released.nodes import RELEASES, Node, NoHistory, take_out
+from tests.released.nodes import Node
 
 pytestmark = pytest.mark.slow
 
 
-def test_an_older_node_joins_and_what_it_cannot_do_is_said(tmp_path: Path) -> None:
-    try:
-        source = take_out(RELEASES["0.2.0"].commit, tmp_path / "released")
-    except NoHistory as reason:
-        pytest.skip(str(reason))
+def test_an_older_node_joins_and_what_it_cannot_do_is_said(
+    source_of: Callable[[str], Path], tmp_path: Path
+) -> None:
+    source = source_of("0.2.0")
     old, new = Node(tmp_path, "old", ("--slots", "1")), DaemonProcess(tmp_path, "new")
     try:
         new.start()

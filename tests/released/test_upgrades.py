@@ -17,7 +17,7 @@ from peerdisco import DDFS, Job, result_iterator
 from peerdisco.client.errors import Refused
 from peerdisco.messages import WIRE
 from peerdisco.node.coordination.state.transitions.job import RESTARTED
-from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, run_three, take_out
+from tests.released.nodes import RELEASES, ROOT, Node, run_three
 
 TEXT = [f"w{number % 7} w{number % 11}" for number in range(16)]
 TRUTH = Counter(word for line in TEXT for word in line.split())
@@ -35,12 +35,9 @@ def release(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def released(release: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def released(release: str, source_of: Callable[[str], Path]) -> Path:
     """The source of the release."""
-    try:
-        return take_out(RELEASES[release].commit, tmp_path_factory.mktemp("released"))
-    except NoHistory as reason:
-        pytest.skip(str(reason))
+    return source_of(release)
 
 
 @pytest.fixture
