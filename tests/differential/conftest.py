@@ -1,5 +1,6 @@
 """The node of the differential tests, and the report of a long run."""
 
+from functools import cache
 from importlib.util import find_spec
 
 import pytest
@@ -15,6 +16,23 @@ def _without_shortcuts():
         if find_spec("duckdb"):
             patch.setattr("peerdisco.dataset.execution.planning.SINGLE_TASK_DEFAULT", False)
         yield
+
+
+@pytest.fixture(autouse=True)
+def _in_memory(inline_jobs_in_memory):
+    """Most tests here run hundreds of inline jobs."""
+
+
+@pytest.fixture
+def one_engine(monkeypatch):
+    """Let a test's inline jobs share one DuckDB engine, as the tasks of one job do.
+
+    Opening an engine takes longer than most queries on a few rows. The jobs must not spill, since
+    an engine that has spilled cannot change its folder.
+    """
+    from peerdisco.dataset.execution import session
+
+    monkeypatch.setattr(session, "Engine", cache(session.Engine))
 
 
 @pytest.fixture(scope="module")

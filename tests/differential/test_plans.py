@@ -23,6 +23,8 @@ from tests.differential.chains import RANK, Chain  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts  # noqa: E402
 from tests.differential.spreading import eager_spreading  # noqa: E402
 
+pytestmark = pytest.mark.usefixtures("one_engine")
+
 seeds = st.integers(0, 1 << 32 if MINUTES else 3)
 
 

@@ -30,7 +30,10 @@ def read_corners():
 
 CORNERS = read_corners()
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*each action that computes it draws anew")
+pytestmark = [
+    pytest.mark.filterwarnings("ignore:.*each action that computes it draws anew"),
+    pytest.mark.usefixtures("one_engine"),
+]
 
 
 def load_tables(database, folder, seed):
