@@ -9,6 +9,7 @@ import importlib
 import io
 import json
 import os
+import ssl
 import sys
 import threading
 import urllib.request
@@ -146,6 +147,12 @@ def allow_only_loopback(event, arguments):
         assert "127.0.0.1" == arguments[1][0], arguments
 
 
+def skip_loading_certificates():
+    """Each request creates a client, which would load all root certificates even for plain HTTP."""
+    for method in ("load_verify_locations", "set_default_verify_paths"):
+        setattr(ssl.SSLContext, method, lambda *_, **__: None)
+
+
 def check_stored(error):
     file = io.BytesIO()
     writer = ResultWriter(file, 0)
@@ -196,6 +203,7 @@ def check_client(name, server):
 
 if __name__ == "__main__":
     os.environ.update(NO_TELEMETRY)
+    skip_loading_certificates()
     sys.addaudithook(allow_only_loopback)
     listening = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     threading.Thread(target=listening.serve_forever, daemon=True).start()
