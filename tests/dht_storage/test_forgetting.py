@@ -436,7 +436,7 @@ FOUND_BY = {
     keeps_its_rows_on_return: 0,
     begins_with_version_1: 0,
     applies_late_operations: 0,
-    erases_where_it_can: 0,
+    erases_where_it_can: 4,
 }
 """The seed to try first. The others follow, since a change of the product changes the storms."""
 
