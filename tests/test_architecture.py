@@ -519,7 +519,7 @@ def graph(modules):
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
-def test_the_source_keeps_the_rule(rule, modules):
+def test_the_source_follows_each_architecture_rule(rule, modules):
     offences = [
         f"{module.path}:{line}: {what}" for module in modules for line, what in rule(module)
     ]
@@ -631,7 +631,7 @@ def test_a_cycle_is_found(source, is_cycle):
 
 
 @pytest.mark.parametrize("glob", MUST_BE_PURE + OUTSIDE_THE_SIMULATOR + DECODING + REFER_BACK)
-def test_every_glob_names_something(glob, modules):
+def test_every_glob_matches_a_module(glob, modules):
     assert any(module.matches((glob,)) for module in modules)
 
 
@@ -687,7 +687,7 @@ async def wait(tasks):
         (sizes, "def f():\n" + "    x = 1\n" * 71),
     ],
 )
-def test_an_offence_is_found(rule, source):
+def test_each_rule_detects_a_violating_example(rule, source):
     assert _judge(rule, source)
 
 
@@ -707,7 +707,7 @@ def test_an_offence_is_found(rule, source):
         (sizes, "def f():\n    '''" + "x\n" * 100 + "'''\n"),
     ],
 )
-def test_what_is_allowed_passes(rule, source):
+def test_each_rule_accepts_allowed_code(rule, source):
     assert _judge(rule, source) == []
 
 

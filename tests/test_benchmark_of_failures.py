@@ -49,13 +49,13 @@ def test_faults_depend_on_the_seed_and_strike_while_the_program_runs(load):
 
 
 @pytest.mark.parametrize("program", range(3))
-def test_a_worker_has_no_other_role(load, program):
+def test_the_worker_role_is_on_a_node_without_another_role(load, program):
     roles = load("failures_parts.rows").assign_roles(program)
     assert roles["worker"] != program
     assert {0, 1, 2} == {roles["first"], roles["second"], roles["worker"]}
 
 
-def test_only_the_exact_rows_are_exact(load):
+def test_judge_classifies_exact_duplicate_wrong_and_missing_rows(load):
     judge = load("failures_parts.results").judge
     rows = load("failures_parts.programs.program").compute_expected_rows()
     assert ("exact", 0) == judge(rows[::-1], rows)
@@ -73,7 +73,7 @@ def make_results(results, runs):
     ]
 
 
-def test_keys_compare_only_exact_results_in_rows_that_we_survive(load):
+def test_summary_figures_compare_only_exact_runs_in_cases_that_peerdisco_survives(load):
     results = load("failures_parts.results")
     runs = [
         ("peerdisco", "random", "exact", 4),

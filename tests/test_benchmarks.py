@@ -154,7 +154,9 @@ for work in sys.stdin:
 """
 
 
-def test_a_peer_that_hangs_ends_or_errs_loses_only_that_figure(tmp_path, monkeypatch, capsys):
+def test_a_compared_system_that_hangs_exits_or_fails_loses_only_that_figure(
+    tmp_path, monkeypatch, capsys
+):
     for name, text in (("peer", PEER), ("sound", SOUND)):
         (tmp_path / name).write_text(f"#!{sys.executable}{text}")
         (tmp_path / name).chmod(0o700)
@@ -174,7 +176,7 @@ def test_a_peer_that_hangs_ends_or_errs_loses_only_that_figure(tmp_path, monkeyp
         assert ") Z " in Path(f"/proc/{(tmp_path / 'child').read_text()}/stat").read_text()
 
 
-def test_systems_take_turns_until_a_ratio_is_known_and_the_beaten_drop_out(monkeypatch):
+def test_systems_alternate_until_a_ratio_is_known_and_clear_losers_are_dropped(monkeypatch):
     monkeypatch.syspath_prepend(BENCHMARKS)
     comparison, turns = import_module("common_parts.comparison"), []
     costs = {"peerdisco": cycle([1]), "ray": cycle([1.9, 2.1]), "spark": cycle([9, 11])}
@@ -199,7 +201,7 @@ def test_systems_take_turns_until_a_ratio_is_known_and_the_beaten_drop_out(monke
     assert not figures["loop_range"]["known"]
 
 
-def test_the_checks_of_volume_notice_wrong_results(tmp_path, monkeypatch):
+def test_the_volume_benchmark_detects_wrong_results(tmp_path, monkeypatch):
     pa = pytest.importorskip("pyarrow")
     pytest.importorskip("numpy")
     parquet = pytest.importorskip("pyarrow.parquet")

@@ -114,7 +114,7 @@ def test_a_full_disk_is_reported_beside_the_losses_that_are_survived():
     assert "The disk of n0 is full" in verdict.detail
 
 
-def test_no_promise_includes_tags_that_asked_for_one_copy():
+def test_the_verdict_names_single_copy_tags_as_exceptions_to_fault_tolerance():
     facts = msgspec.structs.replace(FACTS, single_copies=("a", "b", "c", "d"))
     verdict = judge(facts, members(3))
     assert (verdict.level, verdict.can_lose) == (Level.GOOD, 1)
@@ -132,7 +132,7 @@ def test_the_verdict_says_how_to_remove_a_job_without_voters():
     ("alive", "dead", "suspect", "words"),
     [(1, 0, 0, ""), (2, 1, 0, ""), (1, 1, 0, "1 of 2"), (2, 1, 2, "2 of 5"), (3, 3, 0, "3 of 6")],
 )
-def test_a_node_without_a_majority_doubts_its_own_view(alive, dead, suspect, words):
+def test_the_verdict_adds_a_caution_when_its_node_sees_no_majority(alive, dead, suspect, words):
     passing = MemberView(id="e", name="e", address="a:1", state=MemberState.ALIVE, ephemeral=True)
     caution = judge(FACTS, [*members(alive, dead, suspect), passing]).caution
     assert f"a sees no majority: only {words} nodes" in caution if words else not caution

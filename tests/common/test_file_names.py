@@ -82,13 +82,13 @@ def test_disco_programs_see_safe_names():
     assert file_url(BLOB, "log", 1.0) == f"disco://localhost/ddfs/vol0/blob/{BLOB}/log$0-1-0"
 
 
-def test_a_safe_name_of_an_earlier_release_may_stand_for_another_name():
+def test_a_sanitized_file_name_from_an_earlier_release_is_marked_as_inexact():
     assert file_name([disco_blob_url("h", BLOB, "a_b$1-2-3")]) == FileName("a_b", is_exact=False)
     assert file_name([disco_blob_url("h", BLOB, "a:b-c$1-2-3")]) == FileName("a:b-c")
     assert file_name([f"blob:{BLOB}"]) is None
 
 
-def test_the_first_url_of_an_entry_is_that_of_its_blob():
+def test_readable_turns_named_file_urls_into_blob_urls_without_duplicates():
     named = file_url(BLOB, "июнь.csv", 1.0)
     assert readable([f"blob:{BLOB}", named]) == readable([named]) == (f"blob:{BLOB}",)
     assert readable(["http://x/y", named]) == ("http://x/y", f"blob:{BLOB}")
@@ -141,7 +141,7 @@ async def test_a_download_has_a_name_without_folders(web, name, header):
 
 
 @pytest.mark.quick
-def test_chunks_are_one_file_while_each_continues_the_one_before():
+def test_consecutive_chunks_are_grouped_into_one_stored_file():
     def chunk(name, *numbers):
         return [f"blob:{BLOB}", chunk_url(BLOB, name, Part("lines", *numbers))]
 

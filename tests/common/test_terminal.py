@@ -76,7 +76,7 @@ def test_programs_may_use_colours(monkeypatch):
     assert terminal.getvalue() == "\\x1b[1mtheirs\n\x1b[1mours\n\\x1b[1mtheirs\n"
 
 
-def test_bytes_are_spelled_out_on_a_terminal_wherever_they_are_cut():
+def test_control_bytes_are_escaped_even_when_written_one_at_a_time():
     terminal = io.StringIO()
     buffer = EscapingStream(terminal).buffer
     for byte in f"é{TITLE}\r\n\x9b\rover".encode() + b"\xe9":

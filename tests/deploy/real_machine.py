@@ -91,7 +91,9 @@ def greedy_tasks():
     ],
     ids=["max", "high", "tmpfs", "no swappiness", "no swap for the group"],
 )
-def test_a_greedy_task_is_ended_by_its_node_which_lives(machine, limited, limit, where, setup):
+def test_a_node_survives_by_killing_a_task_that_exceeds_the_memory_limit(
+    machine, limited, limit, where, setup
+):
     machine.shell(f"systemctl set-property peerdisco {limit}={LIMIT_MB}M; {setup}")
     process = machine.shell("systemctl show -P MainPID peerdisco")
     with pytest.raises(PeerdiscoError, match="ran out of memory and ended the task"):
@@ -101,7 +103,7 @@ def test_a_greedy_task_is_ended_by_its_node_which_lives(machine, limited, limit,
     assert "oom_kill 0" in machine.shell(f"cat {GROUP}/memory.events")
 
 
-def test_forks_count_once(machine, limited):
+def test_memory_shared_by_forked_processes_is_counted_once(machine, limited):
     def forked(_):
         import multiprocessing
 
@@ -215,7 +217,7 @@ def test_all_that_was_acknowledged_outlasts_power_cuts(machine):
     assert [] == lost_in_cuts(machine, "synced", CUTS)
 
 
-def test_without_syncs_a_power_cut_loses_some_of_it(machine):
+def test_without_fsync_a_power_cut_loses_acknowledged_data(machine):
     """So the cuts do lose the page cache. This comes last, since it may ruin the node's data."""
     folder = "/run/systemd/system/peerdisco.service.d"  # until the next boot
     machine.shell(

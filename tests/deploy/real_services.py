@@ -165,7 +165,7 @@ def test_the_image_is_built_runs_a_job_as_its_user_and_stops(variables, folder):
     assert ["user peerdisco", "lacks ''", "1.0", advice, "stopped"] == said.splitlines()
 
 
-def test_slurm_lends_a_machine_until_it_is_cancelled_or_its_time_is_almost_up(variables, folder):
+def test_a_slurm_node_leaves_the_cluster_when_cancelled_or_near_its_time_limit(variables, folder):
     said = debian.run_isolated(SLURM, folder, INSIDE=debian.AWAIT + UNDER_SLURM, **variables)
     assert [
         "runs in Slurm job 1",

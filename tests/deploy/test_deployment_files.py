@@ -101,7 +101,7 @@ def test_a_service_may_write_to_its_data_wherever_that_is():
 @pytest.mark.parametrize(
     "wrong", [{"data": "data"}, {"options": ["a\nUser=root"]}, {"user": "a b"}, {"join_file": "j"}]
 )
-def test_what_a_unit_cannot_express_is_refused(wrong):
+def test_invalid_values_for_a_systemd_unit_are_refused(wrong):
     with pytest.raises(ConfigurationError):
         system_unit(EXECUTABLE, **wrong)
 

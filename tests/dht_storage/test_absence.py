@@ -93,7 +93,7 @@ async def test_tags_continue_after_most_of_their_replicas_are_lost_for_good(clus
 
 @pytest.mark.quick
 @in_cluster(3)
-async def test_a_node_that_returns_after_it_was_given_up_overrules_no_other(cluster):
+async def test_a_returning_removed_node_cannot_make_a_read_return_a_stale_value(cluster):
     """During the handover the node belongs to older replica sets, with high ballots."""
     cluster.start("n3")
     cluster.start("n4")

@@ -521,7 +521,7 @@ async def test_a_collection_whose_collector_died_is_begun_again_soon(cluster):
 
 
 @in_cluster(3, config=replace(COLLECTED, collection_interval_s=86400.0), limit_s=10000.0)
-async def test_a_dry_run_is_no_reason_to_begin_a_collection_early(cluster):
+async def test_a_dry_run_does_not_trigger_an_early_collection(cluster):
     with_calendar(cluster)
     await asyncio.sleep(1.5 * DUE_CHECK_MAX_S)
     first = cluster.by_id(cluster.layout.nodes[0].id)  # it begins those that are due

@@ -72,7 +72,7 @@ def test_scan_with_too_many_scarce_blobs_is_incomplete(monkeypatch):
     assert told(coverage).since == 7
 
 
-def test_third_copies_count_where_two_nodes_may_be_lost_even_if_too_many_lack_one(monkeypatch):
+def test_missing_third_copies_are_reported_even_when_the_scarce_list_overflows(monkeypatch):
     monkeypatch.setattr(coverage_module, "SCARCE_MAX", 1)
     coverage = Coverage()
     for blob, copies in ((A, 2), (B, 2), (C, 1)):

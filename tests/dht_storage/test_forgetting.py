@@ -110,7 +110,7 @@ async def test_nothing_is_forgotten_without_a_replica_or_before_it_has_the_tombs
 
 
 @in_cluster()
-async def test_an_operators_hold_stops_forgetting(cluster):
+async def test_a_collection_hold_blocks_tombstone_removal(cluster):
     await bury(cluster, "dead")
     await cluster[0].storage.collector.hold(held=True)
     with pytest.raises(Unavailable, match="on hold"):
@@ -158,7 +158,7 @@ async def test_a_former_replica_revives_nothing_when_the_partition_comes_back(cl
 
 @pytest.mark.parametrize("has_grown", [False, True])
 @in_cluster()
-async def test_nodes_whose_disks_are_set_back_keep_their_tags(cluster, has_grown):
+async def test_tags_survive_when_replicas_are_restored_from_old_disk_snapshots(cluster, has_grown):
     names = [f"kept{number}" for number in range(10)]
     for name in names:
         await cluster[0].storage.tags.append(name, ENTRY)
@@ -225,7 +225,7 @@ async def test_a_round_may_end_halfway(cluster, failing_call, is_created_again):
 
 
 @in_cluster()
-async def test_a_layout_that_an_earlier_release_has_passed_on_keeps_the_versions(cluster):
+async def test_versions_keep_increasing_after_an_earlier_release_strips_layout_fields(cluster):
     old = await bury(cluster, "again")
     await forget(cluster)
     stripped = type(cluster.layout)(cluster.layout.epoch + 1, cluster.layout.nodes, since=1)

@@ -92,7 +92,7 @@ def test_impossible_commands_are_refused_and_change_nothing(command):
     assert result.layout == layout
 
 
-def test_a_new_log_goes_on_from_the_newest_layout_that_was_in_force():
+def test_resume_restores_a_layout_but_never_replaces_a_newer_one():
     layout = grown(add("a"), add("b"))
     assert grown(Resume(layout)) == layout
     assert grown_from(layout, Resume(grown(add("c")))) == layout
@@ -109,7 +109,7 @@ def test_replicas_that_are_given_up_are_not_waited_for():
     assert plan(done, [member("b", 0.0), member("a", 0.0)], 1000.0, CONFIG) is None
 
 
-def test_however_many_handovers_wait_nodes_can_be_given_up():
+def test_giving_up_nodes_ignores_the_limit_on_pending_handovers():
     names = [f"n{number}" for number in range(2 * PREVIOUS_MAX)]
     layout = grown(add(*names), *(GiveUp((name,)) for name in names[:-1]))
     assert [node.id for node in layout.nodes] == names[-1:]

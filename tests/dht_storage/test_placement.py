@@ -85,7 +85,7 @@ def test_three_zones_are_used_where_there_is_room():
     assert spread >= 0.95 * PARTITIONS
 
 
-def test_no_share_exceeds_all_partitions():
+def test_a_fair_share_is_capped_at_the_number_of_partitions():
     assert fair_shares([1, 1], [0, 1], 2) == [PARTITIONS, PARTITIONS]
     assert fair_shares([100, 1, 1, 1], [0, 1, 2, 3], 3) == [PARTITIONS, *[PARTITIONS * 2 / 3] * 3]
 

@@ -65,7 +65,7 @@ def test_deleted_tag_is_visible_only_to_undelete():
 
 
 @pytest.mark.quick
-def test_a_quarantine_ends_when_two_generations_ask_for_it():
+def test_ending_a_quarantine_takes_requests_from_two_collection_generations():
     gone = deleted(TagHead())
     first = KIND.apply(gone, 4, encode(EndQuarantine(4, 7)))
     assert isinstance(first, Change)

@@ -119,7 +119,9 @@ def test_node_keeps_working_when_usage_is_too_large_to_count(world, monkeypatch)
 
 
 @in_cluster(3)
-async def test_an_old_count_refuses_nothing_once_there_is_too_much_to_count(cluster, monkeypatch):
+async def test_a_stale_usage_count_stops_refusing_writes_once_counting_overflows(
+    cluster, monkeypatch
+):
     node = cluster[0]
     await node.storage.quotas.set(PREFIX)
     for tag in ("logs:a", "logs:b"):

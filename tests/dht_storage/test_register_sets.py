@@ -84,7 +84,7 @@ def test_a_node_of_an_earlier_release_joins_only_after_registers_have_moved_back
     assert SetRegisterReplicas(5) == planned(back)
 
 
-def test_as_many_nodes_as_promised_are_removed_together():
+def test_two_dead_nodes_are_removed_at_once_with_five_register_replicas():
     layout = layout_of(7, register_replicas=5)
     assert RemoveNodes(("1", "2")) == planned(layout, dead="123", now=600.0)
 
@@ -105,7 +105,7 @@ def test_an_invalid_request_is_refused():
         ("aaaabbb", 5, False),
     ],
 )
-def test_the_promise_on_zones_holds_for_every_partition(zones, replicas, survives):
+def test_survives_zone_matches_the_replica_sets_of_all_partitions(zones, replicas, survives):
     placement = layout_of(zones, register_replicas=replicas).placement
     table, size = placement.register_table(), max(3, replicas)
     assert {size} == {len({*nodes}) for nodes in table}
@@ -114,7 +114,7 @@ def test_the_promise_on_zones_holds_for_every_partition(zones, replicas, survive
     assert replace(placement, register_replicas=0).blob_table() == placement.blob_table()
 
 
-def test_voters_leave_a_zone_only_if_that_ends_its_majority():
+def test_voters_are_moved_only_if_that_ends_the_majority_of_one_zone():
     zones = {node: node[0] for node in ("a1", "a2", "a3", "b1", "b2", "b3", "c1")}
     voters = ["a1", "a2", "a3", "b1", "b2"]
     assert voters == spread_voters(voters, ["b3"], zones, 5)

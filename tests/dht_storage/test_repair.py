@@ -331,9 +331,7 @@ async def test_the_limit_of_repair_is_kept_and_its_progress_told(cluster):
         assert each.repair.left_s == 0.0
 
 
-def test_looking_for_missing_copies_takes_a_small_part_of_the_time_however_many_there_are(
-    world, monkeypatch
-):
+def test_repair_scans_use_a_bounded_fraction_of_the_time(world, monkeypatch):
     monkeypatch.setattr(repair_module, "BATCH_MAX", 1)
 
     async def story(cluster):

@@ -182,7 +182,7 @@ async def test_segments_of_a_single_copy_tag_keep_the_default_replicas(cluster):
 
 
 @in_cluster(4, config=TUNED)
-async def test_a_blob_of_which_one_copy_is_wanted_is_named_while_another_node_is_away(cluster):
+async def test_a_single_copy_blob_can_be_tagged_while_another_node_is_down(cluster):
     loop = asyncio.get_running_loop()
     cluster.wall_time = lambda: 1.5e9 + loop.time()
     storage = cluster[0].storage

@@ -74,7 +74,7 @@ def test_a_pin_that_was_released_stays_released():
     assert merge(release(left, "job-2"), Pins((pin("job-2", "c"),))).live == ("job-2/c",)
 
 
-def test_an_owner_needs_one_pin_and_many_owners_share_one():
+def test_pins_are_one_per_owner_and_collapse_into_a_shared_pin_beyond_the_limit():
     pins = Pins()
     for number in range(LIVE_MAX + 1):
         pins = merge(pins, Pins((pin("", f"{number}"),)))
@@ -150,7 +150,7 @@ GOLDEN = [
 
 
 @pytest.mark.parametrize(("message", "golden"), GOLDEN, ids=lambda value: type(value).__name__)
-def test_messages_keep_their_bytes(message, golden):
+def test_wire_encoding_of_every_message_is_unchanged(message, golden):
     assert encode(message).hex() == golden.replace(" ", "")
     assert decode(encode(message), type(message)) == message
 

@@ -107,7 +107,7 @@ async def test_a_new_copy_is_not_set_aside_for_one_that_was_deleted_while_it_was
 
 
 @in_cluster(1, config=replace(CONFIG, scrub_bytes_per_s=100000))
-async def test_a_pass_is_as_slow_as_it_should_be_and_goes_on_after_a_restart(cluster):
+async def test_a_scrub_keeps_its_rate_limit_and_resumes_after_a_restart(cluster):
     loop = asyncio.get_running_loop()
     count, size = 50, 100_000
     await fill(cluster, (size,) * count)

@@ -310,7 +310,7 @@ async def test_unique_appends_know_blobs_and_tags_by_their_names(cluster):
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_messages_keep_their_bytes(message, golden):
+def test_wire_encoding_of_token_messages_is_unchanged(message, golden):
     assert encode(message).hex() == golden
 
 

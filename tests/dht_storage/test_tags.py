@@ -222,7 +222,9 @@ async def test_listing_pages_through_all_partitions_in_order(cluster):
 
 @pytest.mark.quick
 @in_cluster(6)
-async def test_a_page_is_full_although_nodes_have_more_than_their_share(cluster, monkeypatch):
+async def test_a_listing_page_is_full_even_if_tags_are_spread_unevenly_over_nodes(
+    cluster, monkeypatch
+):
     monkeypatch.setattr("peerdisco_dht.registers.listing.SHARE_SLACK", 0)
     tags, names = cluster[0].storage.tags, tuple(f"t{number:02}" for number in range(60))
     for name in names:

@@ -168,7 +168,7 @@ async def test_a_revert_applies_once(cluster):
 
 @pytest.mark.quick
 @in_cluster(1)
-async def test_a_version_needs_the_last_token_of_its_tag(cluster):
+async def test_old_versions_of_a_tag_require_its_latest_token(cluster):
     tags, old, new = cluster[0].storage.tags, Caller("old"), Caller("new")
     await tags.append("a", [["secret"]], caller=old)
     for kind in TokenKind:

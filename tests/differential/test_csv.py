@@ -188,7 +188,7 @@ def test_a_table_that_was_chunked_as_lines_is_never_wrong_in_silence(site, table
 
 
 @pytest.mark.quick
-def test_a_part_that_begins_within_a_row_names_the_cause():
+def test_a_chunk_that_starts_mid_row_raises_an_error_about_line_splitting():
     part = csv_reader(io.BytesIO(b'2",3,4\n'), url="lines 3 to 3 of a.csv", header=["a", "b"])
     with pytest.raises(ValueError, match="split as plain lines"):
         list(part)

@@ -7,7 +7,7 @@ from tests.differential.functions import itself
 
 
 @pytest.mark.parametrize("entrance", ENTRANCES)
-def test_files_arrive_and_are_split(site, entrance):
+def test_every_input_route_delivers_all_lines_in_the_expected_number_of_tasks(site, entrance):
     files = [("a.txt", b"one\ntwo\nthree\n"), ("b.txt", b"four\n")]
     outcome = site.run(entrance, files, split_bytes=1, map=itself)
     assert ("", []) == (outcome.refusal, outcome.warnings)
@@ -16,6 +16,6 @@ def test_files_arrive_and_are_split(site, entrance):
 
 
 @pytest.mark.parametrize("entrance", ["inline", "sent", "chunked", "file"])
-def test_warnings_are_seen(site, entrance):
+def test_every_input_route_reports_an_invalid_utf8_warning(site, entrance):
     outcome = site.run(entrance, [("a.txt", b"Z\xfcrich\n")], map=itself)
     assert "UTF-8" in "".join(outcome.warnings).upper()

@@ -109,7 +109,7 @@ def test_a_dataset_has_the_same_rows_here_and_on_a_node(name, whole_node):
     ],
     ids=["function", "unnest", "timeout", "memory", "stages", "persist", "failure"],
 )
-def test_these_queries_use_the_node(action):
+def test_queries_that_cannot_run_in_process_need_a_node(action):
     with pytest.raises(NeedsNode):
         action(read("shops.csv"))
 

@@ -112,12 +112,12 @@ def unordered(rows):
 
 
 @pytest.mark.parametrize("question", retail_questions.STATEMENTS)
-def test_retail(t, check, question):
+def test_retail_queries_equal_duckdb(t, check, question):
     check(question(t), retail_questions.STATEMENTS[question])
 
 
 @pytest.mark.parametrize(("keys", "results"), GROUPS)
-def test_groups(t, check, keys, results):
+def test_group_by_queries_equal_duckdb(t, check, keys, results):
     listed = ", ".join([*keys.split(), *results.values()])
     check(
         t("g").group_by(keys.split()).agg(**results),
@@ -126,20 +126,20 @@ def test_groups(t, check, keys, results):
     )
 
 
-def test_the_largest_two_of_each_group(t, check):
+def test_top_two_per_group_query_equals_duckdb(t, check):
     best = "row_number() over (partition by id6 order by v3 desc) < 3"
     found = t("g", "v3 is not null").filter(best).select("id6", "v3")
     check(found, f"SELECT id6, v3 FROM g WHERE v3 IS NOT NULL QUALIFY {best}", unordered)
 
 
 @pytest.mark.parametrize(("table", "key", "how"), JOINS)
-def test_joins(t, check, table, key, how):
+def test_join_queries_equal_duckdb(t, check, table, key, how):
     statement = f"SELECT x.*, r.* EXCLUDE ({key}) FROM x {how} JOIN {table} r ON x.{key} = r.{key}"
     check(t("x").join(t(table), key, how, suffix="_r"), statement, unordered)
 
 
 @pytest.mark.parametrize(("keys", "offset"), PAGES)
-def test_pages_of_groups(t, check, keys, offset):
+def test_paginated_group_by_queries_equal_duckdb(t, check, keys, offset):
     page = t("hits").group_by(**keys).agg(n="count(*)").sort("n desc").limit(10, offset)
     groups = f"SELECT {', '.join(map(str, keys.values()))}, count(*) n FROM hits GROUP BY ALL"
     check(page, f"FROM ({groups}) g ORDER BY n DESC, g LIMIT 10 OFFSET {offset}")

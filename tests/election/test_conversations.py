@@ -175,7 +175,7 @@ def record(text):
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_a_conversation_goes_as_recorded(path):
+def test_replaying_a_recorded_conversation_gives_the_same_transcript(path):
     """Line by line."""
     recorded = path.read_text(encoding="utf-8")
     played = record(recorded)

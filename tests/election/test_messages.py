@@ -76,7 +76,7 @@ GOLDEN = [
 
 
 @pytest.mark.parametrize(("message", "golden"), GOLDEN)
-def test_the_bytes_of_every_message_stay_as_they_are(message, golden):
+def test_wire_encoding_of_every_message_is_unchanged(message, golden):
     """Nodes of neighbouring versions read each other, and a new version reads old disks."""
     assert golden == encode(message).hex()
     assert message == decode(bytes.fromhex(golden), type(message))
@@ -91,7 +91,7 @@ EARLIER = [
 
 
 @pytest.mark.parametrize(("message", "earlier"), EARLIER)
-def test_what_earlier_versions_wrote_is_read(message, earlier):
+def test_messages_of_earlier_versions_still_decode(message, earlier):
     """Fields that were appended since have their defaults."""
     assert message == decode(bytes.fromhex(earlier), type(message))
 

@@ -36,7 +36,7 @@ def test_node_without_groups_has_no_deadline():
     assert DueEvents() == monitor.tick(5.0)
 
 
-def test_one_heartbeat_an_interval_goes_to_each_node_that_is_led():
+def test_one_heartbeat_per_interval_goes_to_each_follower_node():
     """However many groups there are."""
     monitor = PeerMonitor(7, CONFIG)
     monitor.set_role("g", GroupRole(1, led=("b", "c")), 0.0)

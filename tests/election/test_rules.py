@@ -133,7 +133,7 @@ def test_5_3_a_stale_append_does_not_truncate_what_matches():
     assert b.core.log.last == 4
 
 
-def test_5_3_the_logs_of_a_long_divergence_meet_in_a_few_rounds():
+def test_5_3_long_divergent_logs_converge_after_few_rejections():
     """Conflict-by-term hints on both sides, not one rejection per entry."""
     cluster = Cluster("abcde")
     a = cluster.elect("a")
@@ -173,7 +173,7 @@ def test_5_4_1_a_candidate_with_an_older_log_gets_no_vote():
     assert [Send("c", VoteResponse(1, granted=False, pre=True, commit=2, commit_term=1))] == reply
 
 
-def test_5_4_2_a_new_leader_commits_what_its_predecessor_left_by_an_empty_entry():
+def test_5_4_2_a_new_leader_commits_earlier_entries_through_an_empty_entry():
     """Section 8 asks for it too: only then is the commit index known."""
     cluster = Cluster()
     a = cluster.elect("a")

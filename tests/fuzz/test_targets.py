@@ -11,7 +11,7 @@ MUTATIONS = 100
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_a_target_finds_nothing_near_its_seeds(name, tmp_path):
+def test_a_short_fuzzing_run_finds_no_crash(name, tmp_path):
     if name == "native" and native.loops is None:
         pytest.skip(native.missing)
     command = engine(name, "--folder", tmp_path, "--mutations", MUTATIONS)

@@ -154,7 +154,7 @@ def test_a_partition_of_a_lan_that_lasts_ten_minutes_heals(make_world):
     assert world.run_until(world.is_converged, limit=180.0) < 180.0
 
 
-def test_a_link_that_fails_one_way_between_two_kills_nobody(make_world):
+def test_a_one_way_link_failure_causes_no_false_death(make_world):
     world = make_world(LAN)
     world.cluster(letters(6))
     world.run(3.0)

@@ -139,7 +139,7 @@ def replay(text, world):
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_the_conversation_goes_as_it_was_recorded(path, make_world):
+def test_replaying_a_recorded_conversation_gives_the_same_transcript(path, make_world):
     recorded = path.read_text()
     replayed = replay(recorded, make_world(GossipConfig()))
     if os.environ.get("PEERDISCO_REWRITE") == "1":

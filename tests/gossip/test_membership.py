@@ -198,7 +198,7 @@ async def test_failing_subscriber_is_logged_and_others_are_still_called(
     assert "the subscriber has a bug" in caplog.text
 
 
-async def test_a_subscriber_may_cause_changes_and_everybody_hears_them_in_order():
+async def test_changes_made_by_a_subscriber_reach_other_subscribers_in_order():
     membership = hand_fed(HandFed())
     told: list[list[str]] = []
 
@@ -283,7 +283,7 @@ async def test_leaving_alone_returns_at_once():
     assert membership.alive() == []
 
 
-async def test_a_node_that_is_given_its_own_address_first_joins_somebody_else():
+async def test_join_skips_the_nodes_own_address():
     board = Switchboard()
     one_id, two_id = IDS[:2]
     async with started(board, one_id) as one, started(board, two_id) as two:

@@ -149,7 +149,7 @@ def test_one_bad_update_invalidates_its_packet():
         m.decode_packet(codec.encode(m.Packet(m.Gossip(), (good, b"\xff"))))
 
 
-def test_what_is_too_long_is_not_decoded_at_all():
+def test_an_oversized_packet_is_rejected_before_decoding():
     with pytest.raises(codec.BadMessage, match="too long"):
         m.decode_packet(bytes(ACCEPTED_BYTES_MAX + 1))
 

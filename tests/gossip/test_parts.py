@@ -78,7 +78,7 @@ def test_packets_respect_size_and_transmission_limits(puts, rooms):
     assert all(count <= 4 for count in counts.values())
 
 
-def test_a_storm_of_membership_changes_leaves_metadata_its_share():
+def test_membership_updates_do_not_starve_metadata_broadcasts():
     queue = BroadcastQueue(100_000, 0.4, 3)
     for number in range(500):
         queue.put(
@@ -99,7 +99,7 @@ def test_a_storm_of_membership_changes_leaves_metadata_its_share():
     assert len(quiet.take(1000, 10)) >= 1000 // 80
 
 
-def test_a_lone_accuser_waits_longest_and_enough_accusers_shortest():
+def test_confirmations_shorten_the_suspicion_timeout_to_its_minimum():
     suspicion = Suspicion(
         10.0, shortest_s=4.0, longest_s=24.0, confirmations_needed=3, accusers={"x": None}
     )
@@ -123,7 +123,7 @@ def test_bigger_clusters_grant_more_time():
     assert shortest == pytest.approx([4.0, 4.0, 8.0, 12.0])
 
 
-def test_a_failure_hint_hastens_and_a_stall_postpones():
+def test_a_suspicion_deadline_can_be_shortened_and_postponed():
     suspicion = Suspicion(0.0, 4.0, 24.0, confirmations_needed=3, accusers={"x": None})
     suspicion.shorten_to(1.0)
     assert suspicion.deadline == 1.0
@@ -157,7 +157,7 @@ def test_probe_order_covers_every_member_and_includes_new_ones_soon(count, seed)
     assert "new" in cycle
 
 
-def test_nobody_is_probed_when_nobody_is_there():
+def test_probe_order_is_empty_without_other_members():
     members, order = MemberTable(), ProbeOrder(random.Random(1))
     members.add(Record("me", ("10.0.0.1", 1), 1, 0, MemberState.ALIVE, 0.0))
     assert order.next(members, "me") is None

@@ -93,7 +93,7 @@ def inner(port):
     return protocol
 
 
-async def test_trap_1_the_sender_is_known_although_aioudp_does_not_tell():
+async def test_trap_1_the_port_reports_the_sender_address_that_aioudp_omits():
     told: asyncio.Queue[object] = asyncio.Queue()
 
     async def handler(connection):

@@ -50,7 +50,7 @@ def test_a_pack_has_the_job_and_its_functions():
 
 @pytest.mark.parametrize("name", ["", "a.b", "a/b", "a b", "ä", "x" * 257])
 def test_a_name_that_is_too_long_for_a_tag_is_refused(name):
-    """Such a job ran, and then could never be archived."""
+    """Regression: such a job ran, and then could never be archived."""
     odd = msgspec.structs.replace(spec(), name=name)
     with pytest.raises(BadPack, match="name"):
         parse(build(odd, {"map": len}))
@@ -279,7 +279,7 @@ def test_nodes_do_not_need_the_files_of_the_user(files, tmp_path, monkeypatch):
 
 
 def test_own_modules_that_a_function_imports_while_it_runs_travel_whole(tmp_path, monkeypatch):
-    """Only those at the top of a file did; what cannot travel stays behind alone."""
+    """Regression: only those at the top of a file did; what cannot travel stays behind alone."""
     (tmp_path / "own_late.py").write_text(
         "import threading\nlines = (line for line in ())\nBASE = 2\n"
         "def power(n):\n    from own_package import deep\n    return deep.raised(BASE, n)\n"

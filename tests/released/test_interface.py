@@ -19,7 +19,7 @@ RECORDS = {
 
 
 @pytest.mark.parametrize("release", RECORDS)
-def test_whatever_could_be_named_and_given_still_can_be(whole_node, release: str) -> None:
+def test_every_released_name_and_parameter_still_exists(whole_node, release: str) -> None:
     if release != "0.1.0":
         pytest.importorskip("duckdb")
     released = json.loads(Path(__file__).with_name(RECORDS[release]).read_text())

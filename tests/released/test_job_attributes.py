@@ -38,7 +38,7 @@ def results(job):
         ("map_input_stream", "kafka"),
     ],
 )
-def test_an_attribute_that_cannot_be_the_option_is_the_programs_own(name, value):
+def test_an_attribute_with_an_unusable_value_is_not_taken_as_an_option(name, value):
     job = type("Own", (Lengths,), {name: value})()
     with pytest.warns(UserWarning, match=f"{name} is not used as the option"):
         assert [("four", 4)] == results(job)
@@ -51,14 +51,14 @@ def test_attributes_named_like_resources_ask_for_nothing():
         assert [("four", 4)] == results(type("Own", (Lengths,), {"gpus": 2})())
 
 
-def test_the_same_holds_for_the_globals_of_a_submitted_file():
+def test_a_module_global_with_an_unusable_value_is_not_taken_as_an_option():
     module = type(pytest)("counting")
     vars(module).update(map=Lengths.map, pipeline="weekly", encoding={"a": 1})
     with pytest.warns(UserWarning, match="is not used as the option"):
         assert {"map": Lengths.map} == _from_functions(module, None, None)[1]
 
 
-def test_mistakes_in_what_is_meant_as_an_option_are_still_refused():
+def test_invalid_values_clearly_meant_as_options_are_still_refused():
     with pytest.raises(BadJob, match="status_interval"):
         Lengths().run(runner="inline", status_interval=0.5)
     with pytest.raises(BadJob, match="must be a pair"):

@@ -74,7 +74,7 @@ def counting(keep):
     return combiner
 
 
-def test_a_combiner_that_tells_copies_apart_is_warned():
+def test_a_combiner_that_relies_on_object_identity_causes_a_warning():
     with pytest.warns(UserWarning, match=r"class Customer.* since 0\.3\.0"):
         run(map=buyers, combiner=counting(lambda kept, one: {*kept, one}))
 
@@ -83,7 +83,7 @@ def test_a_combiner_that_tells_copies_apart_is_warned():
     ("keep", "count"),
     [(lambda kept, one: [*kept, one], 3), (lambda kept, one: {*kept, one.name}, 1)],
 )
-def test_other_combiners_of_such_objects_are_not(keep, count):
+def test_a_combiner_that_ignores_object_identity_causes_no_warning(keep, count):
     assert [("tea", count)] == list(run(map=buyers, combiner=counting(keep)))
 
 
@@ -120,7 +120,7 @@ def test_a_function_that_also_expects_empty_params_is_not_warned():
     run(map=lambda line, params, limit=None: [(line, limit is None)])
 
 
-def test_a_reduce_that_expects_nan_for_missing_integers_is_told():
+def test_a_reduce_that_expects_nan_for_missing_integers_gets_a_hint():
     pytest.importorskip("pandas")
     pa = pytest.importorskip("pyarrow")
 

@@ -43,11 +43,11 @@ PLACES = {
 
 
 @pytest.mark.parametrize("module", PLACES)
-def test_a_module_that_has_moved_has_its_names(module):
+def test_a_moved_module_still_exports_its_names(module):
     assert set() == set(PLACES[module].split()) - set(vars(import_module(module)))
 
 
-def test_they_are_the_same_classes():
+def test_moved_classes_are_identical_under_their_old_and_new_paths():
     assert import_module("peerdisco_webui.upkeep_messages").LayoutRequest is LayoutRequest
     assert import_module("peerdisco.client.tagnames").InvalidTag is InvalidTag
 

@@ -76,7 +76,7 @@ def test_tokens_still_protect_their_tag(ddfs: DDFS) -> None:
         ddfs.tag("data:secret", [["raw://x"]], token=contents.READ_TOKEN)
 
 
-def test_of_tokens_that_were_only_hashed_the_caller_s_own_can_be_read(ddfs: DDFS) -> None:
+def test_a_hash_only_token_can_be_read_only_by_a_caller_who_presents_it(ddfs: DDFS) -> None:
     read, write = contents.READ_TOKEN, contents.WRITE_TOKEN
     assert ddfs.getattr("data:secret", "ddfs:read-token", token=read) == read
     assert ddfs.getattr("data:secret", "ddfs:write-token", token=write) == write
@@ -106,7 +106,7 @@ def test_quotas_hold(cluster: Cluster) -> None:
 
 
 @pytest.mark.quick
-def test_an_ended_job_is_told_of_with_its_results(cluster: Cluster, ddfs: DDFS) -> None:
+def test_a_finished_job_keeps_its_results_and_events(cluster: Cluster, ddfs: DDFS) -> None:
     (job,) = cluster.jobs(prefix="ended@").jobs
     results = Job(job.name, cluster).wait(timeout=0)
     assert contents.WORDS == Counter(dict(result_iterator(results)))

@@ -15,7 +15,7 @@ from tests.released.nodes import Node
 pytestmark = pytest.mark.slow
 
 
-def test_an_older_node_joins_and_what_it_cannot_do_is_said(
+def test_an_older_node_joins_and_unsupported_token_features_are_reported(
     source_of: Callable[[str], Path], tmp_path: Path
 ) -> None:
     source = source_of("0.2.0")

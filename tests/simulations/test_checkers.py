@@ -135,7 +135,7 @@ def test_no_checker_complains_about_a_healthy_cluster(kind):
         ({"labels": ("ssd",)}, "J11 label missing"),
     ],
 )
-def test_a_node_that_overrates_its_machine_is_noticed(monkeypatch, blind, rule):
+def test_a_node_that_overcommits_its_machine_is_a_violation(monkeypatch, blind, rule):
     monkeypatch.setattr(daemon, "NodeConfig", lambda **given: NodeConfig(**given | blind))
     # The largest task of the workload takes 1.5 GB, and must fit.
     places = (Place(memory_bytes=2 << 30), Place(memory_bytes=2 << 30, labels=("ssd",))) * 2
@@ -246,7 +246,7 @@ def test_an_acknowledgement_before_anybody_has_a_copy_is_a_violation(
     assert "B1 acknowledged too early" in violations("blobs", duration_s=6.0)
 
 
-def test_a_node_without_room_that_cannot_be_read_is_a_violation(
+def test_a_failed_read_on_a_full_disk_is_a_violation(
     monkeypatch,
 ):
     def wrong(original, self, *args, **kwargs):
@@ -281,9 +281,7 @@ def test_a_false_death_without_faults_is_a_violation(monkeypatch):
         (Fault(1.0, "kill", "n2", {"back_s": 0.5}), 14.0, ["M3 false death"]),
     ],
 )
-def test_a_false_death_is_a_violation_unless_something_has_just_happened(
-    monkeypatch, fault, at, rules
-):
+def test_a_false_death_is_a_violation_except_right_after_a_fault(monkeypatch, fault, at, rules):
     accused: list[str] = []
 
     class Accuser:
@@ -344,7 +342,7 @@ def test_a_corrupt_copy_that_is_not_replaced_is_a_violation(monkeypatch):
     assert "is not on its replicas ['n2']" in unrest(rot, monkeypatch, work=["blobs"], knobs=knobs)
 
 
-def test_a_healed_core_that_serves_clients_too_slowly_is_a_violation(
+def test_slow_client_progress_after_healing_is_a_violation(
     monkeypatch,
 ):
     async def wrong(original, self, *args, **kwargs):

@@ -86,7 +86,7 @@ def test_an_operator_drains_no_node_when_fewer_than_five_have_data():
     assert outcome.operations
 
 
-def test_the_next_version_adds_to_every_message_however_deep_it_is(world, node, run):
+def test_the_simulated_next_version_appends_a_field_to_every_nested_message(world, node, run):
     frame = Frame((Envelope("layout", VoteResponse(3, True)),))
 
     async def say():

@@ -522,6 +522,6 @@ def on_the_simulated_loop(function, seed=1):
 
 
 @pytest.mark.parametrize("function", PROGRAMS, ids=lambda function: function.__name__)
-def test_both_loops_agree_that(function):
+def test_simulated_loop_matches_asyncio(function):
     expected = asyncio.run(function())
     assert expected == on_the_simulated_loop(function)

@@ -72,7 +72,7 @@ async def use_the_real_one(root):
         disk.close()
 
 
-def test_both_disks_behave_alike(tmp_path, node, run):
+def test_simulated_disk_matches_the_real_disk(tmp_path, node, run):
     expected = asyncio.run(use_the_real_one(tmp_path))
     assert expected == run(use(disk_of(node)))
 

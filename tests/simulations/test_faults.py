@@ -136,7 +136,7 @@ def test_faults_that_do_not_fire_in_time_are_counted_as_missed():
     assert "0 faults (2 missed)" in result_of(outcome, "seed 1", "", 0.0).text()
 
 
-def test_one_machine_may_lose_its_disk_and_no_second():
+def test_at_most_one_disk_loss_is_injected():
     outcome = run(Fault(1.0, "disk_loss", "n2"), Fault(6.0, "disk_loss", "n3"))
     assert {"disk_loss": 1} == outcome.fired
     assert {"disk_loss": 1} == outcome.missed
@@ -168,7 +168,7 @@ def test_selectors_find_the_nodes_behind_a_decision():
     assert pauses_all(*pauses, work=(WorkloadSpec("scans", {"jobs_max": 2, "pause_s": 0.1}),))
 
 
-def test_outside_the_core_damage_stays_and_the_rest_finishes():
+def test_jobs_finish_while_a_node_outside_the_healed_core_stays_down():
     outcome = run(
         Fault(1.0, "kill", "n4", {"back_s": -1.0}),
         work=(WorkloadSpec("wordcount", {"jobs_max": 2}),),

@@ -172,7 +172,7 @@ def test_the_status_names_a_blob_with_two_copies_and_then_its_loss(world):
 
 
 @pytest.mark.slow
-def test_a_lost_blob_is_named_after_the_healing_and_a_restart_of_its_finder(world):
+def test_a_lost_blob_stays_in_the_status_after_repair_and_a_restart_of_its_reporter(world):
     large = Large(world, 7)
     large.until_it_can_lose(2)
     blob, *holders, _ = put_without_third_copy(large)
@@ -198,7 +198,7 @@ def test_replica_sets_do_not_shrink_over_deaths_that_gossip_has_not_noticed(worl
 
 
 @pytest.mark.slow
-def test_a_job_of_five_voters_heals_among_four_nodes(world):
+def test_a_job_with_five_voters_shrinks_to_three_when_four_nodes_remain(world):
     large = Large(world, 6)
     large.request(5)
     large.waiting_job()
@@ -261,7 +261,9 @@ def test_a_zone_that_holds_most_nodes_may_be_lost(world):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("is_planted", [False, True])
-def test_an_outage_finds_registers_that_are_not_spread(world, monkeypatch, is_planted):
+def test_the_zone_outage_check_detects_registers_not_spread_over_zones(
+    world, monkeypatch, is_planted
+):
     if is_planted:
         monkeypatch.setattr(Placement, "register_table", Placement.blob_table)
     large = Large(world, 5, "aaabc")
@@ -270,7 +272,7 @@ def test_an_outage_finds_registers_that_are_not_spread(world, monkeypatch, is_pl
     assert [RULE] * is_planted == [failure.name for failure in world.failures]
 
 
-def test_two_replacements_that_are_each_others_first_seed_find_the_cluster(world):
+def test_two_new_nodes_that_first_seed_each_other_still_find_the_cluster(world):
     large = Large(world, 3)
     seeds = large._seeds("n4")
     ports = [(node_ip(len(world.nodes) + number), seeds[0][1]) for number in (1, 2)]

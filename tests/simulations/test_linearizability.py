@@ -80,7 +80,7 @@ def test_search_is_undecided_when_its_budget_is_spent():
     assert decision.states == 500
 
 
-def test_a_write_must_be_told_the_version_that_it_made():
+def test_a_write_that_returns_the_wrong_version_is_a_violation():
     def history(version):
         told = Done(version=version)
         return [
@@ -170,7 +170,7 @@ def test_tag_model_accepts_correct_histories():
     assert good is Linearizability.LINEARIZABLE
 
 
-def test_a_tag_that_forgets_doubles_or_goes_back_is_found_out():
+def test_lost_duplicated_and_stale_tag_entries_are_violations():
     appended = (0, 1, AddEntry("a"), Done())
     assert tag(appended, (2, 3, Get(), Seen((), 0))) is Linearizability.VIOLATION
     assert tag(appended, (2, 3, Get(), Seen(("a", "a"), 2))) is Linearizability.VIOLATION
@@ -197,7 +197,7 @@ def test_a_list_that_keeps_all_appends_in_order_is_right():
     assert judge(appends, reads, ("a", "b", "c")) == []
 
 
-def test_an_append_may_be_told_of_the_list_and_of_later_ones():
+def test_valid_histories_with_concurrent_and_unacknowledged_appends_pass():
     appends = [
         Append(0, 1, ("a",), seen=("a",)),
         Append(0.5, 2, ("b",), seen=("a", "b")),
@@ -238,7 +238,7 @@ A, B, BOTH = Append(0, 1, ("a",)), Append(2, 3, ("b",)), Append(0, 9, ("c", "d")
         ([Append(0, 1, ("a",), seen=("b", "a")), B], [], "ab", "another order"),
     ],
 )
-def test_a_list_that_loses_doubles_invents_tears_or_reorders_is_found_out(
+def test_lost_duplicated_invented_torn_and_reordered_appends_are_detected(
     appends, reads, final, complaint
 ):
     assert any(complaint in wrong for wrong in judge(appends, reads, tuple(final)))

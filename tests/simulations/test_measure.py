@@ -48,7 +48,7 @@ def test_a_recording_repeats_a_job_exactly():
     assert again.makespan_s == first.makespan_s
 
 
-def test_a_user_waits_for_few_synced_writes_in_a_row_with_a_small_job():
+def test_a_small_job_needs_at_most_six_sequential_synced_writes():
     """Record, group, submission, the map's reports, the result's blob, the end."""
     assert small_job.measure() <= 6.0
 

@@ -31,7 +31,7 @@ def until(world, condition, seconds):
         world.run_for(0.1)
 
 
-def test_while_registers_and_files_move_no_node_may_be_lost():
+def test_the_status_reports_no_fault_tolerance_while_data_moves():
     with World(41) as world:
         spread = Spread(world, NAMES[:4])
         until(world, lambda: verdicts(spread, "n1")[0].can_lose == 1, 10.0)

@@ -134,7 +134,7 @@ def put_copies(stage, count, nodes):
     return blobs
 
 
-def test_one_copy_of_a_blob_is_corrupted_and_never_the_last_but_one(tmp_path):
+def test_bit_rot_always_leaves_two_good_copies(tmp_path):
     stage = Stage(tmp_path, Abilities("--loopback", "--loopback"))
     blobs = put_copies(stage, 3, 3)
     data = [daemon.data for daemon in stage.injector._cluster.daemons.values()]

@@ -128,7 +128,7 @@ def test_hung_worker_is_resumed_by_the_recovery_phase(tree, tmp_path, monkeypatc
 
 
 @pytest.mark.quick
-def test_no_job_loses_more_processes_than_one_of_its_tasks_may(tree, tmp_path):
+def test_worker_kills_per_job_stay_below_the_attempt_limit(tree, tmp_path):
     [attempts_max] = [JobSpec("j", "", (), (), 0, "").attempts_max]
     assert attempts_max - 1 == workload.PROCESSES_LOST_MAX
     clients = Clients(RealCluster, 1, lambda *_: None)

@@ -305,7 +305,7 @@ def test_traffic_copies_without_need_are_noticed():
 # -- lookups ----------------------------------------------------------------------------------
 
 
-def test_lookups_that_end_soon_at_the_nearest_are_fine_and_others_are_noticed():
+def test_lookups_that_miss_the_nearest_node_or_send_too_much_are_noticed():
     near, far, key = b"\x01", b"\xf0", b"\x00"
     trail = Trail()
     trail.begun([far])
@@ -553,7 +553,7 @@ def fault(at, kind, nodes, for_s=0.0, detail=""):
     return TimedEvent(at, "", "fault", detail, {"kind": kind, "nodes": nodes, "for_s": for_s})
 
 
-def test_jobs_may_die_of_faults_that_are_there_while_they_run():
+def test_job_failures_are_excused_only_by_faults_active_during_the_job():
     unread = ErrorView(kind="input", message="no replica", node="n1")
     assert is_excused(unread, [fault(50.0, "bit_rot", "n5")], 45.0)
     assert is_excused(unread, [fault(30.0, "disk_error", "n5", for_s=9.0)], 45.0)
@@ -563,7 +563,7 @@ def test_jobs_may_die_of_faults_that_are_there_while_they_run():
     assert not is_excused(unread, [fault(50.0, "partition", "n5")], 45.0)
 
 
-def test_jobs_may_die_of_workers_that_a_fault_has_ended_on_the_same_node():
+def test_a_lost_worker_is_excused_only_by_a_fault_on_the_same_node():
     crashes = [fault(50.0, "worker_crash", "n2,n5")]
     assert is_excused(ErrorView(kind="worker_lost", message="", node="n5"), crashes, 49.0)
     assert not is_excused(ErrorView(kind="worker_lost", message="", node="n1"), crashes, 49.0)

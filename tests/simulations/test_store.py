@@ -81,7 +81,7 @@ def test_the_store_is_an_ordered_map_of_what_was_committed(work, borders):
 
 
 @pytest.mark.quick
-def test_both_stores_behave_alike(tmp_path):
+def test_simulated_store_matches_the_sqlite_store(tmp_path):
     work: list[list[Write]] = [
         [(b"a", b"1"), (b"b", b"2")],
         [(b"a", None), (b"c", b"")],

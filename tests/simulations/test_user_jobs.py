@@ -95,7 +95,7 @@ def program(tmp_path):
     return path
 
 
-def test_a_run_alone_gives_what_plain_python_gives(program):
+def test_the_reference_run_equals_plain_python(program):
     assert Counter(Counter(TEXT.split()).items()) == run_alone(load_program(program, nodes=4))
 
 
@@ -145,7 +145,7 @@ def test_objects_of_per_process_stay_with_their_stage_and_job_under_faults(progr
 
 
 @pytest.mark.quick
-def test_a_run_alone_partitions_keys_as_a_cluster_does():
+def test_the_reference_run_partitions_keys_as_a_cluster_does():
     def moments(line, params):
         for hours in range(6):
             yield datetime(2026, 1, 1, hours, tzinfo=timezone(timedelta(hours=hours))), 1
@@ -171,7 +171,7 @@ def test_a_text_without_a_last_newline_keeps_its_last_line():
     assert {("a", 1): 1, ("b", 1): 2} == counted
 
 
-def test_a_job_of_a_reduce_alone_sees_all_of_its_input(program):
+def test_a_reduce_only_job_sees_all_of_its_input(program):
     def count(entries, params):
         yield "lines", sum(1 for _ in entries)
 

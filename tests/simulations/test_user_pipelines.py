@@ -55,7 +55,7 @@ def text(tmp_path):
     return str(tmp_path / "text")
 
 
-def test_a_pipeline_alone_counts_every_word(text):
+def test_the_reference_run_of_a_pipeline_counts_every_word(text):
     assert run_alone(load_program({"pipeline": PIPELINE, "input": [text]}, nodes=3)) == WORDS
 
 

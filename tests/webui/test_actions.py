@@ -42,7 +42,7 @@ def test_people_stop_a_job_run_it_again_and_delete_it(whole_node, browser):
     browser.wait_for(f"unknown job '{name}'")
 
 
-def test_the_page_says_why_nothing_happened(whole_node, browser):
+def test_a_failed_action_shows_its_error_on_the_page(whole_node, browser):
     browser.open(f"http://{whole_node.address}/jobs")
     browser.wait_for("Filter")
     browser.script(

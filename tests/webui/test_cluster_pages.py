@@ -177,7 +177,7 @@ async def test_a_refused_browser_gets_a_page_that_says_why(whole_node):
 
 
 @pytest.mark.quick
-async def test_rest_has_what_the_pages_show(others, web):
+async def test_the_rest_api_returns_the_data_of_the_cluster_pages(others, web):
     others.append(node("gone", state=MemberState.DEAD))
 
     async def get(path):
@@ -222,7 +222,9 @@ async def test_only_nodes_that_the_browser_can_reach_are_offered(others, web, wh
         ("null", "/healthz", False),
     ],
 )
-async def test_pages_of_members_may_only_ask_for_health(others, web, origin, path, is_allowed):
+async def test_cross_origin_requests_from_members_may_only_reach_healthz(
+    others, web, origin, path, is_allowed
+):
     others.append(node("dead", "https://10.0.0.2:8989", state=MemberState.DEAD))
     async with web.get(
         path, headers={"Origin": origin, "Sec-Fetch-Site": "cross-site"}

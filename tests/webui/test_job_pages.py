@@ -176,7 +176,7 @@ async def test_the_page_says_what_was_reused_and_how_to_resume(job, web, until, 
 
 
 @pytest.mark.quick
-async def test_the_page_of_a_job_does_without_a_timeline_that_is_not_to_be_had(job, web):
+async def test_the_job_page_works_when_the_timeline_is_unavailable(job, web):
     job.times = None
     html = await read(web, "/jobs/j")
     assert "time-line" not in html
@@ -190,7 +190,7 @@ async def test_the_page_of_a_job_does_without_a_timeline_that_is_not_to_be_had(j
     ("state", "can"),
     [(JobState.ACTIVE, ["Kill"]), (JobState.READY, ["Run again", "Purge"])],
 )
-async def test_people_can_do_what_their_token_allows(job, whole_node, state, can):
+async def test_job_action_buttons_depend_on_the_tokens_access(job, whole_node, state, can):
     job.view = JobView(name="j", owner="", state=state)
     policy = by_token({"reads": Access.READ, "writes": Access.WRITE}.__getitem__)
     async with whole_node.client(whole_node.app(authorize=policy)) as web:
@@ -209,7 +209,7 @@ async def test_the_tasks_of_a_large_stage_come_in_pages(job, web):
     assert 'rel="next" href="/jobs/j/stages/0?only=slowest&amp;first=100"' in html
 
 
-async def test_a_task_lists_the_attempts_that_did_not_help(job, web):
+async def test_a_task_lists_its_failed_attempts(job, web):
     history = (
         AttemptRecord(
             attempt=7, node="ada", started_at=1.0, finished_at=4.0,

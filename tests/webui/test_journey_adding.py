@@ -88,7 +88,7 @@ def test_a_machine_is_added_by_its_name(net, remote):
     assert remote.script("document.querySelectorAll('.steps [data-state=done]').length") == 4
 
 
-def test_a_machine_without_an_index_is_added_by_the_lines(net, remote):
+def test_a_machine_without_an_index_is_added_with_the_shown_shell_commands(net, remote):
     host = net.add_host()
     remote.visit(f"{URL}/nodes/add")
     remote.click("Show the lines")

@@ -43,7 +43,7 @@ def test_people_see_what_a_node_does_from_another_node(three, browser):
         cluster.session.close()
 
 
-def test_charts_begin_by_themselves(browser, monkeypatch):
+def test_charts_appear_without_a_reload(browser, monkeypatch):
     monkeypatch.setattr(history, "STEP_S", 0.5)
     with closing(WholeNode()) as node:
         browser.visit(f"http://{node.address}/")
@@ -54,7 +54,7 @@ def test_charts_begin_by_themselves(browser, monkeypatch):
         assert browser.violations() == []
 
 
-def test_people_go_on_at_the_same_place_when_their_node_dies(three, browser):
+def test_the_page_offers_another_node_when_its_node_dies(three, browser):
     browser.visit(f"http://{three[0].http}/?nodes=tiles")
     three[0].kill()
     three[1].kill()

@@ -86,9 +86,7 @@ def test_people_revert_a_tag(site, browser):
     browser.wait_for("raw://right")
 
 
-def test_people_choose_files_and_what_they_skip_in_one_tag_is_stored_in_another(
-    site, browser, tmp_path
-):
+def test_files_skipped_as_duplicates_in_one_tag_can_be_uploaded_to_another(site, browser, tmp_path):
     paths = [tmp_path / name for name in ("a.txt", "b.txt")]
     for path in paths:
         path.write_text("new\n")

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.quick
         (10**18, "1000 PB"),
     ],
 )
-def test_sizes(count, text):
+def test_byte_counts_are_formatted(count, text):
     assert size(count) == text
 
 
@@ -48,11 +48,11 @@ def test_sizes(count, text):
         (273_600, "3 d 4 h"),
     ],
 )
-def test_spans(seconds, text):
+def test_durations_are_formatted(seconds, text):
     assert span(seconds) == text
 
 
-def test_moments():
+def test_timestamps_are_formatted():
     assert moment(0) == clock(0, 5.0) == UNKNOWN
     assert moment(1_800_000_000.0) == "2027-01-15 08:00:00"
     assert clock(1_800_000_000.25, 1_800_050_000.0) == "08:00:00.2"
@@ -97,7 +97,7 @@ def test_a_failed_task_is_red_and_not_pending():
     assert "2 of 4 tasks done (1 reused), 1 failed" == tally(stage)
 
 
-def test_tallies():
+def test_task_counts_of_a_stage_are_formatted():
     stage = StageView(name="map", done=7, running=4, pending=5, failed=1)
     assert tally(stage) == "7 of 16 tasks done, 4 running, 1 failed attempt"
     assert tally(StageView(name="map", done=7, skipped=2)) == "5 of 7 tasks done, 2 failed"
@@ -113,7 +113,7 @@ def test_tallies():
         (260, (), ""),
     ],
 )
-def test_the_time_left_is_rough_and_ends_when_tasks_do_not(now, later, words):
+def test_the_time_left_is_rounded_and_hidden_when_the_estimate_expires(now, later, words):
     stage = StageView(name="map", done=5, running=5, ends_at=280, estimate_expires_at=250)
     job = JobSummary(name="j", owner="o", state=JobState.ACTIVE, stages=(stage, *later))
     assert words == time_left(job, now)

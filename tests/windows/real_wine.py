@@ -75,7 +75,7 @@ def test_windows_gets_the_results_of_linux(step, peer):
 @pytest.mark.parametrize(
     "step", ["windows_paths", "windows_spellings", "windows_interrupts", "offline_advice"]
 )
-def test_what_only_windows_has(step, peer):
+def test_windows_specific_behaviour_works(step, peer):
     run_step(step, peer, HERE / "wine", "python")
 
 

@@ -9,7 +9,7 @@ pytestmark = pytest.mark.quick
 
 
 @pytest.mark.parametrize(("word", "meant"), [("ls", "backup list"), ("restore", "restore")])
-def test_a_guessed_command_is_not_taken_for_a_folder(word, meant, tmp_path, monkeypatch):
+def test_a_mistaken_subcommand_is_not_used_as_the_backup_target(word, meant, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     result = CliRunner().invoke(peerdisco, ["backup", word])
     assert result.exit_code == 2

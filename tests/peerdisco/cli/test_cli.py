@@ -45,7 +45,7 @@ def map(line, params):
 """
 
 
-def test_status_and_nodes(run):
+def test_status_and_nodes_commands_show_the_cluster_members(run):
     result = run("status")
     assert result.exit_code == 0
     assert "2 nodes alive; cannot survive the loss of one" in result.output
@@ -80,7 +80,7 @@ def test_a_narrow_list_of_jobs_leaves_out_the_coordinators(run_there, whole_node
 
 
 @pytest.mark.quick
-def test_tokens(run, nodes):
+def test_token_commands_print_client_and_join_strings(run, nodes):
     assert run("token", "create").output == f"{nodes[0].address}\n", "everybody gets in"
     assert run("token", "join").output.startswith("peerdisco --join pd1.")
     assert json.loads(run("token", "create", "--json").output) == {"client": nodes[0].address}
@@ -355,7 +355,7 @@ def test_a_list_of_jobs_that_is_cut_says_so(run, tmp_path):
 
 
 @pytest.mark.quick
-def test_the_newest_job_is_not_guessed(run, tmp_path, monkeypatch):
+def test_the_at_shorthand_is_refused_when_the_job_list_is_incomplete(run, tmp_path, monkeypatch):
     """Regression: `purge @` purged the second newest job if the newest job's node was slow."""
     program = tmp_path / "counting.py"
     program.write_text(PROGRAM)
@@ -400,7 +400,7 @@ def test_files_are_stored_and_read(run, tmp_path):
 
 
 @pytest.mark.quick
-def test_attributes(run):
+def test_tag_attributes_can_be_set_read_and_deleted(run):
     run("ddfs", "tag", "t")
     assert run("ddfs", "setattr", "t", "owner", "Ännchen / x").exit_code == 0
     assert run("ddfs", "getattr", "t", "owner").output == "Ännchen / x\n"
@@ -500,7 +500,7 @@ def test_a_group_without_plugins_ignores_entry_points():
 
 
 @pytest.mark.parametrize("arguments", [["version"], ["version", "--json"], ["--version"]])
-def test_the_version_as_a_process(arguments):
+def test_the_version_command_works_in_a_subprocess(arguments):
     done = subprocess.run(
         [sys.executable, "-m", "peerdisco", *arguments],
         capture_output=True,

@@ -48,7 +48,7 @@ def printed_by(script, directory):
     ],
     ids=["parts", "appended", "sources", "quote"],
 )
-def test_commands_get_what_they_get_from_gnu_parallel(words, tmp_path):
+def test_arguments_are_substituted_as_in_gnu_parallel(words, tmp_path):
     gnu = subprocess.run(  # without -0 it splits arguments at their line ends
         ["parallel", "--will-cite", "--plain", "--dry-run", "-k", "-0", *words],
         capture_output=True,

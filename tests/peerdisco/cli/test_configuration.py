@@ -146,7 +146,7 @@ def test_a_value_of_any_type_is_accepted_or_refused_in_a_sentence(files, started
     assert {type(text) for some in texts for text in some} <= {str, type(None)}
 
 
-def test_numbers_stand_for_flags_and_names(files):
+def test_numbers_are_accepted_for_boolean_and_string_settings(files):
     files.user.write_text("no_storage = 1\ntrust_local_users = 0\nslots = 2.0\nzone = 4\n")
     values = [shown()[name][0] for name in ("no-storage", "trust-local-users", "slots", "zone")]
     assert values == [True, False, 2, "4"]

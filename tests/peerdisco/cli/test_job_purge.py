@@ -321,7 +321,7 @@ def test_nothing_is_purged_on_an_incomplete_list_or_a_wrong_clock(run, jobs, mon
     assert 1 == jobs.sweep().purged, "the clock is right again"
 
 
-def test_a_job_is_old_only_by_the_clocks_of_its_coordinator_and_its_client():
+def test_a_job_expires_only_if_both_its_name_timestamp_and_its_end_time_are_old():
     now = 0x705 * 10**6
     ended = [ListedJob(name, "", JobPhase.READY, 1.0, 2.0) for name in ("a@705:0:0", "b@1:0:0")]
     assert ["b@1:0:0"] == list(expired(ended, Limits(DAY_S), now, 0))

@@ -38,7 +38,7 @@ def test_any_node_pauses_and_resumes_another(run_there, whole_node):
 
 
 @pytest.mark.quick
-def test_a_pause_tells_what_the_node_runs_now(run_there, whole_node, monkeypatch):
+def test_pause_prints_the_current_number_of_busy_slots(run_there, whole_node, monkeypatch):
     loads = whole_node.node.loads
     before = pauses(run_there)
     other = next(name for name in before if name != whole_node.node.config.name)
@@ -55,7 +55,7 @@ def test_a_node_that_does_not_exist_is_named(run_there):
 
 
 @pytest.mark.quick
-def test_both_tables_of_a_terminal_have_the_ids_since_names_may_be_alike(run_there, monkeypatch):
+def test_both_node_tables_on_a_terminal_show_node_ids(run_there, monkeypatch):
     ids = [node["id"] for node in json.loads(run_there("nodes", "--json").output)]
     monkeypatch.setattr(Printer, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))
     shown = run_there("nodes").output

@@ -63,7 +63,7 @@ def test_a_recovery_says_what_may_be_lost_and_asks(run_there):
     assert "needs no recovery" in again.output
 
 
-def test_a_recovery_without_a_question(run_there):
+def test_recover_with_yes_does_not_ask_for_confirmation(run_there):
     """For scripts."""
     output = run_there("raft", "recover", NAME, "--keep", "node-a", "--yes", "--json").output
     assert json.loads(output)["done"]

@@ -23,7 +23,7 @@ finally:
 """
 
 
-def test_a_signal_ends_a_command_that_it_does_not_interrupt():
+def test_sigterm_ends_a_blocked_command_after_cleanup():
     command = [sys.executable, "-c", BLOCKED]
     done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stdout) == (128 + signal.SIGTERM, "cleaned up\n"), done.stderr

@@ -31,7 +31,7 @@ def _files(tmp_path, monkeypatch):
         ("run program plain --stage a=split --stage a=group_all", "a name of its own"),
     ],
 )
-def test_a_mistake_gets_advice(arguments, advice):
+def test_usage_errors_include_advice(arguments, advice):
     done = CliRunner().invoke(worker, arguments.split())
     assert (done.exit_code, advice in done.output) == (2, True), done.output
 

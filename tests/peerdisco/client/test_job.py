@@ -392,7 +392,7 @@ def test_jobs_that_nodes_would_refuse_are_refused_before_uploads(
         (False, True, 4, [("reduce", "group_all")]),
     ],
 )
-def test_pipelines(mapping, reducing, partitions, stages):
+def test_map_and_reduce_arguments_determine_the_stages(mapping, reducing, partitions, stages):
     arguments = {
         "map": count_words if mapping else None,
         "reduce": add_up if reducing else None,

@@ -100,7 +100,7 @@ def test_a_query_ignores_the_default_of_packages(cluster, configure):
     assert jobpack.parse(cluster.job_pack(job.name)).spec.environment is None
 
 
-def test_another_default_of_packages_is_refused(cluster, configure):
+def test_an_invalid_default_for_packages_is_refused(cluster, configure):
     configure('packages = "numpy"')
     with pytest.raises(ConfigurationError, match=r'config\.toml: packages must be "same"'):
         Packages(cluster, {})

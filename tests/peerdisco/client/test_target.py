@@ -20,7 +20,7 @@ pytestmark = pytest.mark.quick
         ("disco://node7", [("node7", 8989)]),
     ],
 )
-def test_addresses(text, addresses):
+def test_addresses_are_parsed(text, addresses):
     assert parse_target(text) == Target(tuple(addresses))
 
 

@@ -60,7 +60,7 @@ class Broken(Exception):
         self.code = code
 
 
-def test_what_could_not_be_read_again_fails_where_it_was_made(files):
+def test_a_record_that_cannot_be_unpickled_fails_in_the_task_that_wrote_it(files):
     """Else the next stage would fail, or whoever reads the results, without a word of the cause."""
     broken = Broken(7, "no disk")
     assert pickle.dumps(broken)
@@ -68,7 +68,7 @@ def test_what_could_not_be_read_again_fails_where_it_was_made(files):
         collect(files, [("a", [1]), ("b", broken)])
 
 
-def test_a_record_of_the_combiner_is_named(files):
+def test_an_unpicklable_combiner_record_is_named_in_the_error(files):
     def combine(key, value, buffer, done, params):
         return [("total", threading.Lock())] if done else None
 
@@ -81,14 +81,14 @@ def test_a_record_of_the_combiner_is_named(files):
         collector.finish()
 
 
-def test_a_sum_is_named(files):
+def test_an_unpicklable_sum_is_named_in_the_error(files):
     collector = SummingCollector(SegmentWriter(files, "out"), labeller(0, None, None), 1 << 30)
     collector.add([*((f"word{n}", 1) for n in range(99)), ("z", threading.Lock())])
     with pytest.raises(BadRecord, match=r"a sum, \('z', <unlocked.*its value cannot"):
         collector.finish()
 
 
-def test_objects_of_local_classes_are_stored_as_ever(files):
+def test_objects_of_local_classes_and_lambdas_can_be_stored(files):
     class Local:
         """Pickle cannot find it, cloudpickle writes it down."""
 

@@ -175,12 +175,12 @@ def test_a_damaged_stream_of_disco_says_where():
             list(read_disco(io.BytesIO(data), trusted=True))
 
 
-def test_a_short_list_in_cbor_is_no_stream_of_disco():
+def test_a_short_cbor_list_is_not_detected_as_a_disco_stream():
     assert not is_disco_stream(b"\x81\x01 and whatever else is in the file")
     assert not is_disco_stream(b"\x81\x01\x02")
 
 
-def test_an_array_of_numbers_is_no_stream_of_disco():
+def test_a_binary_number_array_is_not_detected_as_a_disco_stream():
     assert not is_disco_stream(struct.pack("<4q", 129, 1, 2, 3))
     assert not is_disco_stream(struct.pack("<4i", 129, 1, 2, 3))
     assert is_disco_stream(disco_hunk(b"", compress=True))
@@ -188,7 +188,7 @@ def test_an_array_of_numbers_is_no_stream_of_disco():
     assert is_disco_stream(disco_hunk(b"I1\n.", compress=False))
 
 
-def test_a_stream_of_disco_is_no_way_to_run_code():
+def test_an_untrusted_disco_stream_cannot_run_code():
     class Evil:
         def __reduce__(self):
             return print, ("owned",)

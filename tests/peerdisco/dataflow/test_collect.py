@@ -90,7 +90,7 @@ def test_labelled_records_keep_their_order_however_they_are_kept(files, memory):
 
 
 @pytest.mark.parametrize("kind", [list, tuple, set, dict.fromkeys])
-def test_a_long_container_is_weighed_by_some_of_its_items(kind):
+def test_the_size_estimate_of_a_long_container_is_close_to_its_real_size(kind):
     value = kind(f"word{number:06}" for number in range(50_000))
     assert pytest.approx(3 * len(pickle.dumps(value, 5)), rel=0.2) == entry_bytes(["key"], [value])
 
@@ -126,18 +126,18 @@ def test_values_that_cannot_be_hashed_are_carried_as_they_are(files):
 
 
 @pytest.mark.parametrize("odd", [None, 1, ("a",), ("a", 1, 2), "abc", {"a": 1, "b": 2}, iter("ab")])
-def test_what_is_no_pair_is_shown_to_the_user(odd):
+def test_a_record_that_is_not_a_pair_is_shown_in_the_error(odd):
     with pytest.raises(BadRecord, match=r"a record must be a pair \(key, value\); got "):
         columns([("a", 1), odd])
 
 
 @pytest.mark.parametrize("records", [["ab", "cd"], [("k", 1), "ab"]])
-def test_two_characters_are_no_pair(records):
+def test_a_two_character_string_is_not_accepted_as_a_pair(records):
     with pytest.raises(BadRecord, match="got 'ab'"):
         columns(records)
 
 
-def test_lists_of_two_pass_for_pairs():
+def test_two_element_lists_are_accepted_as_pairs():
     assert (["a"], [1]) == columns([["a", 1]])
 
 
@@ -154,7 +154,7 @@ def summing(key, value, buffer, done, params):
 
 @pytest.mark.parametrize("buffer_size", [10, 1 << 30])
 @pytest.mark.parametrize("memory", [1, 1 << 30])
-def test_a_combiner_has_a_buffer_per_label_and_the_last_word(files, buffer_size, memory):
+def test_combiner_output_is_complete_and_correctly_partitioned(files, buffer_size, memory):
     collector = CombiningCollector(
         SegmentWriter(files, "out"), labeller(3, None, None), memory, summing, buffer_size
     )
@@ -171,7 +171,7 @@ def test_a_combiner_has_a_buffer_per_label_and_the_last_word(files, buffer_size,
 
 @pytest.mark.parametrize("memory", [1, 1 << 30])
 @pytest.mark.parametrize("last", [1, 0.5, 1 << 70, Fraction(1, 3)])
-def test_sums_are_those_of_the_combiner_that_adds_up(files, memory, last):
+def test_the_summing_collector_equals_sum_combiner(files, memory, last):
     records = [*RECORDS, ("word1", last), ("word1", 0.1), (1, 1), (1.0, 2), (True, 3)]
     sums: dict[Any, Any] = {}
     for key, value in records:
@@ -216,7 +216,7 @@ def test_booleans_of_numpy_are_counted_as_sum_counts_them(files, kind):
 
 
 @pytest.mark.parametrize("value", ["a", b"a", [1], (1,), Counter("ab")], ids=repr)
-def test_what_cannot_be_added_to_zero_is_summed_too(files, value):
+def test_non_numeric_values_are_summed_too(files, value):
     assert [value + value + value + value] * 5 == list(sums_of(files, [value] * 4))
     with pytest.raises(TypeError):
         sum_reduce([("key", 1), ("key", value)], None)

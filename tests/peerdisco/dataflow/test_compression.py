@@ -82,7 +82,7 @@ def text_of(data, name=""):
     ],
 )
 @pytest.mark.parametrize("text", [TEXT, b"", b"x"])
-def test_what_is_in_a_compressed_file_is_read(compress, text):
+def test_every_supported_compression_format_is_decompressed(compress, text):
     data = compress(text)
     assert is_compressed(data[:HEAD_BYTES])
     assert text == text_of(data)
@@ -207,7 +207,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("kind", REFUSED)
-def test_other_kinds_are_refused_in_words_that_say_what_to_do(kind):
+def test_unsupported_formats_are_refused_with_advice(kind):
     data, words = REFUSED[kind]
     assert is_compressed(data[:HEAD_BYTES])
     with pytest.raises(UnreadableKind, match=words) as refusal:
@@ -225,7 +225,7 @@ def test_a_reader_that_knows_archives_gets_them_as_they_are():
         assert ["words"] == archive.getnames()
 
 
-def test_brotli_is_known_by_its_name_where_the_content_is_no_text():
+def test_brotli_is_detected_by_extension_unless_the_content_is_text():
     data = b"\x8b\x01\x80one\ntwo\n\x03"
     assert not is_compressed(data)
     with pytest.raises(UnreadableKind, match="Brotli"):
@@ -245,7 +245,7 @@ def test_brotli_is_known_by_its_name_where_the_content_is_no_text():
         b"0000644 0000000\0" * 40,
     ],
 )
-def test_texts_are_no_compressed_files(text):
+def test_text_resembling_a_magic_number_is_not_detected_as_compressed(text):
     assert not is_compressed(text[:HEAD_BYTES])
     assert text == text_of(text)
 
@@ -267,7 +267,7 @@ def test_a_member_of_a_zip_is_read_in_blocks_and_checked(method):
         text_of(data.replace(zlib.crc32(text).to_bytes(4, "little"), b"oops"))
 
 
-def test_hadoops_deflate_is_refused_but_no_text_that_begins_like_it():
+def test_hadoop_deflate_is_refused_but_text_with_the_same_prefix_is_read():
     with pytest.raises(UnreadableKind, match=r"Hadoop's \.deflate"):
         text_of(zlib.compress(b"".join(b"%d\n" % number for number in range(9000))))
     for text in (b"x^2 + y^2\n", b"x^2 + y^2\n" * 99, b"x\x01y\n"):

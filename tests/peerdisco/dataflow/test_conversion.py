@@ -105,7 +105,7 @@ def test_a_value_that_would_change_is_refused_by_name(convert, good, bad, kind):
 
 
 @pytest.mark.parametrize("join", [joined, concatenate_and_widen])
-def test_jobs_and_outputs_widen_alike(join):
+def test_both_ways_of_concatenating_tables_widen_types_alike(join):
     def values(*columns):
         return join([pa.table({"x": one}) for one in columns])["x"].to_pylist()
 

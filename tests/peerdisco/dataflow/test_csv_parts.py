@@ -95,7 +95,7 @@ def test_a_table_that_was_split_as_lines_needs_the_names_of_its_columns():
 
 
 @pytest.mark.parametrize("off", [False, csv.QUOTE_NONE])
-def test_quotes_join_no_tab_separated_rows_in_silence(off):
+def test_a_quote_that_joins_tsv_rows_causes_a_warning(off):
     text = 'n\tsize\n1\t"big\n2\tsmall\n3\t7"\n'
     with pytest.warns(UserWarning, match=r"line 2: a quote joins 3 lines.*quoting=False"):
         assert 1 == len(read(parts(text)))

@@ -54,11 +54,11 @@ def test_a_table_reads_alike_however_it_was_saved(text):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
-def test_a_table_may_be_in_any_encoding_that_says_so(encoding):
+def test_a_byte_order_mark_determines_the_encoding(encoding):
     assert [{"name": "Müller"}] == rows("name\nMüller\n".encode(encoding))
 
 
-def test_a_table_is_in_the_encoding_that_its_user_says():
+def test_the_encoding_option_is_used():
     assert [{"name": "Müller"}] == rows("name\nMüller\n".encode("latin-1"), encoding="latin-1")
 
 
@@ -68,7 +68,7 @@ def test_a_compressed_table_is_read_too():
         rows(b"Rar!\x1a\x07\x01\x00")
 
 
-def test_what_the_columns_are_may_be_said():
+def test_header_skip_and_delimiter_options_are_used():
     table = b"1,Rome\n2,Oslo\n"
     assert [["1", "Rome"], ["2", "Oslo"]] == rows(table, header=False)
     assert [{"n": "1", "c": "Rome"}, {"n": "2", "c": "Oslo"}] == rows(table, header=["n", "c"])
@@ -97,17 +97,17 @@ def test_what_the_columns_are_may_be_said():
         ('id,city\n1,"Rome" Italy\n', "line 2: unexpected text after a closing quote"),
     ],
 )
-def test_what_can_be_read_in_several_ways_is_an_error_that_says_what_to_do(table, words):
+def test_an_ambiguous_table_raises_an_error_with_advice(table, words):
     with pytest.raises(BadRow, match=f"^cities.csv, {words}" if "line" in words[:6] else words):
         rows(table.encode())
 
 
-def test_empty_lines_above_the_header_say_nothing():
+def test_empty_lines_above_the_header_are_ignored():
     assert rows(b"\n") == []
     assert [{"n": "1", "c": "2"}] == rows(b"\n" * 50 + b"n;c\n1;2\n")
 
 
-def test_a_byte_that_does_not_decode_is_told():
+def test_an_undecodable_byte_is_escaped_with_a_warning():
     with pytest.warns(UserWarning, match=r"cities.csv: line 2 is not valid UTF-8"):
         assert [{"name": "M\\xfcller"}] == rows(b"name\nM\xfcller\n")
 
@@ -129,7 +129,7 @@ def test_blocks_of_rows_are_whole_rows(table, size):
     assert table == found
 
 
-def test_rows_of_old_macs_are_not_cut_within_quotes():
+def test_rows_with_cr_line_ends_are_not_split_inside_quotes():
     text = b'id,text\r1,"a\nb"\r"2","c\nd"\r'
     assert [text] == list(blocks_of_rows(io.BytesIO(text), 1 << 20, 8))
     assert [{"id": "1", "text": "a\nb"}, {"id": "2", "text": "c\nd"}] == rows(text)
@@ -179,7 +179,7 @@ def test_every_chunk_of_a_table_has_its_header():
     assert len(blocks) > 5
 
 
-def test_options_are_given_in_advance():
+def test_reader_options_can_be_bound_with_partial():
     reader = partial(csv_reader, header=False)
     assert [["a"]] == list(reader(io.BytesIO(b"a\n"), 2, "a.csv", None))
 
@@ -210,5 +210,5 @@ def test_options_are_given_in_advance():
         ("", ""),
     ],
 )
-def test_a_header_is_known_by_the_rows_below_it(header, rows):
+def test_a_header_is_detected_from_the_rows_below_it(header, rows):
     assert header.encode() == header_of((header + rows).encode())[0]

@@ -19,7 +19,7 @@ def lines_in(data, encoding=None, *, stored=False):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
-def test_a_text_that_tells_its_encoding_is_read_as_what_it_is(encoding):
+def test_the_encoding_is_detected_from_the_byte_order_mark(encoding):
     text = "Müller\n日本\r\n" * 30_000
     assert ["Müller\n", "日本\n"] * 30_000 == lines_in(text.encode(encoding))
     for order in ("-le", "-be"):
@@ -30,12 +30,12 @@ def test_a_text_that_tells_its_encoding_is_read_as_what_it_is(encoding):
 @pytest.mark.parametrize(
     "encoding", ["latin-1", "cp1252", "gbk", "shift-jis", "utf-16-le", "cp037"]
 )
-def test_a_text_is_in_the_encoding_that_its_user_says(encoding):
+def test_text_is_decoded_with_the_given_encoding(encoding):
     text = "over there\n" + ("联通\n" if encoding == "gbk" else "abc\n") * 40_000
     assert text.splitlines(keepends=True) == lines_in(text.encode(encoding), encoding)
 
 
-def test_a_byte_order_mark_says_more_than_the_user():
+def test_a_byte_order_mark_overrides_the_given_encoding():
     assert ["Müller\n"] == lines_in("Müller\n".encode("utf-8-sig"), "latin-1")
 
 
@@ -45,7 +45,7 @@ def test_only_a_newline_ends_a_line():
     assert expected == lines_in(text)
 
 
-def test_different_words_stay_different():
+def test_distinct_invalid_bytes_are_escaped_distinctly_with_one_warning():
     warnings: list[str] = []
     text = b"ok\n" * 100_000 + b"M\xfcller\nM\xf6ller\n"
     found = list(lines(io.BytesIO(text), name="customers.txt", warn=warnings.append))
@@ -54,14 +54,14 @@ def test_different_words_stay_different():
     assert warning.startswith("customers.txt: line 100001 is not valid UTF-8")
 
 
-def test_the_line_is_that_of_the_file_also_where_a_part_of_it_is_read():
+def test_a_warning_for_a_chunk_gives_the_line_number_in_the_whole_file():
     warnings: list[str] = []
     list(lines(io.BytesIO(b"ok\n\xfc\n"), name="lines 11 to 12 of a.txt", warn=warnings.append))
     (warning,) = warnings
     assert warning.startswith("a.txt: line 12 is not valid UTF-8")
 
 
-def test_what_is_not_in_the_encoding_that_was_said_is_told_with_its_line():
+def test_bytes_invalid_in_the_given_encoding_are_reported_with_their_line():
     warnings: list[str] = []
     text = b"ok\n" * 100_000 + b"\x81\n\x81\n"
     found = list(lines(io.BytesIO(text), "cp1252", name="a.txt", warn=warnings.append))
@@ -70,7 +70,7 @@ def test_what_is_not_in_the_encoding_that_was_said_is_told_with_its_line():
     assert warning.startswith("a.txt: line 100001 is not valid CP1252")
 
 
-def test_in_a_chunk_only_lines_that_are_no_utf8_are_in_another_encoding():
+def test_stored_chunks_use_the_given_encoding_only_for_invalid_utf8_lines():
     text = "Müller\n".encode() + "Möller\n".encode("latin-1")
     assert ["Müller\n", "Möller\n"] == lines_in(text, "latin-1", stored=True)
 

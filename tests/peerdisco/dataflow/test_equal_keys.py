@@ -83,13 +83,13 @@ KEYS: Any = st.deferred(
 
 
 @given(KEYS, st.data())
-def test_what_python_takes_for_the_same_key_gets_the_same_label(key, data):
+def test_equal_keys_get_the_same_label(key, data):
     other = _alike(key, data.draw)
     assume(key == other and hash(key) == hash(other))  # unlike nan, and an hour that comes twice
     assert len(set(labels_of([key, other], 1 << 32))) == 1
 
 
-def test_numbers_and_times_of_numpy_meet_pythons_own():
+def test_numpy_scalars_encode_like_equal_python_values():
     np = pytest.importorskip("numpy")
 
     moment, day = dt.datetime.fromisoformat("2026-07-01T12:00"), dt.date(2026, 7, 1)
@@ -114,7 +114,7 @@ def test_numbers_and_times_of_numpy_meet_pythons_own():
         assert key_bytes((one, "x")) == key_bytes((other, "x")), one
 
 
-def test_times_of_pandas_meet_pythons_own():
+def test_pandas_times_encode_like_equal_python_values():
     pd = pytest.importorskip("pandas")
 
     moment = dt.datetime(2026, 7, 1, 14, tzinfo=BERLIN)

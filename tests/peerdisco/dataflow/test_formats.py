@@ -201,7 +201,7 @@ CELLS = [
 
 
 @pytest.mark.parametrize(("entrance", "name", "expected"), CELLS)
-def test_an_entrance_reads_a_format_alike_from_a_file_and_from_a_pipe(entrance, name, expected):
+def test_every_input_route_reads_a_format_alike_from_a_file_and_a_pipe(entrance, name, expected):
     data = FILES[name]()
     assert outcome(entrance, data, io.BytesIO).startswith(expected)
     assert outcome(entrance, data, Pipe).startswith(expected)

@@ -197,14 +197,14 @@ def test_equal_objects_have_equal_encodings(one, other):
     assert key_bytes(one) == key_bytes(other)
 
 
-def test_what_does_not_count_when_data_classes_are_compared_parts_no_keys():
+def test_dataclass_fields_excluded_from_comparison_do_not_affect_the_encoding():
     used, fresh = Edge("a", "a", weight=7), Edge("a", "a")
     assert used.loops
     assert used == fresh
     assert key_bytes(used) == key_bytes(fresh)
 
 
-def test_a_class_that_compares_in_a_way_of_its_own_is_told_when_its_equals_would_part():
+def test_equal_keys_with_custom_eq_but_different_encodings_are_refused():
     """What counts for it nobody can see; but that two keys are equal shows when they meet."""
     same, other = Customer(7, "Ada"), Customer(7, "Ada L.")
     assert same == other
@@ -253,7 +253,7 @@ def test_keys_of_classes_that_no_module_has_are_encoded_by_name():
     assert len(encodings) == len(set(encodings))
 
 
-def test_an_object_that_holds_itself_asks_for_a_partition_function():
+def test_a_self_referencing_key_is_refused_with_advice():
     around: dict[str, Any] = {}
     around["edge"] = Edge(around, 1)
     with pytest.raises(BadRecord, match="partition function"):
@@ -295,7 +295,7 @@ def test_labels_do_not_depend_on_the_process():
     assert str([default_partition(key, 1000) for key in KEYS]) == outputs[0].strip()
 
 
-def test_all_that_is_not_a_number_meets_in_one_partition():
+def test_all_nan_values_get_the_same_partition():
     nans = [float("nan"), decimal.Decimal("nan"), complex("nan"), -float("nan")]
     assert len(set(labels_of(nans, 1 << 32))) == 1
 

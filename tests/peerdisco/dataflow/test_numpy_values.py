@@ -113,13 +113,13 @@ def _typed(*state, code="V8"):
     ],
     ids=range(15),
 )
-def test_numpy_is_told_no_lies(lie):
+def test_malformed_numpy_pickles_are_refused(lie):
     """Each would have it take bytes for addresses, or read beyond the end of its memory."""
     with pytest.raises((CorruptRecords, UnsafeRecord)):
         loads_untrusted(pickle.dumps(lie, 4))
 
 
-def test_an_array_and_its_type_get_their_state_once():
+def test_a_pickle_cannot_set_the_state_of_an_array_twice():
     """Other arrays may share them."""
     pickled = pickle.dumps(np.arange(6)[::2], 2).removesuffix(b".")
     state = pickle.dumps(np.arange(4)[::2].__reduce__()[2], 2)[2:].removesuffix(b".")

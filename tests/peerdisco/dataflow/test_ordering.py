@@ -83,7 +83,7 @@ def test_nan_is_sorted_last(files, ordered, memory):
         assert repr(ordered) == repr(found)
 
 
-def test_what_numpy_and_pandas_lack_is_sorted_last(files):
+def test_numpy_and_pandas_missing_values_are_sorted_last(files):
     numpy, pandas = pytest.importorskip("numpy"), pytest.importorskip("pandas")
     for kind, one, two, missing in (
         (numpy.float32, 1, 2, "nan"),
@@ -95,7 +95,7 @@ def test_what_numpy_and_pandas_lack_is_sorted_last(files):
 
 
 @pytest.mark.parametrize("memory", [1 << 20, 1])
-def test_keys_without_an_order_are_refused_as_they_would_part_equal_ones(files, memory):
+def test_keys_without_a_total_order_are_refused(files, memory):
     keys = [frozenset([1]), frozenset([2]), frozenset([1])]
     batches = [Batch([key], [1], None) for key in keys]
     with pytest.raises(BadRecord, match="sorting needs keys with a total order"):
@@ -122,7 +122,7 @@ class Urgent:
 
 
 @pytest.mark.parametrize("memory", [1 << 20, 1])
-def test_to_be_sorted_keys_need_no_more_than_one_comparison(files, memory):
+def test_keys_need_only_one_comparison_method_to_be_sorted(files, memory):
     for kind, given, expected in (
         (Backwards, ["a", "c", "b", "c"], ["c", "c", "b", "a"]),
         (Urgent, [1, 3, 2, 3], [1, 2, 3, 3]),

@@ -96,7 +96,7 @@ def test_values_of_pandas_are_rebuilt(value, protocol):
     assert rebuilt is again
 
 
-def test_a_rebuilt_table_is_one_to_work_with():
+def test_an_unpickled_data_frame_can_be_modified():
     frame: Any = loads_untrusted(pickle.dumps(FRAME, 5))
     frame["double"] = frame["int"] * 2
     frame.loc[5] = frame.loc[0]
@@ -129,7 +129,7 @@ def test_codes_without_a_category_are_refused(codes):
         loads_untrusted(pickle.dumps(_codes(*codes), 4))
 
 
-def test_a_table_has_its_columns_and_no_others():
+def test_a_data_frame_pickle_with_inconsistent_columns_is_refused():
     pickled = pickle.dumps(pd.DataFrame({"a": [1, 2], "b": [3, 4]}), 4)
     place = b"K\x00K\x02K\x01\x87"  # slice(0, 2, 1)
     assert place in pickled

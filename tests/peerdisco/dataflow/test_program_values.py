@@ -170,7 +170,7 @@ def test_a_class_that_travelled_with_its_code_is_the_one_that_was_sent(value):
     [Order(1, [Point(2)]), Pair(1), Colour.RED, Way.IN],
     ids=lambda value: type(value).__name__,
 )
-def test_other_programs_find_such_a_class_by_its_name(value, monkeypatch):
+def test_a_class_pickled_by_value_is_resolved_by_name_in_other_programs(value, monkeypatch):
     pickled = _with_code(value)
     monkeypatch.setattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
     rebuilt = loaded(pickled)
@@ -233,7 +233,7 @@ def test_no_method_of_a_rebuilt_object_is_called():
         b"}X\x01\x00\x00\x00xK\x02sb",  # a second state
     ],
 )
-def test_no_order_of_a_pickle_reaches_a_method(orders):
+def test_no_pickle_opcode_calls_a_method_of_a_user_object(orders):
     pickled = pickle.dumps(_loud(), 2).removesuffix(b".")
     with pytest.raises((CorruptRecords, UnsafeRecord)):
         loaded(pickled + orders + b".")
@@ -249,7 +249,7 @@ def test_no_order_of_a_pickle_reaches_a_method(orders):
         b"ccloudpickle\n_make_skeleton_class\n(NNN%sNtR.",  # as the attributes of a class
     ],
 )
-def test_an_object_of_the_program_is_not_taken_apart_by_its_methods(template, placeholders):
+def test_unpickling_does_not_iterate_or_unpack_a_user_object(template, placeholders):
     pickled = pickle.dumps(_loud(), 2)[2:].removesuffix(b".")
     with pytest.raises(CorruptRecords) as raised:
         loads_untrusted(template % pickled, placeholders=placeholders)
@@ -259,7 +259,7 @@ def test_an_object_of_the_program_is_not_taken_apart_by_its_methods(template, pl
 @pytest.mark.parametrize(
     "name", ["str", "int", "list", "tuple", "bytes", "set", "dict", "range", "bytearray"]
 )
-def test_no_constructor_reads_an_object_of_the_program(name):
+def test_builtin_constructors_cannot_be_called_on_a_user_object(name):
     pickled = pickle.dumps(_loud(), 2)[2:].removesuffix(b".")
     for argument in (pickled, b"(" + pickled + b"l"):  # itself, and in a list
         try:
@@ -277,7 +277,7 @@ class TemporaryFile:
         self.path.removed()
 
 
-def test_an_object_that_does_something_at_its_end_is_none_that_only_holds_data():
+def test_a_class_with_a_finalizer_needs_trust():
     with pytest.raises(UnsafeRecord, match=r"TemporaryFile.*trusted=True"):
         loaded(b"\x80\x02c" + f"{__name__}\nTemporaryFile\n)\x81.".encode("latin-1"))
 
@@ -305,7 +305,7 @@ class Ordinary:
 @pytest.mark.parametrize(
     "value", [OwnState(1), OwnWay(1), Ordinary()], ids=lambda value: type(value).__name__
 )
-def test_classes_with_a_way_of_their_own_need_trust(value):
+def test_classes_with_custom_pickling_and_ordinary_classes_need_trust(value):
     with pytest.raises(UnsafeRecord, match=f"{type(value).__name__}.*trusted=True"):
         loaded(pickle.dumps(value, 5))
 
@@ -328,14 +328,14 @@ def test_a_class_that_is_not_loaded_is_named_with_its_module(
         loaded(pickled)
 
 
-def test_a_class_whose_fields_differ_is_told(monkeypatch):
+def test_a_class_with_changed_fields_is_reported(monkeypatch):
     pickled = pickle.dumps(_shop(monkeypatch, number=int, price=float)(7, 1.5), 5)
     _shop(monkeypatch, number=int, total=float)
     with pytest.raises(UnsafeRecord, match=r"shop\.Sale.*number, price.*has number, total"):
         loaded(pickled)
 
 
-def test_a_member_that_an_enum_has_not_is_told():
+def test_an_unknown_enum_member_is_reported():
     # Until Python 3.11.3 members are written by their names, then by their values.
     pickled = pickle.dumps(Colour.RED, 5).replace(b"K\x01", b"K\x09").replace(b"RED", b"ODD")
     with pytest.raises(UnsafeRecord, match=r"Colour (9|ODD)"):

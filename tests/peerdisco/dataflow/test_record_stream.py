@@ -71,7 +71,7 @@ def test_counted_records_are_expanded():
         Batch(["a"], (None,), [2]),
     ],
 )
-def test_counts_that_cannot_be_expanded_are_damage(batch):
+def test_invalid_repeat_counts_are_reported_as_corruption(batch):
     with pytest.raises(CorruptRecords):
         records_of(stream_of(batch))
 

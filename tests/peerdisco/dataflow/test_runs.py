@@ -61,7 +61,7 @@ def test_varied_values_are_counted_by_pair():
 
 
 @pytest.mark.parametrize("value", [[1], {}, object(), 0.0, (1, True), ((1,), 2)])
-def test_what_cannot_be_counted_safely_is_refused_untouched(value):
+def test_values_unsafe_for_run_length_counting_are_returned_unchanged(value):
     chunk = [("a", value), ("a", value)]
     runs, refused = count(chunk)
     assert chunk == refused
@@ -80,6 +80,6 @@ def test_counting_is_given_up_when_all_records_are_different():
     assert not runs.is_worthwhile
 
 
-def test_counting_goes_on_while_it_pays():
+def test_counting_continues_while_records_repeat():
     runs, _ = count([(str(number % 100), 1) for number in range(TRIAL_RECORDS)])
     assert runs.is_worthwhile

@@ -24,7 +24,7 @@ def take(records, count=9):
     return list(take_chunk(records, count))
 
 
-def test_what_has_a_hash_is_taken_as_it_is():
+def test_hashable_records_are_not_copied():
     records = [("a", 1), (("b", None), 2.5)]
     taken = take(iter(records))
     assert records == taken
@@ -39,7 +39,7 @@ def test_no_more_records_are_taken_than_asked_for():
 
 
 @pytest.mark.parametrize("held", [[1], {1: 2}, {1}, bytearray(b"1")])
-def test_what_may_change_is_copied(held):
+def test_mutable_values_are_copied(held):
     def emptying():
         yield "a", held
         yield "b", ("nested", held)
@@ -59,7 +59,7 @@ class Pair(NamedTuple):
     value: Any
 
 
-def test_what_a_named_tuple_holds_is_copied():
+def test_mutable_fields_of_a_named_tuple_are_copied():
     def filling():
         held: list[int] = []
         for number in range(2):
@@ -106,7 +106,7 @@ WRAPPERS = [
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(st.sampled_from(WRAPPERS), max_size=4))
-def test_a_record_is_what_pickle_would_have_stored_at_that_moment(wrappers):
+def test_a_snapshot_equals_a_pickle_taken_at_yield_time(wrappers):
     part = counter = Box(0)
     for wrap in wrappers:
         part = wrap(part)
@@ -145,13 +145,13 @@ def test_views_are_copied():
     assert [(0, 0), (1, 1)] == [(row["n"], *values) for row, (values,) in take(counting())]
 
 
-def test_what_is_immutable_or_cannot_be_copied_is_passed_on():
+def test_immutable_and_uncopyable_values_are_passed_through():
     parts = [date(2026, 1, 1), Decimal(1), object(), len, threading.Lock(), iter([1])]
     ((_, taken),) = take(iter([("a", parts)]))
     assert list(map(id, parts)) == list(map(id, taken))
 
 
-def test_what_is_no_pair_is_left_to_whoever_refuses_it():
+def test_records_that_are_not_pairs_are_passed_through():
     odd = {"a": 1, "b": 2}
     assert snapshot(odd) == odd
     assert take(iter([odd, 7])) == [odd, 7]

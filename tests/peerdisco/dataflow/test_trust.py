@@ -54,7 +54,7 @@ def test_harmless_values_are_rebuilt_without_trust(value):
 
 
 @pytest.mark.parametrize("kind", [decimal.Decimal, collections.Counter])
-def test_a_class_that_is_a_value_is_read_as_that_class(kind):
+def test_a_safe_class_can_be_unpickled_as_a_value(kind):
     assert [kind(), kind] == loads_untrusted(pickle.dumps([kind(), kind], 5))
     counters = loads_untrusted(pickle.dumps(collections.defaultdict(kind), 5))
     assert kind is counters.default_factory
@@ -76,14 +76,14 @@ class Evil:
         return os.system, ("true",)
 
 
-def test_a_call_of_anything_else_is_refused_by_name_with_the_way_out():
+def test_an_unsafe_callable_is_named_in_the_error_with_advice():
     name = f"{os.system.__module__}.system"
     with pytest.raises(UnsafeRecord, match=rf"{name}.*trusted=True"):
         loads_untrusted(pickle.dumps(Evil(), 5))
 
 
 @pytest.mark.parametrize("name", ["getattr", "eval", "__import__", "open", "type", "object"])
-def test_no_gateway_of_builtins_is_open(name):
+def test_dangerous_builtins_are_refused(name):
     with pytest.raises(UnsafeRecord):
         loads_untrusted(b"\x80\x05cbuiltins\n" + name.encode() + b"\n.")
 
@@ -100,7 +100,7 @@ def test_no_gateway_of_builtins_is_open(name):
         *("zoneinfo ZoneInfo.from_file", "collections abc", "datetime sys", "uuid os.system"),
     ],
 )
-def test_no_way_to_code_is_open(name):
+def test_callables_that_could_run_code_are_refused(name):
     """Neither to call what may run some, nor to get hold of it."""
     named = b"\x80\x04\x8c%c%b\x8c%c%b\x93" % (
         *(len(name.split()[0]), name.split()[0].encode()),
@@ -119,13 +119,13 @@ def test_no_way_to_code_is_open(name):
             loads_untrusted(named + orders + b".")
 
 
-def test_a_zone_is_all_that_a_pickle_may_look_up():
+def test_getattr_in_a_pickle_is_refused_except_for_time_zones():
     for owner, name in [("datetime\ndatetime", "now"), ("uuid\nUUID", "__init__")]:
         with pytest.raises(UnsafeRecord, match=f"{name} of"):
             loads_untrusted(f"cbuiltins\ngetattr\n(c{owner}\nS'{name}'\ntR.".encode())
 
 
-def test_functions_are_no_values():
+def test_functions_are_refused_as_values():
     """Not even those that rebuilding needs."""
     for orders in (b".", b"\x85.", b"q\x000h\x00."):
         with pytest.raises(UnsafeRecord, match="function"):
@@ -138,7 +138,7 @@ def test_dotted_names_do_not_reach_into_allowed_classes():
         loads_untrusted(dotted)
 
 
-def test_every_class_that_is_handed_out_is_immutable():
+def test_every_allowed_class_is_immutable():
     for module, name in sorted(SAFE_CLASSES):
         with pytest.raises(TypeError):
             getattr(importlib.import_module(module), name).planted = 1
@@ -152,7 +152,7 @@ def test_a_stream_cannot_change_a_class_written_in_python():
     assert not hasattr(fractions.Fraction, "planted")
 
 
-def test_nonsense_is_corrupt_without_trust_and_the_users_with_it():
+def test_invalid_pickles_raise_corrupt_records_or_bad_record_when_trusted():
     with pytest.raises(CorruptRecords):
         loads_untrusted(b"nonsense")
     with pytest.raises(BadRecord, match="cannot unpickle"):

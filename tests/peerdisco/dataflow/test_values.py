@@ -68,7 +68,7 @@ def test_values_of_the_standard_library_are_rebuilt(value, protocol):
     assert vars(value) == vars(rebuilt) if hasattr(value, "__dict__") else True
 
 
-def test_errors_that_a_record_tells_of_are_rebuilt():
+def test_exceptions_in_records_are_rebuilt():
     error = ValueError("no number", 7)
     error.add_note("in line 3")
     rebuilt = loaded(pickle.dumps(error, 5))

@@ -78,7 +78,7 @@ def batches(path, **options):
 
 
 @pytest.mark.parametrize("columns", [None, ["last", "word", "d18", "nested.d9"]])
-def test_the_reader_gives_the_same_values(path, columns):
+def test_compact_reading_returns_the_same_values(path, columns):
     usual = batches(path, columns=columns, split=(1, 2))
     compact = batches(path, columns=columns, split=(1, 2), compact=True)
     assert usual.column_names == compact.column_names
@@ -86,7 +86,7 @@ def test_the_reader_gives_the_same_values(path, columns):
 
 
 @pytest.mark.quick
-def test_only_what_is_stored_compactly_is_read_so(tmp_path):
+def test_only_compactly_stored_columns_get_compact_types(tmp_path):
     WRITERS["integers"](mixed(), path := tmp_path / "mixed.parquet")
     usual, compact = batches(path).schema, batches(path, compact=True).schema
     assert parquet.read_schema(path).types == usual.types
@@ -120,7 +120,7 @@ QUERIES = {
     ],
     indirect=["path"],
 )
-def test_a_query_gives_what_it_gives_for_plain_columns(path, name):
+def test_queries_give_the_same_results_on_compact_and_plain_columns(path, name):
     parquet.write_table(
         batches(path), plain := path.with_name("plain.parquet"), use_dictionary=False
     )
@@ -140,7 +140,7 @@ def test_compact_columns_widen_to_those_of_other_files(tmp_path, wider):
     assert [(128,)] == list(total.collect(runner="inline").rows())
 
 
-def test_a_footer_that_was_read_before_is_not_taken_for_a_new_one(tmp_path):
+def test_a_cached_footer_is_not_reused_for_a_rewritten_file(tmp_path):
     for value in (1, 2):
         parquet.write_table(pa.table({f"x{value}": [value]}), path := tmp_path / "x.parquet")
         assert [{f"x{value}": value}] == batches(path).to_pylist()

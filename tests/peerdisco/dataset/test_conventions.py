@@ -226,6 +226,6 @@ def test_representations_run_no_job_and_keep_names_as_text(monkeypatch):
 @pytest.mark.parametrize(
     ("name", "hint"), [("read_csv", "use read"), ("from_pandas", "from_items")]
 )
-def test_a_function_of_another_library_names_ours(name, hint):
+def test_function_names_from_other_libraries_get_a_hint(name, hint):
     with pytest.raises(AttributeError, match=hint):
         getattr(peerdisco, name)

@@ -26,7 +26,7 @@ def table(**columns):
     return from_items(pa.table(columns), tasks=2)
 
 
-def test_uuids_of_a_function_join_their_texts():
+def test_uuids_returned_by_a_function_join_with_uuid_strings():
     made = table(value=range(20)).map(lambda n: UUID(int=n))
     texts = table(value=[str(UUID(int=n)) for n in range(20)])
     assert 20 == len(rows(made.join(texts, "value", broadcast=False)))
@@ -107,7 +107,7 @@ def test_a_variant_becomes_text():
 
 @pytest.mark.quick
 @pytest.mark.parametrize("text", ["localtime", "age(t)", "t.age()"])
-def test_less_known_clocks_are_refused(text):
+def test_less_common_clock_functions_are_refused(text):
     given = table(n=[1]).select(t="timestamp '2026-01-01'")
     given.select(a="age(t, t)", b="t.age(t)")
     with pytest.raises(BadQuery, match="its own clock"):

@@ -60,7 +60,7 @@ SAVED = {
 
 
 @pytest.mark.parametrize("name", SAVED)
-def test_the_rows_are_those_of_the_clean_file(rows, name):
+def test_every_csv_dialect_gives_the_same_rows(rows, name):
     assert repr(ROWS) == repr(rows(SAVED[name]))
 
 
@@ -88,13 +88,13 @@ def test_day_and_month_are_never_swapped_in_silence(rows, monkeypatch):
         ("ada,1\nben,2\n", "seems to have no header"),
     ],
 )
-def test_what_cannot_be_known_is_asked_for(rows, content, problem):
+def test_ambiguous_content_is_refused_with_advice(rows, content, problem):
     with pytest.raises((BadQuery, BadInput), match=problem):
         rows(content)
 
 
 @pytest.mark.quick
-def test_options_answer_those_questions(rows):
+def test_options_resolve_ambiguous_content(rows):
     assert ROWS == rows(CLEAN.encode("cp1252"), encoding="cp1252")
     assert [{"a": "x", "b": 1200.0}] == rows(
         "x;1.200\n", header=["a", "b"], schema={"b": "1.234,5"}
@@ -112,7 +112,7 @@ def test_no_digit_is_lost(rows):
 
 
 @pytest.mark.parametrize("misfit", ["007", "007.5", "many", "192.168.100.200"])
-def test_a_misfit_beyond_the_sample_names_its_line(rows, monkeypatch, misfit):
+def test_an_invalid_value_beyond_the_sample_is_reported_with_its_line(rows, monkeypatch, misfit):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     content = "n\n" + "1\n" * 20 + f"{misfit}\n2\n"
     with pytest.raises(ValueError, match=f"line 22: '{misfit}' does not fit the column 'n'"):
@@ -120,7 +120,7 @@ def test_a_misfit_beyond_the_sample_names_its_line(rows, monkeypatch, misfit):
     assert [{"n": 1}] * 20 + [{"n": 2}] == rows(content, max_bad_records=1)
 
 
-def test_a_misfit_within_the_sample_is_named(rows):
+def test_an_invalid_value_within_the_sample_makes_the_column_text_with_a_warning(rows):
     with pytest.warns(UserWarning, match="'n' is read as text, because of 'many'"):
         assert {"n": "1"} in rows("n\n1\n2\nmany\n")
     assert [{"n": 1}, {"n": 2}] == rows("n\n1\n2\nmany\n", schema={"n": int}, max_bad_records=1)
@@ -157,12 +157,12 @@ def test_codes_and_addresses_are_text(rows, values):
         (["12345678901234567.89"], "as text, because its numbers"),
     ],
 )
-def test_a_doubt_names_the_column_and_the_value(rows, values, warning):
+def test_an_ambiguity_warning_names_the_column_and_the_value(rows, values, warning):
     with pytest.warns(UserWarning, match=f"the column 'v' is read .*{warning}"):
         rows("k,v\n" + "".join(f"a,{one}\n" for one in values))
 
 
-def test_other_floats_show_that_an_exponent_is_no_code(rows):
+def test_exponent_notation_is_read_as_float_beside_other_floats(rows):
     assert [{"v": 1.5}, {"v": 47e3}, {"v": 10e-6}] == rows("v\n1.5\n47e3\n10e-6\n")
 
 
@@ -182,7 +182,7 @@ def test_declared_types_convert_as_in_other_formats(rows):
         rows("v\n16777217\n", schema={"v": "float"})
 
 
-def test_a_spelling_from_elsewhere_is_named(rows):
+def test_a_format_inferred_from_another_column_or_file_causes_a_warning(rows):
     with pytest.warns(UserWarning, match="'kg' can be read in two ways, as in '1.250'"):
         assert [{"price": 2.5, "kg": 1250}] == rows("price;kg\n2,5;1.250\n")
     with pytest.warns(UserWarning, match="'shelves' is read as text"):
@@ -192,7 +192,7 @@ def test_a_spelling_from_elsewhere_is_named(rows):
 
 
 @pytest.mark.quick
-def test_a_file_whose_sample_shows_no_spelling_is_watched(rows, monkeypatch):
+def test_an_ambiguous_number_beyond_the_sample_of_a_file_causes_a_warning(rows, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     with pytest.warns(UserWarning, match="1.CSV: the column 'kg' can be read in two ways"):
         rows("k;kg\na;2,5\n", "k;kg\n" + "a;1\n" * 9 + "a;1.250\n")
@@ -204,7 +204,7 @@ def test_nanoseconds_are_kept(tmp_path):
     assert [1_123_456_700] == times.cast("int64").to_pylist()
 
 
-def test_the_first_moment_of_dotnet_is_read_with_its_offset(tmp_path):
+def test_the_minimum_dotnet_timestamp_is_read_with_its_offset(tmp_path):
     (tmp_path / "t.csv").write_text("t\n0001-01-01T00:00:00+01:00\n2026-01-01T00:00:00+01:00\n")
     assert 1 == read(tmp_path / "t.csv").filter("t < '2000-01-01'").count(runner="inline")
 
@@ -221,7 +221,7 @@ def test_names_that_differ_in_case_are_one_column(rows):
 
 @pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*have changed since read was called")
-def test_a_file_that_comes_after_read_is_not_taken_for_nulls(tmp_path):
+def test_a_file_added_after_read_with_other_columns_is_reported(tmp_path):
     (tmp_path / "a.csv").write_text("id,n\n1,10\n")
     found = read(f"{tmp_path}/*.csv")
     (tmp_path / "b.csv").write_text("id,count\n2,5\n")
@@ -253,7 +253,7 @@ def test_without_max_bad_records_unused_columns_are_not_read(tmp_path):
     assert 2 == read(tmp_path / "t.csv", schema={"n": int}).count(runner="inline")
 
 
-def test_the_advice_for_a_short_row_is_for_read(rows):
+def test_the_error_for_a_short_row_advises_max_bad_records(rows):
     with pytest.raises(ValueError, match=r"line 3: the row has 1 fields.*max_bad_records="):
         rows("a,b\n1,2\n3\n4,5\n")
 
@@ -276,7 +276,7 @@ def test_files_are_matched_by_their_headers(rows):
         rows("a;b\n1;x\n")
 
 
-def test_what_may_be_no_data_is_named(rows):
+def test_a_totals_row_and_values_with_units_cause_warnings(rows):
     with pytest.warns(UserWarning, match="the last row, 'Total,3', counts as data"):
         rows("name,n\na,1\nb,2\nTotal,3\n")
     with pytest.warns(UserWarning, match=r"because of the unit in '\$5'"):

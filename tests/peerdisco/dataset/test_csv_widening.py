@@ -60,13 +60,13 @@ def test_a_column_gets_the_type_of_all_its_rows(table, early, late, first, last)
     assert repr((first, last)) == repr((found[0], found[-1]))
 
 
-def test_the_findings_of_all_files_count(table):
+def test_type_widening_considers_all_files(table):
     found = table("", ["1"], ["2.5"], []).group_by().agg(total="sum(v)")
     assert [{"total": 3.5}] == list(found.collect(runner="inline"))
 
 
 @pytest.mark.quick
-def test_other_misfits_stay_bad_records(table):
+def test_invalid_values_that_cannot_widen_the_type_are_bad_records(table):
     found = table("1", ["many", "2.5", "007"]).collect(runner="inline", max_bad_records=2)
     assert [1.0] * EARLY + [2.5] == [row["v"] for row in found]
     assert [EARLY + 2, EARLY + 4] == [one.line for one in found.jobs[-1].bad_records()]
@@ -76,7 +76,7 @@ def test_other_misfits_stay_bad_records(table):
     ("early", "late", "schema"),
     [("1", "1.250", None), ("", "01/02/2026", None), ("1", "1,500", {"v": float})],
 )
-def test_a_late_value_with_two_readings_is_asked_about(table, early, late, schema):
+def test_an_ambiguous_value_beyond_the_sample_is_refused(table, early, late, schema):
     with pytest.raises(BadQuery, match=f"'v' can be read in two ways, as in '{late}'"):
         values(table(early, [late], delimiter=";", schema=schema))
 
@@ -93,7 +93,7 @@ def test_late_numbers_in_a_column_of_text_are_named(table):
         values(table("-", [*range(3000)]))
 
 
-def test_a_late_code_widens_no_integers(table):
+def test_a_late_code_that_looks_like_an_exponent_does_not_widen_integers(table):
     with pytest.raises(ValueError, match="'12E3' does not fit"):
         values(table("1", ["12E3"]))
 
@@ -109,29 +109,29 @@ def test_a_late_seventh_digit_gives_nanoseconds(table):
     ("early", "late"),
     [(2**53 + 1, 1.5), ("0001-01-01 00:00:00", "2026-01-05 00:00:00.1234567")],
 )
-def test_a_column_does_not_widen_to_a_type_that_loses_its_sample(table, early, late):
+def test_a_column_does_not_widen_to_a_type_that_cannot_hold_earlier_values(table, early, late):
     assert [str(early)] * EARLY == list(map(str, values(table(early, [late]), max_bad_records=1)))
     with pytest.raises(ValueError, match=f"line {EARLY + 2}: '{late}' does not fit"):
         values(table(early, [late]))
 
 
-def test_a_misfit_of_a_widened_column_names_what_has_widened_it(table):
+def test_the_error_in_a_widened_column_names_the_value_that_widened_it(table):
     with pytest.raises(ValueError, match=r"because of '1\.5'"):
         values(table("1", [2**53 + 1, 1.5]))
 
 
 @pytest.mark.quick
-def test_late_digits_that_a_float_lacks_are_named(table):
+def test_late_values_with_more_digits_than_a_float_cause_a_warning(table):
     with pytest.warns(UserWarning, match="'0.12345678901234567890123' .* more digits"):
         values(table("1.5", ["0.12345678901234567890123"]))
     values(table("1.5", [-0.00012345678901234567, f"{0.1:.18e}"]))
 
 
-def test_codes_are_not_doubted_where_their_leading_zeros_end(table):
+def test_zero_padded_codes_stay_text_without_a_warning_when_the_padding_ends(table):
     assert "102999" == values(table("099999", [*range(100_000, 103_000)]))[-1]
 
 
-def test_the_values_for_messages_take_little_room():
+def test_example_values_kept_for_messages_are_bounded():
     survey = TypeInference()
     for number in range(200):
         survey.add(Column(f"c{number}", INTEGER), pa.array([f"{number}.5"]), [0], is_text=False)

@@ -72,7 +72,7 @@ def texts(table):
 
 
 @pytest.mark.parametrize("name", TABLES)
-def test_a_table_comes_back(again, name):
+def test_a_table_round_trips_through_csv(again, name):
     found = again(table := pa.table(TABLES[name]))
     assert texts(table) == texts(found)
     assert [pa.string() if one == pa.null() else one for one in table.schema.types] == (
@@ -100,19 +100,19 @@ def test_empty_bytes_come_back(again):
         ({" a": [1], "b": [2]}, "' a' .* without the spaces"),
     ],
 )
-def test_write_names_what_a_file_does_not_hold(tmp_path, columns, warning):
+def test_write_warns_of_values_that_csv_cannot_preserve(tmp_path, columns, warning):
     with pytest.warns(UserWarning, match=warning):
         from_items(pa.table(columns)).write(tmp_path / "t.csv", runner="inline")
 
 
 @pytest.mark.quick
-def test_write_names_the_empty_texts_of_a_single_column_in_parts(tmp_path):
+def test_writing_a_single_column_in_parts_warns_of_empty_strings(tmp_path):
     with pytest.warns(UserWarning, match="'x' .* empty strings as nulls"):
         from_items([{"x": ""}]).write(f"file://{tmp_path}/t", "csv", runner="inline")
 
 
 @pytest.mark.quick
-def test_a_mark_that_another_program_may_have_made_is_named(tmp_path):
+def test_quoted_numbers_under_a_partly_quoted_header_are_text_with_a_warning(tmp_path):
     (path := tmp_path / "t.csv").write_text('id,"price"\n1,"2.5"\n')
     with pytest.warns(UserWarning, match="'price' is read as text.* have quotes"):
         read(path)
@@ -120,7 +120,7 @@ def test_a_mark_that_another_program_may_have_made_is_named(tmp_path):
 
 
 @pytest.mark.parametrize("header", ['id,"unit price"', 'größe,"unit price"', 'id,"größe"'])
-def test_quotes_around_odd_names_alone_are_no_mark(tmp_path, header):
+def test_names_that_need_quotes_do_not_make_quoted_numbers_text(tmp_path, header):
     (tmp_path / "t.csv").write_text(f'{header}\n1,"2"\n,\n', "utf-8")
     found = read(tmp_path / "t.csv").collect(runner="inline")
     assert [[1, 2]] == [list(row.values()) for row in found]
@@ -139,12 +139,12 @@ def test_ordinary_rows_get_no_quotes(tmp_path):
     assert "name,n\nada,1\n,2\n" == (tmp_path / "t.csv").read_text()
 
 
-def test_a_first_name_in_quotes_is_no_mark(tmp_path):
+def test_a_quoted_first_column_name_does_not_make_quoted_numbers_text(tmp_path):
     (tmp_path / "t.csv").write_text('"ID",n\n"1",2\n,\n')
     assert [{"ID": 1, "n": 2}] == list(read(tmp_path / "t.csv").collect(runner="inline"))
 
 
-def test_others_read_a_file_with_the_mark(tmp_path):
+def test_the_csv_module_and_duckdb_read_a_file_with_type_preserving_quotes(tmp_path):
     rows = [{"zip": "10150", "n": 1}, {"zip": None, "n": None}]
     from_items(rows).write(path := tmp_path / "t.csv", runner="inline")
     with path.open() as file:
@@ -153,7 +153,7 @@ def test_others_read_a_file_with_the_mark(tmp_path):
 
 
 @pytest.mark.parametrize("quoting", [csv.QUOTE_MINIMAL, csv.QUOTE_ALL, csv.QUOTE_NONNUMERIC])
-def test_quotes_and_empty_rows_of_others_mean_nothing(tmp_path, quoting):
+def test_quotes_and_empty_rows_from_other_writers_are_ignored(tmp_path, quoting):
     with (tmp_path / "t.csv").open("w") as file:
         csv.writer(file, quoting=quoting).writerows([["a", "n"], ["", "1"], ["", ""], ["x", ""]])
     expected = [{"a": None, "n": 1}, {"a": "x", "n": None}]

@@ -359,7 +359,7 @@ def test_an_unknown_reader_feature_is_refused(tmp_path):
         read(tmp_path)
 
 
-def test_a_timestamp_partition_needs_the_users_word_on_its_zone(tmp_path):
+def test_a_timestamp_partition_column_needs_a_declared_type(tmp_path):
     noon = datetime(2026, 1, 1, 12, tzinfo=UTC)
     write_deltalake(tmp_path, pa.table({"id": [1], "t": [noon]}), partition_by=["t"])
     with pytest.raises(BadInput, match="without a zone"):

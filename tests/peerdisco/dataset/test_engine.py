@@ -29,14 +29,14 @@ def test_a_full_disk_is_not_called_a_lack_of_memory(tmp_path):
     assert str(tmp_path) in str(raised.value)
 
 
-def test_a_lack_of_memory_is_still_called_so(tmp_path):
+def test_running_out_of_memory_raises_memory_error(tmp_path):
     engine = Engine()
     engine.limit(1 << 20, str(tmp_path))
     with pytest.raises(MemoryError):
         engine.rows("SELECT len(list(range)) FROM range(9e6::int)")
 
 
-def test_a_template_has_imported_all_that_the_tasks_of_a_query_need():
+def test_preloading_imports_all_modules_that_query_tasks_need():
     """Else each job would import it on each node."""
     program = "import sys, peerdisco.dataset.execution.preloading; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()

@@ -28,7 +28,7 @@ def names(dataset):
 
 
 @pytest.mark.quick
-def test_known_columns_run_nothing_and_others_one_job(monkeypatch):
+def test_schema_runs_no_job_if_known_and_one_job_if_inferred(monkeypatch):
     jobs, init = [], Run.__init__
     monkeypatch.setattr(Run, "__init__", lambda run, *_: jobs.append(init(run, None, HERE)))
     known = from_items(SALES).with_columns(y="x / 2").drop("x")
@@ -59,7 +59,7 @@ def test_rename_and_drop_keep_the_places_of_columns(rows):
         (lambda rows: rows.unnest("x"), "neither a list nor a struct"),
     ],
 )
-def test_a_wrong_name_is_an_error_whatever_is_used(rows, step, problem):
+def test_an_unknown_column_name_is_an_error_even_if_unused(rows, step, problem):
     with pytest.raises((BadQuery, JobError), match=problem):
         step(rows).count(**HERE)
 
@@ -146,13 +146,13 @@ def test_batches_have_their_size_across_tasks():
         ("shop", "named in SQL"),
     ],
 )
-def test_a_name_of_another_library_shows_our_way(name, way):
+def test_method_names_from_other_libraries_get_a_hint(name, way):
     with pytest.raises(AttributeError, match=way):
         getattr(from_items(SALES), name)
 
 
 @pytest.mark.quick
-def test_habits_with_one_meaning_are_accepted(tmp_path):
+def test_unambiguous_idioms_of_other_libraries_work_and_others_get_hints(tmp_path):
     (path := tmp_path / "years.csv").write_text("User ID,2025\n2,5\n1,5\n")
     rows = copy.copy(read(path, header=True))
     constants = {

@@ -98,7 +98,7 @@ def test_a_value_that_would_change_is_refused(tmp_path, first, second):
 
 
 @pytest.mark.parametrize("is_inferred", [False, True])
-def test_what_the_rows_lack_is_null_with_a_warning(tmp_path, is_inferred):
+def test_missing_columns_are_appended_as_null_with_a_warning(tmp_path, is_inferred):
     append(tmp_path, [{"id": 1, "x": "a", "home": {"city": "Oslo", "zip": 1}}])
     rows = from_items([{"id": 2, "home": {"zip": 2}}])
     with pytest.warns(UserWarning, match=r"the rows lack 'x', 'home\.city'"):

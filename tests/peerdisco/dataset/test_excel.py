@@ -185,7 +185,7 @@ def test_a_title_above_a_header_of_two_rows_is_pointed_out(save):
         read(path, schema=dict.fromkeys(["column1", "column2"], str))
 
 
-def test_a_sheet_without_a_header(save):
+def test_a_sheet_without_a_header_needs_the_header_option(save):
     path = save([None, 1], ["a", 2])
     with pytest.raises(BadInput, match="pass header=False"):
         read(path)

@@ -43,7 +43,7 @@ def test_each_row_names_its_file(tmp_path, form, schema):
 
 
 @pytest.mark.quick
-def test_lines_and_whole_files(tmp_path):
+def test_the_filename_column_works_for_text_and_files_formats(tmp_path):
     (path := tmp_path / "a.txt").write_text("one\n")
     assert [{"value": "one", "filename": str(path)}] == rows(read(path, filename=True))
     assert [str(path)] == rows(read(path, "files", filename=True).select(value="filename"))

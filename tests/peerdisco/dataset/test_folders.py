@@ -36,7 +36,7 @@ def test_a_pattern_names_the_columns_that_it_leaves_out(tmp_path):
     read(tmp_path / "shop=a/0.parquet")
 
 
-def test_a_column_that_the_files_have_is_not_missed(tmp_path):
+def test_a_partition_column_that_is_also_in_the_files_causes_no_warning(tmp_path):
     (tmp_path / "shop=a").mkdir()
     (tmp_path / "shop=a/0.csv").write_text("shop,n\na,1\n")
     assert 1 == read(f"{tmp_path}/*/*.csv").count(runner="inline")

@@ -67,7 +67,7 @@ def test_errors_of_sql_name_the_remedy(mistake, hint):
         mistake(from_items(ONE_ROW))
 
 
-def test_a_header_with_too_few_names(tmp_path):
+def test_a_header_with_too_few_names_is_refused_with_advice(tmp_path):
     (path := tmp_path / "a.csv").write_text("a,b\n1,2,3\n4,5,6\n7,8,9\n")
     with pytest.raises(BadInput, match=r"'a,b' is a header with too few names.*with skip=1"):
         read(path)

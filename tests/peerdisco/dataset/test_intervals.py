@@ -112,7 +112,7 @@ def test_the_advice_for_strings_works(has_offsets, tmp_path):
 
 
 @pytest.mark.parametrize(("name", "content"), [("a.csv", "id,created\n"), ("a.jsonl", "")])
-def test_a_night_without_times_selects_nothing(name, content, tmp_path):
+def test_an_interval_filter_on_an_empty_file_selects_nothing(name, content, tmp_path):
     (tmp_path / name).write_text(content)
     for condition in (NIGHT.contains("created", zone=BERLIN), f"created < '{END.isoformat()}'"):
         assert ids(read(tmp_path / name).filter(condition)) == []

@@ -24,7 +24,7 @@ def unordered(dataset, **options):
 
 @pytest.mark.parametrize(("broadcast", "partitions"), [(True, 2), (False, 1), (False, 300)])
 @pytest.mark.parametrize("keys", [["k"], []])
-def test_as_of_equals_pandas(broadcast, partitions, keys):
+def test_asof_join_equals_pandas(broadcast, partitions, keys):
     pd, random = pytest.importorskip("pandas"), Random(partitions)
     left, right = (
         pa.table(
@@ -89,7 +89,7 @@ def test_the_key_of_a_right_join_is_that_of_the_right_side():
 
 
 @pytest.mark.parametrize("broadcast", [True, False])
-def test_a_condition_chooses_partners_and_drops_no_row(broadcast):
+def test_a_where_condition_restricts_matches_without_dropping_left_rows(broadcast):
     visits = table(k=[1, 1, 2], t=[1, 2, 1])
     options = {"suffix": "_r", "where": "t < t_r and k > 0", "broadcast": broadcast}
     found = {

@@ -131,7 +131,7 @@ def test_documents_are_recognized_under_another_name():
         assert texts(renamed, "copy") == [DOCUMENTS[0], DOCUMENTS[2], None]
 
 
-def test_originals_follow_their_rows_past_limits_filters_and_declared_types():
+def test_original_json_text_is_kept_through_limits_filters_and_declared_types():
     kept = (
         events(DOCUMENTS)
         .map(lambda row: {**row, "share": 1 / row["id"]}, concurrency=3)
@@ -150,7 +150,7 @@ def test_null_and_a_missing_value_stay_distinct_when_a_batch_is_reordered():
     assert texts(reordered) == DOCUMENTS[1:]
 
 
-def test_a_derived_data_frame_still_knows_its_originals(tmp_path):
+def test_a_derived_data_frame_keeps_the_original_json_text(tmp_path):
     frame = events(DOCUMENTS).collect(**INLINE).to_pandas()
     derived = frame[frame["id"] > 0].assign(seen=True).iloc[::-1].reset_index(drop=True)
     assert texts(from_items(derived)) == DOCUMENTS[1:]
@@ -171,13 +171,13 @@ def test_a_document_keeps_its_digits_in_a_string_column():
     assert column(declared).to_pylist() == ['{"items":1}', None, DOCUMENTS[2]]
 
 
-def test_concatenated_frames_do_not_share_their_originals():
+def test_concatenated_frames_lose_the_original_json_text_with_a_warning():
     first, second = (events([text]).collect(**INLINE).to_pandas() for text in ("null", None))
     with pytest.warns(UserWarning, match="the column 'doc' seems to come from a JSON column"):
         assert column(from_items(pd.concat([first, second]))).null_count == 2
 
 
-def test_lost_originals_cause_a_warning_also_under_a_new_name():
+def test_losing_the_original_json_text_warns_even_after_a_rename():
     frame = events(DOCUMENTS).collect(**INLINE).to_pandas()
     merged = frame.merge(pd.DataFrame({"id": [2]})).rename(columns={"doc": "body"})
     with pytest.warns(UserWarning, match="the column 'body' seems to come from a JSON column"):
@@ -202,7 +202,7 @@ def test_one_unchanged_document_keeps_the_type_in_batches_of_any_size(rows):
 
 
 @pytest.mark.parametrize("other", [None, "{}"])
-def test_nulls_that_move_without_a_key_cause_a_warning(other):
+def test_reordering_json_nulls_without_a_key_causes_a_warning(other):
     rows = events(["null", other], tasks=1).select("doc", weight="id / 2")
     rows.map_batches(list, format="rows").collect(**INLINE)
     with pytest.warns(UserWarning, match="'doc', JSON's null may have been confused"):

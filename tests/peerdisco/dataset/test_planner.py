@@ -77,7 +77,7 @@ def test_a_filter_that_can_raise_sees_no_row_that_the_join_drops(values, conditi
     assert [1] == [row["k"] for row in kept.select("k").collect(**HERE)]
 
 
-def test_a_filter_stays_where_a_column_may_get_any_type(tmp_path):
+def test_a_filter_is_not_pushed_down_to_a_column_of_unknown_type(tmp_path):
     (path := tmp_path / "late.csv").write_text("k,v\n" + "1,\n" * 30_000 + "2,5\n")
     assert 0 == read(path).join(table(k=[3]), "k").filter("v = 'five'").count(**HERE)
 
@@ -92,12 +92,12 @@ def test_a_filter_stays_where_a_column_may_get_any_type(tmp_path):
         ("anti", "k = 2", []),
     ],
 )
-def test_a_filter_sees_the_rows_that_a_join_pads(how, condition, expected):
+def test_a_filter_after_an_outer_join_sees_null_padded_rows(how, condition, expected):
     both = table(k=[1, 2], a=[10, 20]).join(table(k=[2, 3], b=[6, 7]), "k", how)
     assert expected == unordered(both.filter(condition))
 
 
-def test_nothing_moves_across_a_function_or_into_a_dataset_that_is_used_twice():
+def test_filters_are_not_pushed_past_a_function_or_into_a_shared_dataset():
     seen = table(k=range(9)).filter(counted).join(table(k=range(9)), "k")
     rows = seen.filter("k = 1").union(seen.filter("k > 6")).collect(**HERE)
     assert ([1, 7, 8], {"calls": 9}) == (sorted(row["k"] for row in rows), rows.jobs[0].counters())
@@ -129,7 +129,7 @@ def test_a_side_is_broadcast_by_its_size_after_its_filters(monkeypatch, moved, l
 
 @pytest.mark.quick
 @pytest.mark.parametrize("how", ["left", "semi", "anti"])
-def test_a_small_left_side_thins_the_right_one(monkeypatch, moved, how):
+def test_a_small_left_side_filters_the_right_side_before_the_shuffle(monkeypatch, moved, how):
     monkeypatch.setattr(joins, "BROADCAST_BYTES", 100)
     expected = {"left": [(-1,), (7,), (None,)], "semi": [(7,)], "anti": [(-1,), (None,)]}[how]
     assert expected == unordered(table(k=[7, -1, None]).join(table(k=range(9000)), "k", how))
@@ -206,7 +206,7 @@ def test_filters_with_many_parts_move_as_one():
     assert ([(1, 0)], 1) == (unordered(rows), len(steps(rows, "filter")))
 
 
-def test_a_share_of_bad_records_is_of_all_rows_that_the_written_query_reads(stored):
+def test_a_bad_record_fraction_counts_all_rows_of_the_unoptimized_query(stored):
     rows = stored("many", k=range(1000), x=range(1000)).join(table(k=range(10)), "k")
     halves = rows.filter("x < 20").map(lambda row: 1 / row["k"])
     assert 9 == halves.count(max_bad_records=0.005, **HERE)
@@ -216,7 +216,7 @@ def test_a_share_of_bad_records_is_of_all_rows_that_the_written_query_reads(stor
 @pytest.mark.parametrize(
     "lands", [["de", "fr", "it"], [100, 20_000, 3_000_000], [100, 200, 300], [1, 2, 5000]]
 )
-def test_tables_are_not_joined_first_on_a_key_that_may_have_few_values(stored, lands):
+def test_join_reordering_avoids_a_low_cardinality_key(stored, lands):
     many = range(90_000)
     sales = stored("sales", buyer=[n % 9000 for n in many], shop=[n % 900 for n in many])
     buyers = stored("buyers", buyer=range(9000), land=lands * 3000)
@@ -227,7 +227,7 @@ def test_tables_are_not_joined_first_on_a_key_that_may_have_few_values(stored, l
 
 @pytest.mark.quick
 @pytest.mark.parametrize(("count", "outcome"), [(4, "broadcast"), (8, "shuffled")])
-def test_the_sides_of_many_joins_share_one_limit(monkeypatch, count, outcome):
+def test_many_joins_share_one_broadcast_size_limit(monkeypatch, count, outcome):
     monkeypatch.setattr(joins, "BROADCAST_BYTES", 1000)
     rows = table(k=range(999))
     for _ in range(count):

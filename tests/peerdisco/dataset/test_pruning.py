@@ -251,7 +251,7 @@ def test_a_fraction_of_failures_turns_pruning_off(by_day):
     assert run(joined, max_bad_records=0.5)[2][-1].done == 11
 
 
-def test_marks_are_the_same_in_every_release():
+def test_pruning_key_hashes_are_stable_across_releases():
     assert [find_mark("Day", key) for key in (7, "é", DAYS[0], AUTUMN[0])] == [
         20351,
         315,

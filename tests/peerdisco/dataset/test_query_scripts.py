@@ -169,7 +169,7 @@ def test_a_star_leaves_out_the_partition_columns_of_a_pattern(text):
         "select n as year from 'sales/**/*.parquet' where year = 6",
     ],
 )
-def test_a_query_that_means_something_else_by_a_partition_column_keeps_that_meaning(text):
+def test_an_alias_or_other_column_shadows_a_partition_column_with_a_warning(text):
     with pytest.warns(UserWarning, match="'year' means an alias or another table's column"):
         assert [{"year": 6}] == result_of(text).to_pylist()
 
@@ -190,7 +190,7 @@ def test_names_by_position_need_equal_headers(tmp_path):
         query(f"from read_csv('{tmp_path}/*.csv', header=true, names=['x', 'y'])")
 
 
-def test_an_argument_is_a_table_or_a_parameter_as_the_query_names_it():
+def test_keyword_arguments_become_tables_or_parameters_by_their_use_in_the_query():
     pandas = pytest.importorskip("pandas")
     text = """
         create view v as from frame where id in $ids;

@@ -79,7 +79,7 @@ def test_nulls_are_a_group_that_joins_nothing_and_nan_is_one_that_joins(broadcas
     assert [(1.0, 1)] == unordered(counts.join(table(k=[1]), "k", broadcast=broadcast))
 
 
-def test_joins_that_cannot_be_meant_are_refused_at_the_call():
+def test_invalid_joins_are_refused_when_join_is_called():
     with pytest.raises(BadQuery, match="k is int64 and k is string, so they never match"):
         table(k=[7]).join(table(k=["7"]), "k")
     with pytest.raises(BadQuery, match="both sides have the column 'X'"):
@@ -88,14 +88,14 @@ def test_joins_that_cannot_be_meant_are_refused_at_the_call():
         table(k=[7]).join(table(k=[7]), "k", "full", broadcast=True)
 
 
-def test_a_table_with_keys_of_text_is_carried_past_a_join_of_numbers():
+def test_a_join_on_text_keys_can_follow_a_shuffled_join_on_numeric_keys():
     names = table(k=[2, 3], name=["b", "c"])
     first = table(k=[1, 2]).join(names, "k", broadcast=False)
     both = first.join(names.select("name", x="k + 7"), "name", broadcast=False)
     assert [(2, "b", 9)] == unordered(both)
 
 
-def test_what_is_empty_keeps_its_columns(jsonl):
+def test_an_empty_dataset_keeps_its_columns(jsonl):
     nothing = table(k=[1], x=["a"]).filter("k > 1")
     assert pa.schema({"k": "int64", "x": "string"}) == nothing.collect(**HERE).to_arrow().schema
     assert [(5, None)] == unordered(table(k=[5]).join(nothing, "k", "left", broadcast=False))
@@ -106,7 +106,7 @@ def test_what_is_empty_keeps_its_columns(jsonl):
     assert [(5, None)] == unordered(table(k=[5]).join(declared, "k", "left"))
 
 
-def test_types_are_those_of_all_rows_before_sql_sees_any(jsonl):
+def test_types_are_inferred_from_all_rows_before_sql_runs(jsonl):
     drifting = jsonl([{"x": 3}] * 2, [{"x": None, "late": "a"}, {"x": 0.5}])
     assert [("3.0", None), ("3.0", None), (None, "A"), ("0.5", None)] == list(
         drifting.select(x="x::varchar", late="upper(late)").collect(**HERE).rows()
@@ -208,7 +208,7 @@ def test_sql_is_checked_at_the_call(text, problem):
         table(x=[1]).select(z=text)
 
 
-def test_values_stay_values_and_names_stay_names():
+def test_parameter_values_and_column_names_cannot_inject_sql():
     text, name = "x' or 1=1 -- $n \\", 'a "b", {c}; select'
     given = table(**{name: [text, "other"], "self": [1, 2], "t": [text, ""]})
     chosen = given.filter(sql("t = $t and self in $some", t=text, some={1, 2}))
@@ -220,7 +220,7 @@ def test_values_stay_values_and_names_stay_names():
 
 
 @pytest.mark.quick
-def test_habits_of_pandas_that_would_give_other_rows_are_refused(tmp_path):
+def test_pandas_idioms_that_would_give_different_rows_are_refused(tmp_path):
     pytest.importorskip("pandas")
     ordered = table(k=[1], t=[2]).sort("t").filter("t > 0")
     with pytest.raises(BadQuery, match="pass the order as keep="):
@@ -250,7 +250,7 @@ def test_a_function_is_called_once_for_a_row_in_each_action_until_it_is_persiste
     assert [0, 1, 2, 3] * 2 == calls
 
 
-def test_any_object_passes_between_functions_but_only_arrow_is_a_result():
+def test_functions_can_exchange_any_object_but_results_need_arrow_types():
     thirds = from_items([1, 2]).map(lambda n: Fraction(n, 3))
     assert ["1/3", "2/3"] == rows(thirds.map(str, memory="1G"))
     assert 2 == thirds.count(**HERE)
@@ -338,7 +338,7 @@ def test_take_keeps_the_columns_of_folders(tmp_path):
     ],
     ids=["best", "aggregate", "distinct", "null keys", "broadcast"],
 )
-def test_few_of_a_thousand_rows_are_shuffled(moved, action, expected, count):
+def test_partial_steps_before_a_shuffle_reduce_the_shuffled_rows(moved, action, expected, count):
     assert expected == action(table(k=[1] + [None] * 999, n=range(1000)))
     assert count == sum(moved)
 
@@ -466,7 +466,7 @@ def test_a_geometry_column_is_read_as_bytes_with_a_warning(version, tmp_path):
     assert expected == rows(read(path, schema={"shape": bytes}))
 
 
-def test_whole_files_and_lines(tmp_path):
+def test_text_and_files_formats_read_lines_and_whole_files(tmp_path):
     (path := tmp_path / "notes").write_bytes(b"one\r\n\r\ntwo")
     assert ["one", "", "two"] == rows(read(path, "text"))
     assert [{"name": str(path), "content": path.read_bytes()}] == rows(read(path, "files"))

@@ -69,7 +69,7 @@ def test_parts_never_overlap_whatever_the_tasks_and_the_later_steps(tmp_path, so
 
 
 @pytest.mark.quick
-def test_a_filter_before_the_draw_changes_no_row_of_it(tmp_path):
+def test_an_earlier_filter_does_not_change_which_rows_are_sampled(tmp_path):
     rows = read(stored(tmp_path, "parquet"))
     drawn = [number for number in ids(rows.sample(0.5, seed=2)) if number >= 1450]
     assert drawn == ids(rows.filter("id >= 1450").rename(y="x").sample(0.5, seed=2))
@@ -77,7 +77,7 @@ def test_a_filter_before_the_draw_changes_no_row_of_it(tmp_path):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("source", ["function", "join"])
-def test_steps_of_single_rows_change_no_draw_by_values_and_a_sort_lasts(source):
+def test_row_wise_steps_do_not_change_a_sample_and_a_sort_is_kept(source):
     rows = SOURCES[source](None, 3).with_columns(n="count(*) over (partition by k)")
     drawn = ids(rows.sample(0.3, seed=1))
     later = rows.with_columns(z="id + 1").sort("id desc").select("id", "z").sample(0.3, seed=1)
@@ -99,7 +99,7 @@ def test_equal_rows_and_repeated_seeds_are_drawn_independently(prepare):
     assert 420 < half.sample(0.5, seed=1).count(**HERE) < 580
 
 
-def test_the_last_digits_of_floats_decide_nothing():
+def test_tiny_float_differences_do_not_change_a_sample():
     def drawn(error):
         rows = from_items(ROWS).map(lambda row: {"id": row["id"], "score": row["x"] + error})
         return ids(rows.sample(0.5, seed=1))
@@ -116,7 +116,7 @@ def test_each_seed_is_fair_to_each_row():
     assert 25 < spread < 85, "chi-squared with 50 degrees of freedom"
 
 
-def test_without_a_seed_each_call_draws_once():
+def test_an_unseeded_sample_is_stable_but_differs_between_calls():
     one, other = (from_items(ROWS).sample(0.5) for _ in range(2))
     assert ids(one) == ids(one) != ids(other)
 
@@ -141,6 +141,6 @@ def test_a_sample_of_json_has_the_types_of_all_rows(tmp_path):
         (lambda rows: rows.split(), "add up to 1"),
     ],
 )
-def test_shares_are_checked(call, problem):
+def test_invalid_fractions_are_refused(call, problem):
     with pytest.raises(ValueError, match=problem):
         call(from_items(ROWS))

@@ -147,7 +147,7 @@ def test_a_new_file_changes_few_groups_wherever_it_is_listed():
         assert len(set(after) - set(before)) <= 4
 
 
-def test_large_files_splits_and_other_inputs_stay_alone():
+def test_large_files_splits_and_other_inputs_are_not_grouped():
     small = Input(("file:///small",), name="a")
     for other in (
         Input(("file:///large",), name="a"),

@@ -390,7 +390,7 @@ def test_an_unchanged_object_for_each_process_has_no_state(numbers):
     assert sent
 
 
-def test_a_late_question_about_the_task_is_answered_by_the_task(numbers):
+def test_a_call_that_reads_task_state_stops_spreading_and_runs_in_its_task(numbers):
     query = numbers.map(lambda row: len(Task.side_results) if row["n"] == 30 else -1)
     with eager_spreading() as sent, pytest.warns(match="stopped using other slots"):
         assert list(query.collect(**INLINE)) == [-1] * 30 + [0] + [-1] * 29
@@ -436,7 +436,7 @@ def test_repartition_survives_the_shortcuts_and_an_empty_input(numbers, tmp_path
     assert numbers.filter("n < 0").repartition(3).collect(**INLINE).schema.names == ["n"]
 
 
-def test_repartition_refuses_what_would_mislead(numbers):
+def test_repartition_refuses_invalid_counts_and_a_sort_that_it_would_lose(numbers):
     for tasks in (0, 10**6):
         with pytest.raises(ValueError, match="tasks"):
             numbers.repartition(tasks)

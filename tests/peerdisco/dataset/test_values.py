@@ -43,7 +43,7 @@ def jsonl(tmp_path):
 
 
 @pytest.mark.quick
-def test_a_field_of_several_types_is_taken_apart_but_never_compared(jsonl):
+def test_a_mixed_type_field_can_be_accessed_but_not_compared(jsonl):
     found = jsonl([{"x": 10}, {"x": False}], [{"x": "n/a"}, {"x": {"a": 9}}])
     assert "[10, False, 'n/a', {'a': 9}]" == repr(rows(found.select(value="x")))
     parts = found.select(n="try_cast(x.a as int)", t="x->>'$'").collect(**HERE)
@@ -56,7 +56,7 @@ def test_a_field_of_several_types_is_taken_apart_but_never_compared(jsonl):
             rows(wrong)
 
 
-def test_keys_that_are_data_stay_with_their_rows_and_sql_finds_them(jsonl):
+def test_objects_with_many_distinct_keys_round_trip_and_can_be_queried(jsonl):
     given = [{"items": {f"p{n}": n}} for n in range(240)]
     found = jsonl(given[:60], given[60:])
     assert given == rows(found.filter("true"))
@@ -65,7 +65,7 @@ def test_keys_that_are_data_stay_with_their_rows_and_sql_finds_them(jsonl):
     assert 60 == len(rows(jsonl(given[:60], []))[0]["items"])
 
 
-def test_skipped_values_and_late_keys_of_json_are_judged_like_the_first(jsonl, tmp_path):
+def test_unselected_values_and_late_keys_in_json_are_validated_too(jsonl, tmp_path):
     usual = [{"n": 1, "other": "x"}] * 50
     assert 51 == len(rows(jsonl([*usual, '{"n": 1, "other": NaN}']).select("n")))
     assert [2] == rows(jsonl([*usual, {"late": 2}]).filter("late > 0").select(value="late"))
@@ -91,7 +91,7 @@ def test_a_column_without_a_name_passes_through_sql(jsonl):
     assert given == rows(jsonl(given).filter("v0 > 0").distinct().with_columns(v0="v0").sort("v0"))
 
 
-def test_every_reader_of_a_result_gets_the_learnt_table(jsonl):
+def test_a_result_and_its_job_return_the_same_inferred_table(jsonl):
     found = jsonl([{"user": 1, "paid": 30, "x": 1}], [{"user": 2.5, "refund": 5}])
     for result in (found.collect(**HERE), found.map_batches(lambda b: b).collect(**HERE)):
         assert ["user", "paid", "x", "refund"] == result.schema.names
@@ -119,7 +119,7 @@ def test_a_bad_record_is_bad_whichever_columns_are_read(source, jsonl, tmp_path)
 
 
 @pytest.mark.quick
-def test_misfits_of_json_are_listed_by_their_lines(jsonl):
+def test_invalid_json_rows_are_listed_with_their_line_numbers(jsonl):
     found = jsonl([{"x": 1}, {"x": False}, "", "{", [1], {"x": 2}], schema={"x": int})
     result = found.collect(**HERE, max_bad_records=3)
     assert [{"x": 1}, {"x": 2}] == list(result)
@@ -128,7 +128,7 @@ def test_misfits_of_json_are_listed_by_their_lines(jsonl):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("wrap", [lambda one: one, lambda one: [{"to": one}]])
-def test_times_of_spark_keep_their_years_or_else_their_nanoseconds(tmp_path, wrap):
+def test_int96_timestamps_keep_nanoseconds_unless_years_are_out_of_range(tmp_path, wrap):
     write = partial(parquet.write_table, use_deprecated_int96_timestamps=True, store_schema=False)
     write(pa.table({"value": [wrap(NEAR)]}), tmp_path / "1.parquet")
     assert "timestamp[ns]" in str(read(tmp_path).collect(**HERE).schema)
@@ -151,7 +151,7 @@ def test_names_that_differ_in_case_between_parquet_files_are_one_column(tmp_path
 
 
 @pytest.mark.quick
-def test_only_sql_that_looks_into_a_hidden_value_is_refused():
+def test_types_that_duckdb_lacks_pass_through_unless_sql_inspects_them():
     months = pytest.importorskip("pandas").period_range("2026-01", periods=2, freq="M")
     wide = pa.array([-1, 1], pa.decimal256(76, 38))
     given = table(m=months.array, w=wide, s=[{"t": 1, "T": 2, "ok": 3}] * 2)
@@ -165,7 +165,7 @@ def test_only_sql_that_looks_into_a_hidden_value_is_refused():
 
 
 @pytest.mark.quick
-def test_what_sql_makes_and_would_lose_is_refused():
+def test_sql_results_that_would_lose_information_are_refused():
     sized = table(size=["S", "L"]).with_columns(size="size::enum('S', 'L')").distinct()
     assert [{"size": "S"}] == rows(sized.filter("size = 'S'"))
     with pytest.raises(BadQuery, match="'size' was an ENUM"):
@@ -177,7 +177,7 @@ def test_what_sql_makes_and_would_lose_is_refused():
 
 
 @pytest.mark.quick
-def test_a_missing_column_is_never_a_function():
+def test_a_missing_column_is_not_resolved_as_a_sql_function():
     given = table(names=[["ada"]])
     for wrong in (lambda: given.select(x="current_user"), lambda: given.distinct("user")):
         with pytest.raises(BadQuery, match=r"there is no column '\w*user'"):
@@ -211,7 +211,7 @@ def test_a_random_expression_is_drawn_once_for_a_row():
     assert {None, 1} == set(rows(tens.select(value="nullif(floor(random() * 2), 0)")))
 
 
-def test_a_second_draw_warns_unless_the_first_was_persisted():
+def test_reevaluating_a_random_column_warns_unless_it_was_persisted():
     drawn = table(n=[1]).with_columns(r="random()")
     with warnings.catch_warnings(action="error"):
         kept = drawn.persist(**HERE)

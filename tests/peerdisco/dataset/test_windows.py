@@ -54,7 +54,7 @@ TIED = {
 @pytest.mark.parametrize(
     ("prepare", "ties"), [(lambda rows: rows, "place"), (shuffled, "x, place")]
 )
-def test_ties_keep_their_order_or_else_go_by_values(tasks, partitions, prepare, ties):
+def test_ties_keep_the_input_order_or_are_broken_by_values(tasks, partitions, prepare, ties):
     peers = "sum(x) over (partition by k order by t desc)"
     own = {name: text.format("") for name, text in TIED.items()}
     found = prepare(from_items(TABLE, tasks=tasks)).with_columns(**own, e=peers)
@@ -93,7 +93,7 @@ def test_the_order_lasts_through_stages_that_only_carry_the_rows():
 
 
 @pytest.mark.quick
-def test_neighbours_without_any_order_are_refused():
+def test_order_dependent_window_functions_need_ordered_rows():
     with pytest.raises(BadQuery, match="rows have no order"):
         shuffled(from_items(TABLE)).with_columns(y="lag(x) over (partition by k)")
     numbered = from_items(TABLE).with_columns(y="rank() over (order by x)")
@@ -140,7 +140,7 @@ def test_a_window_sees_the_input_and_not_the_result_that_replaces_a_column():
 
 
 @pytest.mark.parametrize("rank", ["row_number", "rank", "dense_rank"])
-def test_the_best_of_each_group_begin_before_the_shuffle(moved, rank):
+def test_top_k_per_group_is_applied_before_the_shuffle(moved, rank):
     text = f"{rank}() over (partition by k order by x desc{{}})"
     best = from_items(TABLE, tasks=2).with_columns(n=text.format("")).filter("n < 3 and t > 1")
     own = text.format(", place" * (rank == "row_number"))
@@ -150,7 +150,7 @@ def test_the_best_of_each_group_begin_before_the_shuffle(moved, rank):
 
 
 @pytest.mark.quick
-def test_groups_that_are_too_small_to_choose_from_are_shuffled_at_once(moved):
+def test_small_groups_skip_the_top_k_step_before_the_shuffle(moved):
     rows = from_items(TABLE, tasks=1).with_columns(pair="place // 3")
     best = rows.filter("row_number() over (partition by pair order by place) <= 2").select("place")
     assert [(n,) for n in range(300) if n % 3 < 2] == sorted(rows_of(best))
@@ -169,13 +169,13 @@ def test_groups_that_are_too_small_to_choose_from_are_shuffled_at_once(moved):
         lambda rows, n: (ranked := rows.with_columns(n=n)).filter("n = 1").union(ranked),
     ],
 )
-def test_rows_that_something_else_needs_are_all_shuffled(moved, query):
+def test_top_k_is_not_pushed_down_if_other_steps_need_all_rows(moved, query):
     rows_of(query(from_items(TABLE, tasks=2), "row_number() over (partition by k order by x)"))
     assert sum(moved) == len(TABLE)
 
 
 @pytest.mark.quick
-def test_explain_names_a_window_in_one_task_and_no_value():
+def test_explain_warns_of_a_single_task_window_and_hides_parameter_values():
     rows = from_items(TABLE).with_columns(
         a="sum(x) over ()", b=sql("count(*) over (partition by x > $secret)", secret=777)
     )

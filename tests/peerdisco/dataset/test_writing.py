@@ -84,7 +84,7 @@ def test_other_programs_read_the_folders(tmp_path):
         assert (name, rows) == (name, table.sort_by("n").to_pylist())
 
 
-def test_each_mode_keeps_what_it_says(tmp_path):
+def test_append_replace_partitions_and_replace_keep_the_right_rows(tmp_path):
     steps = [
         ("append", days((0, 1), (1, 2)), [1, 2]),
         ("append", days((1, 2), (2, 3)), [1, 2, 2, 3]),
@@ -123,7 +123,7 @@ def test_a_first_write_without_rows_or_types_fixes_no_columns(tmp_path):
     assert days((0, 1)) == list(read(tmp_path).collect(**INLINE))
 
 
-def test_rows_that_fit_get_the_columns_of_the_target(tmp_path):
+def test_appended_rows_are_converted_to_the_schema_of_the_target(tmp_path):
     write([{"day": DAYS[0], "n": 0.5, "note": "a"}], tmp_path)
     write([{"note": None, "N": 2, "day": DAYS[1]}], tmp_path, mode="append")
     assert 1 == len({parquet.read_schema(one) for one in tmp_path.rglob("*.parquet")})
@@ -159,7 +159,7 @@ def test_parts_that_were_copied_into_a_folder_are_not_hidden_by_an_append(tmp_pa
         ({"day": DAYS[0], "n": 1}, None, "is partitioned by day"),
     ],
 )
-def test_what_does_not_fit_changes_nothing(tmp_path, row, by, words, is_learnt):
+def test_an_incompatible_append_changes_nothing(tmp_path, row, by, words, is_learnt):
     write(days((0, 1)), tmp_path)
     before, rows = files(tmp_path), from_items([row])
     with pytest.raises((BadQuery, BadJob), match=words):
@@ -312,7 +312,9 @@ HOUR = dt.datetime.fromisoformat("2026-01-01 05:00")
         ),
     ],
 )
-def test_folders_are_spelled_for_spark_and_replace_those_of_0_5(tmp_path, value, spelled, in_0_5):
+def test_partition_folders_use_spark_escaping_and_replace_those_of_release_0_5(
+    tmp_path, value, spelled, in_0_5
+):
     write([{"k": value, "n": 1}], tmp_path, "k")
     (tmp_path / f"k={spelled}").rename(tmp_path / f"k={in_0_5}")
     write([{"k": value, "n": 2}], tmp_path, "k", "append")

@@ -33,7 +33,7 @@ def test_an_extra_that_is_not_here_is_refused(tmp_path):
 
 
 @pytest.mark.quick
-def test_what_is_fetched_for_a_host_fits_its_python_and_platform(tmp_path, monkeypatch):
+def test_fetched_wheels_match_the_python_and_platform_of_the_host(tmp_path, monkeypatch):
     index = Wheels(tmp_path)
     for name, value in index.variables.items():
         monkeypatch.setenv(name, value)

@@ -41,7 +41,7 @@ def test_a_file_of_the_user_gets_no_token(file):
     assert file.read_text() == "slots = 2\n"
 
 
-def test_a_node_of_this_machine_stays_the_default(file, monkeypatch):
+def test_a_local_node_prevents_setting_the_default_cluster(file, monkeypatch):
     monkeypatch.setattr(resolve, "is_node", lambda _: True)
     assert not adopt(client("a"))
     assert not file.exists()

@@ -277,7 +277,7 @@ def test_data_that_the_user_of_a_service_cannot_reach_is_refused(net):
     assert not (host.folder / "ada/x").exists()
 
 
-def test_libraries_that_do_not_work_on_a_host_come_from_its_index_or_the_operators(net):
+def test_incompatible_libraries_are_fetched_from_the_hosts_or_operators_index(net):
     host = net.add_host()
     index = Wheels(host.folder)
     for line in requires("peerdisco"):

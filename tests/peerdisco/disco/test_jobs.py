@@ -105,7 +105,7 @@ def test_the_pack_of_a_job_is_submitted_again_as_it_is(master):
 
 
 @pytest.mark.quick
-def test_an_index_without_a_port_is_asked_of_the_cluster_that_has_its_job(master):
+def test_a_dir_url_without_a_port_is_resolved_through_the_jobs_cluster(master):
     job = Job(master=master).run(input=["raw://a"], map=once)
     job.wait()
     ((_, (_, urls)),) = post_control(master.cluster, "get_results", [0, [job.name]])

@@ -196,7 +196,7 @@ def test_modules_that_functions_only_name_are_found():
 
 
 @pytest.mark.parametrize("usual", [classic.Worker, pipeline.Worker])
-def test_what_a_worker_overrides_for_the_nodes_is_known(usual):
+def test_overridden_worker_methods_and_custom_items_are_detected(usual):
     class Own(usual):
         def defaults(self):
             return {**super().defaults(), "more": 1}
@@ -241,14 +241,14 @@ for fail in (lambda: err("no"), lambda: data_err("gone", "raw://x")):
     ], done.stderr
 
 
-def test_saving_elsewhere_is_refused_with_what_replaces_it():
+def test_hdfs_output_and_redis_input_are_refused_with_alternatives():
     with pytest.raises(DiscoError, match="under a tag"):
         adapted({}, {"save_info": "hdfs,node:1,user,/dir/"}.get)
     with pytest.raises(DiscoError, match="let the functions of the job connect to it"):
         adapted({"input": ["raw://x", ["redis://host:1:0"]]}, {}.get)
 
 
-def test_a_required_package_may_come_with_its_directory_and_cores_as_text(tmp_path):
+def test_required_modules_accept_a_directory_and_max_cores_accepts_a_string(tmp_path):
     (tmp_path / "__init__.py").write_text("LIMIT = 7")
     given = dict.fromkeys(PARAMETERS) | {"input": [], "required_files": {}, "retry_on": ()}
     given["required_modules"] = [("far_away", str(tmp_path))]

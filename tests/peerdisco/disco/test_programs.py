@@ -33,7 +33,7 @@ def test_classes_of_jobs_form_chains(disco):
 
 
 @pytest.mark.quick
-def test_functions_find_in_tasks_what_disco_promised(disco):
+def test_tasks_provide_the_environment_that_disco_documents(disco):
     assert disco("insides.py").stdout.splitlines() == [
         "[(b'red:ba1', ''), (b'red:ba2', '')]",
         "[(1, ('11', b'hello', True, 'reduce')), (2, ('22', b'hello', True, 'reduce'))]",
@@ -47,7 +47,7 @@ def test_functions_find_in_tasks_what_disco_promised(disco):
 
 
 @pytest.mark.quick
-def test_workers_of_ones_own_decide_how_jobs_are_sent_and_run(disco):
+def test_custom_worker_classes_control_how_jobs_are_sent_and_run(disco):
     assert disco("tallies.py").stdout.splitlines() == [
         "Tally [('a', 4), ('b', 4), ('red', 'boo')]",
         "[('map', 102)]",

@@ -142,7 +142,7 @@ def test_a_copy_that_fails_leaves_no_part_and_fails_the_job(place, copies):
 
 
 @pytest.mark.parametrize("ending", ["success", "aborted"])
-def test_a_commit_goes_on_with_the_copy_that_another_gave_up(place, copies, monkeypatch, ending):
+def test_a_retried_commit_continues_a_copy_that_timed_out(place, copies, monkeypatch, ending):
     commit, copies.looks = staged(place), 1000
     with monkeypatch.context() as hurried:
         hurried.setattr("peerdisco.stores.copies.COPY_S_MAX", 0.1)

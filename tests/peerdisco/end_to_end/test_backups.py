@@ -524,7 +524,7 @@ def test_pull_overwrites_nothing_unasked_and_follows_no_link(files, own, tmp_pat
 
 
 @pytest.mark.quick
-def test_pull_says_what_is_a_part_or_no_text(files, own, tmp_path):
+def test_pull_warns_of_partial_files_and_non_text_records(files, own, tmp_path):
     _, urls = files.chunk(own, [(io.BytesIO(TABLE), "t.csv")], chunk_size=4000)
     files.put(own, urls[1:])
     files.chunk(own, [(io.BytesIO(b""), "pairs")], reader=lambda *_: [("a", 1)])

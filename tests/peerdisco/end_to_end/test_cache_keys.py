@@ -69,7 +69,7 @@ def run(three, tmp_path):
     return run_program
 
 
-def test_only_what_is_new_runs_and_old_records_are_of_the_programs_classes(run):
+def test_only_new_inputs_run_and_cached_records_use_the_current_classes(run):
     assert ("2 2", {"a b", "a"}) == run(PROGRAM, "cache", "a b", "a")
     assert ("2 2", set()) == run("# moved\n" + PROGRAM, "cache", "a b", "a")
     assert ("3 3", {"long a"}) == run(PROGRAM, "cache", "long a", "a b", "a")

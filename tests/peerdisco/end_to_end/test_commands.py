@@ -15,7 +15,7 @@ def test_unix_programs_count_the_words_of_a_file(three, peerdisco, tmp_path):
     assert [["1", "cat"], ["1", "dog"], ["2", "the"]] == counts
 
 
-def test_a_failing_program_fails_the_command_with_its_last_words(three, peerdisco):
+def test_a_failing_program_fails_the_command_with_its_stderr(three, peerdisco):
     done = peerdisco(
         "job",
         "stream",
@@ -38,7 +38,7 @@ def test_standard_error_of_a_pipeline_that_succeeds_is_shown_once(cluster, capsy
     assert list(map(str, range(1, 91))) == numbers
 
 
-def test_a_guessed_header_is_told_to_the_program(cluster, capsys, tmp_path):
+def test_a_guessed_header_causes_one_warning_in_the_client(cluster, capsys, tmp_path):
     (tmp_path / "names.csv").write_text("ada,Oslo\n" * 40)
     DDFS(cluster).chunk("guessed-header", tmp_path / "names.csv", chunk_size=100)
     Job("guess", cluster).run(

@@ -23,7 +23,7 @@ from peerdisco import (
 )
 
 
-def test_parts_have_all_columns_although_only_one_task_has_seen_each(cluster):
+def test_all_parts_get_columns_that_only_one_task_produced(cluster):
     made = from_items(["a", "b"], peer=cluster).map(lambda name: {"id": name, name: 1})
     for form in ("csv", "parquet"):
         job = made.write(f"tag://datasets:{form}", form)

@@ -70,7 +70,7 @@ def built(node):
 
 
 @pytest.mark.slow
-def test_two_versions_at_once_each_built_once_for_all_slots(nodes, connect_to, tmp_path):
+def test_two_package_versions_run_concurrently_and_each_is_built_once(nodes, connect_to, tmp_path):
     node = nodes("wide", "--slots", "8")
     cluster = connect_to(node)
     (both := tmp_path / "both").mkdir()
@@ -92,7 +92,7 @@ def test_two_versions_at_once_each_built_once_for_all_slots(nodes, connect_to, t
 
 
 @pytest.mark.slow
-def test_same_includes_fsspec_for_inputs_and_outputs(nodes, connect_to, wheels, tmp_path):
+def test_packages_same_includes_fsspec_for_inputs_and_outputs(nodes, connect_to, wheels, tmp_path):
     pytest.importorskip("fsspec")
     wheels.add_installed("fsspec")
     job = functools.partial(Job, peer=connect_to(nodes("writing")))
@@ -177,7 +177,7 @@ def test_a_node_that_is_killed_while_it_installs_builds_anew(
 
 
 @pytest.mark.slow
-def test_an_environment_beyond_the_size_goes_when_no_job_uses_it(
+def test_an_environment_over_the_size_limit_is_evicted_when_unused(
     nodes, connect_to, until, tmp_path
 ):
     node = nodes("small", "--slots", "2", "--set", "environments.size_bytes_max=1M")
@@ -195,7 +195,7 @@ def test_an_environment_beyond_the_size_goes_when_no_job_uses_it(
 
 
 @pytest.mark.slow
-def test_a_node_without_environments_leaves_jobs_to_one_that_keeps_its_own(nodes, connect_to):
+def test_jobs_with_packages_run_only_on_nodes_with_environments_enabled(nodes, connect_to):
     """The other one needs it again after a restart, for temporary results that are lost."""
     off = nodes("off", "--no-environments")
     cluster = connect_to(off)

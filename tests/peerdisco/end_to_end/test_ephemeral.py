@@ -21,7 +21,7 @@ def test_a_node_is_listed_as_ephemeral_and_one_that_is_idle_ends(nodes, peerdisc
 
 
 @pytest.mark.parametrize("value", ["0s", "5"])
-def test_a_lifetime_needs_a_unit_and_a_length(peerdisco, tmp_path, value):
+def test_exit_after_refuses_zero_and_unitless_durations(peerdisco, tmp_path, value):
     refused = peerdisco("--data", str(tmp_path / "new"), "--exit-after", value, code=2)
     assert "duration" in refused.stderr
     assert not (tmp_path / "new").exists()

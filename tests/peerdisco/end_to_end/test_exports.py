@@ -236,7 +236,7 @@ def test_a_failure_after_the_first_byte_breaks_the_connection(cluster, web):
 
 
 @pytest.mark.quick
-def test_limits_and_a_lost_result(nodes, peerdisco):
+def test_downloads_are_limited_and_only_writers_trigger_recomputation(nodes, peerdisco):
     """Downloads take no slot, end with their clients, and recompute only for writers."""
     limits = ("downloads_max=1", "queue_timeout_s=0.2")
     node = nodes("one", "--slots", "1", *(f"--set=exports.{one}" for one in limits))

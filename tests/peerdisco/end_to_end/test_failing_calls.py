@@ -151,7 +151,7 @@ def test_a_used_up_quota_is_shown_and_not_retried(cluster, server, capsys):
     assert 1 == len(server.calls)
 
 
-def test_equal_items_are_told_from_remembered_ones(cluster):
+def test_duplicate_items_are_counted_apart_from_remembered_results(cluster):
     for equal in (3, 0):
         job = pd.map(str, ["prompt"] * 4, remember="samples", peer=cluster).job
         job.result()

@@ -13,7 +13,7 @@ TEXTS = 9
 
 
 @pytest.mark.slow
-def test_a_node_dies_under_foreign_workers(tmp_path, connect_to, until):
+def test_a_job_with_foreign_workers_survives_a_node_death(tmp_path, connect_to, until):
     slow = tmp_path / "slow.sh"
     slow.write_text(EXAMPLE.read_text().replace("case $stage in", "sleep 0.5\ncase $stage in", 1))
     with forked_daemons(tmp_path, 3, ("--slots", "1")) as nodes:

@@ -68,7 +68,7 @@ def test_a_purged_map_has_no_results(cluster):
             reading(results)
 
 
-def test_slips_are_named():
+def test_common_api_mistakes_get_hints():
     class Model:
         def __call__(self, item):
             return item

@@ -117,7 +117,7 @@ def blobs(cluster, job):
     return cluster.tag(input_tag(job.job.name)).urls
 
 
-def test_a_map_gives_what_the_builtin_gives(mapped):
+def test_map_equals_builtin_map(mapped):
     kinds = [7, 2.5, None, "é\udc80", b"x" * 70_000, (1, [2]), {"a": {3}}, Point(4), Color.RED]
     items = [*range(30_000), *kinds * 30]
     assert mapped(lambda one, number: (one, number), items, itertools.count()) == [
@@ -139,7 +139,7 @@ def test_classes_come_back_as_themselves_and_unchanged(mapped):
     assert double(4) == Point(8)
 
 
-def test_items_and_results_are_what_they_were_when_they_were_handed_over(mapped):
+def test_reused_mutable_items_and_results_are_snapshotted(mapped):
     def reused():
         row = []
         for number in range(200):
@@ -169,7 +169,7 @@ def fail(how):
     return {"unpicklable": threading.Lock, "unloadable": Unloadable}.get(how, lambda: how)()
 
 
-def test_whatever_goes_wrong_belongs_to_its_item(mapped):
+def test_every_kind_of_exception_fails_only_its_own_item(mapped):
     kinds = [SystemExit, StopIteration, MemoryError, KeyboardInterrupt, GeneratorExit, OSError]
     hows = ["own", "lock", "attribute", "unpicklable", "unloadable", Unloadable(), *kinds]
     *failures, last = mapped(fail, [*hows, "fine"])
@@ -219,7 +219,7 @@ def test_a_closed_job_takes_no_calls(calls, jobs):
         run((abs, -2))
 
 
-def test_what_the_initializer_has_set_stays_until_the_program_changes_it(calls, monkeypatch):
+def test_globals_set_by_the_initializer_persist_until_the_program_changes_them(calls, monkeypatch):
     def initialize(model):
         global MODEL
         MODEL = model
@@ -234,7 +234,7 @@ def test_what_the_initializer_has_set_stays_until_the_program_changes_it(calls, 
     assert run(*[look] * 20) == [("another", {"loads": 1}, 3)] * 20
 
 
-def test_calls_see_the_globals_of_their_own_time(calls, monkeypatch):
+def test_calls_see_the_globals_as_of_their_submission(calls, monkeypatch):
     run = calls(max_cores=1)
     for scale in (1, 2, 1, 3):
         monkeypatch.setitem(globals(), "SCALE", scale)
@@ -312,7 +312,7 @@ def test_arrays_can_be_written_and_no_other_call_sees_it(mapped, calls):
     assert np.array_equal(got[2], fortran[:, ::2])
 
 
-def test_objects_that_the_parts_of_an_item_have_in_common_stay_one(cluster, mapped, calls, jobs):
+def test_shared_objects_within_an_item_keep_their_identity(cluster, mapped, calls, jobs):
     nodes = [Plain() for _ in range(12_000)]
     assert mapped(lambda every, one: every.index(one), [nodes] * 3, nodes[5:]) == [5, 6, 7]
     assert mapped(nodes.index, nodes[5:8]) == [5, 6, 7]
@@ -401,7 +401,7 @@ def read():
 
 
 @pytest.mark.quick
-def test_a_program_with_its_own_package_and_one_that_lacks_its_classes(
+def test_results_with_custom_classes_can_be_read_without_their_package(
     cluster, three, jobs, tmp_path
 ):
     (tmp_path / "shop").mkdir()

@@ -139,7 +139,7 @@ def test_a_map_reader_gets_complete_files(cluster, tmp_path):
     assert [(1 << 20, f"{tmp_path}/binary")] == results(job)
 
 
-def test_sort_params_and_initialisers(cluster):
+def test_sort_params_and_init_functions_work_together(cluster):
     def start(_, params):
         params["seen"] = 100
 

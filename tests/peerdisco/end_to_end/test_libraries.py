@@ -102,7 +102,7 @@ def test_a_program_is_warned_of_another_version_once(site):
     assert ("  library  client  nodes", "  py-beta  2.0     1.0 on ") == (columns, row[:26])
 
 
-def test_what_an_own_module_imports_is_sent_also_if_a_function_imports_it_first(site):
+def test_imports_of_a_lazily_imported_user_module_are_sent_too(site):
     out, _ = site.run("""
         import pathlib, sys, tempfile
         import peerdisco

@@ -74,7 +74,7 @@ def calls_of(job):
 
 
 @pytest.mark.parametrize("is_async", [True, False])
-def test_the_whole_job_has_as_many_calls_in_flight_as_it_may(cluster, server, is_async):
+def test_the_concurrency_limit_applies_to_the_whole_job(cluster, server, is_async):
     ask = per_process(Asker, server.url, 0.4) if is_async else partial(fetch, server.url, 0.4)
     results = pd.map(ask, texts(100), concurrency=25, peer=cluster)
     assert upper(texts(100)) == list(results)
@@ -166,7 +166,7 @@ def test_an_async_def_that_blocks_has_its_results_stored_meanwhile(cluster, name
     assert pd.map(count_stored, range(15), peer=cluster, **options)[14]
 
 
-def test_a_refusal_pauses_the_job_and_is_retried(cluster, server):
+def test_a_429_pauses_the_job_and_is_retried(cluster, server):
     server.refuse = lambda _: (429, {"Retry-After": "2"}) if len(server.calls) == 3 else None
     results = pd.map(per_process(Asker, server.url), texts(12), rate="10/s", peer=cluster)
     assert upper(texts(12)) == list(results)
@@ -189,7 +189,7 @@ def test_a_map_ends_at_its_cap_and_goes_on_with_a_higher_one(cluster, server):
     assert Counter(texts(100)) == server.asked
 
 
-def test_nothing_is_asked_twice(cluster, server, name, peerdisco, three):
+def test_results_are_memoized(cluster, server, name, peerdisco, three):
     ask = per_process(Asker, server.url, 0.05)
     remembering = partial(pd.map, remember=name, peer=cluster, return_exceptions=True)
     server.refuse = lambda text: (404, {}) if text == "t7" else None
@@ -292,7 +292,7 @@ class TestDatasets:
         (tmp_path / "a.csv").write_text("n,text\n" + "".join(f"{n},t{n}\n" for n in range(60)))
         return pd.read(tmp_path / "a.csv", peer=cluster)
 
-    def test_all_steps_keep_the_order_and_a_later_fix_costs_nothing(self, rows, server, name):
+    def test_steps_keep_order_and_a_later_fix_repeats_no_call(self, rows, server, name):
         ask = per_process(Asker, server.url, 0.01)
 
         async def is_even(row):
@@ -322,7 +322,7 @@ class TestDatasets:
         assert 58 == len(list(checked))
         assert [12, 22] == [one.line for one in checked.jobs[0].bad_records()]
 
-    def test_take_pays_for_its_rows_and_the_cap_holds(self, rows, server):
+    def test_take_limits_calls_and_max_calls_holds(self, rows, server):
         ask = partial(fetch, server.url, 0)
         answers = rows.map(lambda row: ask(row["text"]), max_calls=20, concurrency=10)
         assert upper(texts(3)) == answers.take(3)
@@ -363,7 +363,7 @@ class TestDatasets:
             pd.Job(job, cluster).kill()
         assert calls.left_s * calls.rate == pytest.approx(60 - calls.made, rel=0.5)
 
-    def test_a_limit_pays_for_its_rows_unless_all_are_needed(self, cluster, server):
+    def test_limit_skips_calls_unless_all_rows_are_needed(self, cluster, server):
         ask = partial(fetch, server.url, 0)
         items = pd.from_items([{"text": one} for one in texts(30)], tasks=3, peer=cluster)
         answers = items.map(lambda row: {"said": ask(row["text"])}, concurrency=10).select("said")
@@ -396,7 +396,7 @@ class TestDatasets:
         assert (begun_meanwhile < 15, len(others)) == (True, 59)
 
     @pytest.mark.slow
-    def test_a_csv_whose_types_widen_late_is_paid_once(self, cluster, tmp_path):
+    def test_late_csv_type_widening_repeats_no_call(self, cluster, tmp_path):
         pytest.importorskip("duckdb")
         lines = "".join(f"{n},{'x' * 50}\n" for n in range(40_000))
         (tmp_path / "late.csv").write_text(f"n,text\n{lines}0.5,x\n")

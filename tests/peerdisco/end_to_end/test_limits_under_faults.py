@@ -59,7 +59,7 @@ def cut_off(node, others):
 
 @pytest.mark.timeout(300)
 @pytest.mark.needs_extra("ip", "nft")
-def test_the_rate_the_cap_and_the_bill_hold(tmp_path, until):
+def test_rate_and_call_limits_hold_under_faults(tmp_path, until):
     if why := find_abilities().no_network:
         pytest.skip(f"this machine makes no network namespaces: {why}")
     with open_cluster(Abilities("", "no power is cut")) as nodes:
@@ -117,7 +117,7 @@ def play(nodes, tmp_path, until):
         return logged(), faults
 
 
-def test_a_job_without_a_rate_finds_that_of_the_server(tmp_path, cluster):
+def test_a_job_without_a_rate_adapts_to_the_servers_rate_limit(tmp_path, cluster):
     texts = [f"t{number}" for number in range(400)]
     with provider() as server, nginx(tmp_path / "nginx", server.url, RATE) as (url, logged):
         results = peerdisco.map(partial(fetch, url), texts, concurrency=100, peer=cluster)

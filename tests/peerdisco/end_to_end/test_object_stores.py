@@ -138,7 +138,7 @@ def test_no_bucket_is_made(place, use, cluster):
     assert [BUCKET] == place.admin.ls("")
 
 
-def test_a_wrong_key_gets_the_stores_own_words(place, use, cluster):
+def test_a_wrong_access_key_reports_the_stores_error_message(place, use, cluster):
     use("nobody")
     DDFS(cluster).put(tag := uuid.uuid4().hex, ["raw://a"])
     for attempt in (
@@ -210,7 +210,9 @@ def test_a_prune_aborts_the_upload_of_a_backup_that_was_killed(place, cluster):
     assert [1, 0] == seen
 
 
-def test_a_killed_job_leaves_no_upload_and_a_purge_nothing(place, nodes, connect_to, until):
+def test_kill_aborts_multipart_uploads_and_purge_empties_the_folder(
+    place, nodes, connect_to, until
+):
     def large(line, _):
         import time
 

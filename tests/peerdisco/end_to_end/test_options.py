@@ -35,7 +35,7 @@ def run(cluster, *inputs, **options):
     return Job("options", cluster).run(input=[f"raw://{line}" for line in inputs], **options)
 
 
-def test_what_may_pass_is_tried_again(cluster, tmp_path):
+def test_transient_failures_are_retried(cluster, tmp_path):
     params = Params(folder=str(tmp_path))
     inputs = ("server", "device", "own")
     job = run(cluster, *inputs, map=flaky, params=params, retry_on=[Throttled])
@@ -78,7 +78,7 @@ def numbers(line, params):
     yield int(line), 1
 
 
-def test_a_job_may_do_without_a_share_of_its_inputs(cluster):
+def test_max_failed_inputs_skips_a_fraction_of_the_inputs(cluster):
     job = run(cluster, "1", "two", "3", "4", map=numbers, max_failed_inputs=0.25)
     assert [(1, 1), (3, 1), (4, 1)] == sorted(result_iterator(job.wait(timeout=WAIT_S)))
     told = [text for _, (_, _, text) in job.events() if "the results lack the input" in text]

@@ -77,7 +77,7 @@ def test_maps_and_executors_get_their_own_versions(cluster):
         assert "1.0" == old.result()
 
 
-def test_what_cannot_be_met_is_refused_before_anything_is_uploaded(cluster, uploads):
+def test_unsatisfiable_packages_are_refused_before_any_upload(cluster, uploads):
     refused = pytest.raises(BadJob, match=r"(?s)cannot resolve.*tiny>9")
     with refused:
         Job(peer=cluster).run(input=[__file__], map=answer, packages=["tiny>9"])
@@ -146,7 +146,7 @@ def test_the_folder_of_a_project_does_not_hide_its_package(cluster, beside):
 
 
 @pytest.mark.slow
-def test_a_named_wheel_counts_and_not_the_working_copy(cluster, beside, monkeypatch, capsys):
+def test_an_explicit_wheel_wins_over_an_editable_install(cluster, beside, monkeypatch, capsys):
     project = write_project(beside / "project", "mylib", "value = 'edited'")
     install = ("pip", "install", "-q", "--python", sys.executable, "-e", project, "--target")
     subprocess.run([uv.find_uv(), *install, beside / "site-packages"], check=True)
@@ -167,7 +167,7 @@ def test_an_own_module_with_the_name_of_a_package_gives_a_warning(cluster, besid
 
 
 @pytest.mark.slow
-def test_a_terminal_shows_what_takes_long(cluster, tmp_path, monkeypatch, capsys):
+def test_a_terminal_shows_resolving_and_building_progress(cluster, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("peerdisco.client.jobs.progress.is_interactive", lambda: True)
     monkeypatch.setattr("peerdisco.client.job.PAUSE_S", 0.0)
     project = write_project(tmp_path, "app", "answer = 3")
@@ -185,7 +185,7 @@ def test_a_file_whose_import_fails_here_gets_advice(node, tmp_path, peerdisco):
 
 
 @pytest.mark.slow
-def test_with_same_an_executor_follows_what_its_calls_import(
+def test_packages_same_covers_imports_of_later_executor_calls(
     cluster, wheels, tmp_path, monkeypatch
 ):
     for name in ("tiny-1.0", "other-1.0"):
@@ -238,7 +238,7 @@ def test_a_private_index_serves_nodes_that_never_learn_its_password(
     assert not [one for one in seen if PASSWORD.encode() in one or USER.encode() in one]
 
 
-def test_what_only_workers_need_takes_no_index(cluster, tmp_path, monkeypatch):
+def test_worker_dependencies_need_no_package_index(cluster, tmp_path, monkeypatch):
     """The client knows no index, and the lock has only the wheel."""
     (settings := tmp_path / "uv.toml").write_text("no-index = true")
     monkeypatch.setenv("UV_CONFIG_FILE", str(settings))
@@ -246,7 +246,7 @@ def test_what_only_workers_need_takes_no_index(cluster, tmp_path, monkeypatch):
     assert ["7.0"] == list(peerdisco.map(version, [0], peer=cluster, packages=[str(wheel)]))
 
 
-def test_a_node_needs_no_index_for_what_the_client_has_locked_for_workers(
+def test_locked_worker_dependencies_need_no_index_unless_the_job_requests_them(
     cluster, wheels, tmp_path, monkeypatch
 ):
     """Only the client's index has that version. A job that asks for it must not get another."""

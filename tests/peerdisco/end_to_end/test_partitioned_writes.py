@@ -49,7 +49,7 @@ def test_a_tag_is_partitioned_added_to_and_read_by_others(cluster, three, peerdi
 
 
 @pytest.mark.parametrize("kind", ["tag", "folder"])
-def test_appends_at_once_all_last_also_from_the_cache(cluster, tmp_path, kind):
+def test_concurrent_and_cached_appends_are_all_kept(cluster, tmp_path, kind):
     target = "tag://parted:racing" if kind == "tag" else tmp_path.as_uri()
     rows = days(cluster, (0, 1), (1, 2))
     with ThreadPoolExecutor() as pool:

@@ -109,7 +109,7 @@ class Counting(Logged):
         yield self.calls, this_host()
 
 
-def test_one_process_takes_any_number_of_tasks_and_none_of_another_job(one, log):
+def test_a_process_is_reused_within_a_job_but_not_across_jobs(one, log):
     function = per_process(Counting, log)
     inputs = [f"raw://{number}" for number in range(10)]
     jobs = [Job("same", one).run(input=inputs, map=function) for _ in range(2)]
@@ -156,7 +156,9 @@ class Adding(Yielding):
 
 
 @pytest.mark.parametrize(("runner", "reduce"), [(None, Adding), ("inline", Yielding)])
-def test_it_stands_for_each_function_of_a_classic_job(cluster, tmp_path, log, runner, reduce):
+def test_per_process_works_for_every_function_of_a_classic_job(
+    cluster, tmp_path, log, runner, reduce
+):
     for number in range(10):
         (tmp_path / f"{number}.txt").write_text(" ".join(WORDS[number::10]))
     kinds = {"map_reader": Reader, "map": Mapper, "combiner": Combiner, "partition": Partition}
@@ -224,7 +226,7 @@ def test_processes_end_with_their_stage_also_on_nodes_without_a_later_task(
     assert 1 <= len(loads(log)) <= SLOTS
 
 
-def test_a_function_may_call_it_also_from_threads(cluster, log, runner):
+def test_a_per_process_object_can_be_called_from_threads(cluster, log, runner):
     from concurrent.futures import ThreadPoolExecutor
 
     class Upper(Logged):
@@ -337,7 +339,7 @@ def test_a_job_that_looks_up_subclasses_keeps_its_processes_too(cluster, log):
     assert len(loads(log)) <= SLOTS
 
 
-def test_it_stands_for_the_functions_of_a_total_order(cluster, log, runner):
+def test_per_process_works_with_total_sort(cluster, log, runner):
     job = Job("sorted", cluster).run(
         input=INPUTS,
         map=per_process(Mapper, log),
@@ -393,7 +395,7 @@ def test_the_calls_of_an_executor_share_objects_across_a_pause(one, log, until):
     until(lambda: not any(map(is_alive, loads(log))), "the process ends with the executor")
 
 
-def test_the_exception_of_a_constructor_fails_a_map_but_only_its_calls_of_an_executor(cluster, log):
+def test_a_constructor_error_fails_a_whole_map_but_only_single_executor_calls(cluster, log):
     function = per_process(Broken, log)
     with pytest.raises(LookupError, match="no such model"):
         list(peerdisco.map(function, range(100), peer=cluster, return_exceptions=True))
@@ -419,7 +421,7 @@ def test_a_gpu_is_free_before_the_next_job_gets_it(one, log):
     assert 3 == len(loads(log))
 
 
-def test_a_bare_class_is_called_for_each_entry(cluster):
+def test_a_class_without_per_process_is_instantiated_for_each_entry(cluster):
     class Pairs(list):
         def __init__(self, word, params):
             super().__init__([(word, 1)])

@@ -41,7 +41,7 @@ def words(line, params):
         yield word, 1
 
 
-def test_the_example_of_the_documentation(three, tmp_path):
+def test_the_pipeline_example_in_the_docs_works(three, tmp_path):
     source = re.findall(
         r"```python\n(.*?)```", (ROOT / "docs/pipelines.md").read_text(), re.DOTALL
     )[0]
@@ -160,7 +160,7 @@ def test_temporary_results_that_vanish_from_a_disk_are_made_again(three, cluster
     job.purge()
 
 
-def test_side_results_and_facts_about_the_task(cluster, text, three):
+def test_tasks_can_store_side_results_and_read_task_information(cluster, text, three):
     def note(line, params):
         params.lines = getattr(params, "lines", 0) + 1
         put("lines", b"%d" % params.lines)
@@ -228,7 +228,7 @@ def test_required_files_are_in_the_working_directory(cluster, tmp_path):
     assert {"content": 7} == results(job)
 
 
-def test_what_has_no_effect_is_told(cluster, text):
+def test_options_without_effect_cause_warnings(cluster, text):
     job = Job("idle", cluster).run(input=[text], map=words, sort=True, params=Params())
     job.wait(timeout=WAIT_S)
     assert "WARNING: sort has no effect: the job has no reduce function" in events(job)

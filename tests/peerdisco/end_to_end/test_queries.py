@@ -116,7 +116,9 @@ def nodes(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("way", "victim"), [("plain", "coordinator"), ("cache", "small side"), ("resume", "small side")]
 )
-def test_a_node_that_dies_at_a_decision_loses_and_doubles_nothing(nodes, tmp_path, victim, way):
+def test_a_node_death_during_the_broadcast_decision_loses_and_duplicates_no_rows(
+    nodes, tmp_path, victim, way
+):
     """Whether the small side runs again depends on who has fetched it; the simulator forces it."""
     peers = ",".join(node.http for node in nodes.values())
     options = {"backups": False, "retries": 0 if way == "resume" else None, "cache": way == "cache"}
@@ -159,7 +161,7 @@ def test_a_query_finishes_without_its_program(cluster, three, tmp_path):
 
 
 @pytest.mark.quick
-def test_processes_go_on_to_other_stages_only_until_they_have_called_a_function(cluster):
+def test_a_process_that_ran_a_user_function_is_not_reused_by_later_stages(cluster):
     def with_process(table):
         return table.append_column(f"p{table.num_columns}", [[os.getpid()] * len(table)])
 
@@ -184,7 +186,7 @@ def not_seven(row):
 
 
 @pytest.mark.quick
-def test_few_failed_inputs_must_not_be_all_of_a_small_side(cluster, facts):
+def test_max_failed_inputs_applies_separately_to_the_small_side_of_a_join(cluster, facts):
     blocked = table(cluster, 1, k=[7]).filter(not_seven)
     for large in (facts, facts.distinct("k")):
         with pytest.raises(ValueError, match="seven") as failed:
@@ -195,7 +197,7 @@ def test_few_failed_inputs_must_not_be_all_of_a_small_side(cluster, facts):
 
 
 @pytest.mark.parametrize("where", [{}, {"runner": "inline"}])
-def test_a_share_of_bad_records_is_of_all_sources_and_of_a_small_side(cluster, where):
+def test_a_bad_record_fraction_applies_to_all_sources_and_to_a_small_join_side(cluster, where):
     many, few = table(cluster, k=range(100, 198)), table(cluster, 1, k=[7, 8]).filter(not_seven)
     for rows in (many.distinct().union(few), few.distinct().union(many)):
         assert 99 == rows.count(max_bad_records=0.01, **where)
@@ -206,7 +208,7 @@ def test_a_share_of_bad_records_is_of_all_sources_and_of_a_small_side(cluster, w
 
 
 @pytest.mark.parametrize("where", [{}, {"runner": "inline"}])
-def test_a_share_after_a_shuffle_counts_all_branches_of_a_union(cluster, where):
+def test_a_bad_record_fraction_after_a_shuffle_counts_all_union_branches(cluster, where):
     many = table(cluster, k=range(100, 198))
     few = table(cluster, 1, k=[7, 8]).distinct().filter(not_seven)
     deep_few = few.group_by().agg(k="max(k)")
@@ -217,9 +219,7 @@ def test_a_share_after_a_shuffle_counts_all_branches_of_a_union(cluster, where):
         deep_few.union(many).count(max_bad_records=0.009, **where)
 
 
-def test_a_side_with_large_files_fails_among_all_inputs_however_little_is_read(
-    cluster, facts, tmp_path
-):
+def test_a_join_side_with_large_files_has_no_separate_failed_input_limit(cluster, facts, tmp_path):
     for key, size in ((7, 17 << 20), (8, 0)):
         side = pa.table({"k": [key], "unread": [os.urandom(size)]})
         parquet.write_table(side, tmp_path / f"side-{key}.parquet")
@@ -263,7 +263,7 @@ def test_ties_and_limits_keep_the_order_of_the_input_through_a_wide_shuffle(clus
     assert [(n,) for n in range(99_990, 100_010)] == list(rows.limit(20, 99_990).collect().rows())
 
 
-def test_files_of_one_name_in_a_tag_get_draws_of_their_own(cluster, tmp_path):
+def test_files_with_the_same_name_in_a_tag_are_sampled_independently(cluster, tmp_path):
     for day in "ab":
         (path := tmp_path / "export.csv").write_text(
             "day,n\n" + "".join(f"{day},{n}\n" for n in KEYS)

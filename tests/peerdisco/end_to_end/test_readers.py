@@ -22,7 +22,7 @@ def frame(three, monkeypatch):
     return frame
 
 
-def test_pandas_and_pyarrow(frame):
+def test_pandas_and_pyarrow_read_from_ddfs(frame):
     pandas, parquet = pytest.importorskip("pandas"), pytest.importorskip("pyarrow.parquet")
     assert pandas.read_csv(CSV).equals(frame)
     assert pandas.read_parquet(PARQUET, columns=["n"])["n"].sum() == SUM
@@ -30,13 +30,13 @@ def test_pandas_and_pyarrow(frame):
     assert parquet.read_table(PARQUET.removeprefix("ddfs://"), filesystem=files).num_rows == ROWS
 
 
-def test_dask(frame):
+def test_dask_reads_from_ddfs(frame):
     dataframe = pytest.importorskip("dask.dataframe")
     for read in (dataframe.read_csv(CSV), dataframe.read_parquet(PARQUET)):
         assert read["n"].sum().compute(scheduler="synchronous") == SUM
 
 
-def test_duckdb(frame):
+def test_duckdb_reads_and_writes_ddfs(frame):
     con = pytest.importorskip("duckdb").connect()
     con.register_filesystem(fsspec.filesystem("ddfs"))
     assert con.execute(f"select sum(n) from read_parquet('{PARQUET}')").fetchone() == (SUM,)

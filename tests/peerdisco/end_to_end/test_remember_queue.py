@@ -42,7 +42,7 @@ def test_the_newer_job_waits_without_a_slot(cluster, tmp_path, until, request, e
     assert 3 == len(list(tmp_path.glob("call-*")))
 
 
-def test_queries_with_two_names_in_either_order(cluster, tmp_path):
+def test_queries_using_two_remember_names_in_opposite_order_do_not_deadlock(cluster, tmp_path):
 
     def query(names):
         rows = pd.from_items(["a"], peer=cluster)

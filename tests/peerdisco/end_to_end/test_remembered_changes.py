@@ -39,7 +39,7 @@ def test_changed_files_are_named(options, tmp_path, capsys):
             assert (text == "new") == (f"{path} has changed" in shown)
 
 
-def test_nothing_is_paid_silently_after_an_upgrade(options, cluster):
+def test_a_library_upgrade_blocks_new_calls(options, cluster):
     np = pytest.importorskip("numpy")
     name = options["remember"]
     list(pd.map(int, np.arange(1), **options))

@@ -86,7 +86,7 @@ def test_a_purge_removes_the_parts_in_a_folder_once_no_job_can_resume_them(clust
 
 @pytest.mark.quick
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
-def test_a_full_folder_is_cleared_of_failed_jobs_but_the_resumed_ones(cluster, tmp_path):
+def test_a_full_disk_clears_parts_of_failed_jobs_except_resumed_ones(cluster, tmp_path):
     pytest.importorskip("fsspec")
     options = {"output": tmp_path.as_uri(), "output_format": "csv"}
     failed(cluster, **options)
@@ -133,7 +133,7 @@ def test_the_parts_in_a_folder_are_not_cached(cluster, tmp_path):
     ("line", "same", "shifted"),
     [("cat", 2, 0), ("echo $PEERDISCO_JOB", 0, 0)],
 )
-def test_a_program_is_cached_for_what_it_is_told(cluster, line, same, shifted):
+def test_a_command_is_cached_by_the_task_variables_that_it_uses(cluster, line, same, shifted):
     def run(inputs):
         return reused(Job("told", peer=cluster).run(input=inputs, map=Command(line), cache=True))
 

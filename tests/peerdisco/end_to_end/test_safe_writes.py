@@ -75,7 +75,7 @@ def test_an_append_survives_a_compaction_that_commits_first(table):
     assert [(1, 1, 10), (2, 2, 20), (3, 1, 30)] == table.rows()
 
 
-def test_persist_remembers_what_it_has_listed(table):
+def test_a_persisted_dataset_keeps_its_read_set_for_conflict_detection(table):
     kept = table.read().filter("id = 2").persist().persist()
     table.append((3, 1, 30))
     with pytest.raises(WriteConflict, match="only some of the query's reads"):

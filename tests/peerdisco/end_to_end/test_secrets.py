@@ -29,7 +29,7 @@ def leak(*_):
     raise ValueError(f"refused: {key}", {"sent": key})
 
 
-def test_every_kind_of_job_receives_them_and_no_other_job_does(cluster, peerdisco, three):
+def test_env_and_secrets_reach_every_kind_of_job_and_no_other_job(cluster, peerdisco, three):
     peerdisco("secret", "set", "ada-key", stdin="\ufeff12345\n\r\n", peer=three[1].http)
     expected = [("small", 6)]
     assert expected == list(

@@ -89,7 +89,7 @@ def test_a_command_that_takes_too_long_fails_alone_and_none_is_repeated(run, tmp
 
 @pytest.mark.quick
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere commands share their task's group")
-def test_a_command_is_stopped_with_its_programs_and_signals_only_these(run):
+def test_stopping_a_command_kills_its_children_and_kill_0_stays_in_its_group(run):
     stopped = "sleep 600 & echo $! > pid; yes"
     waiting = 'while ps -o stat= -p $(cat pid) | grep -qv Z; do sleep 0.1; done; echo "gone"'
     options = ["-k", "-j", "1", "--max-output", "1K", "--timeout", "20", "--json"]
@@ -219,7 +219,7 @@ def test_a_map_of_python_is_not_taken_for_commands_whatever_its_results(run, thr
         assert "did not run shell commands" in done.stderr
 
 
-def test_the_summary_resumes_what_has_failed_and_a_success_is_purged(run, three):
+def test_the_summary_prints_a_resume_command_and_successful_maps_are_purged(run, three):
     failed = run("-k", "-n", "mended", "echo old {}; test {} != b", ":::", "a", "b", "c")
     words = shlex.split(failed.stderr.splitlines()[-1].partition("succeeded: ")[2])
     name = words[3]

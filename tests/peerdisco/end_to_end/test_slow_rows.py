@@ -20,7 +20,7 @@ def numbers(cluster, tmp_path):
 
 
 @pytest.mark.parametrize("limits", [{}, {"remember": "slow-rows"}], ids=["plain", "remember"])
-def test_slow_calls_move_with_the_conditions_of_their_job(numbers, tmp_path, limits):
+def test_spread_calls_keep_the_env_counters_and_bad_records_of_their_job(numbers, tmp_path, limits):
     log = tmp_path / "calls"
 
     def slow(row):
@@ -43,7 +43,7 @@ def test_slow_calls_move_with_the_conditions_of_their_job(numbers, tmp_path, lim
     assert not [other for other in job.cluster.jobs().jobs if "-calls@" in other.name]
 
 
-def test_an_async_function_that_blocks_moves_too(numbers):
+def test_calls_of_a_blocking_async_function_are_spread_too(numbers):
     async def block(row):
         time.sleep(0.06)  # noqa: ASYNC251 - that is the point
         return {"n": row["n"], "process": os.getpid()}

@@ -133,7 +133,7 @@ def picky(interface, state, label, records):
     trace(interface, state, label, records)
 
 
-def test_failed_inputs_are_a_share_of_all_inputs(cluster):
+def test_max_failed_inputs_is_a_fraction_of_the_inputs_of_all_stages(cluster):
     def run(share):
         pipeline = [("split", stage("one", trace)), ("group_label", stage("two", picky, "b"))]
         inputs = {"a": raw(1, 2, 3), "b": raw("bad")}
@@ -147,7 +147,7 @@ def test_failed_inputs_are_a_share_of_all_inputs(cluster):
 
 
 @pytest.mark.quick
-def test_only_the_stage_with_findings_runs_again(run):
+def test_only_a_stage_that_reports_schema_updates_runs_again(run):
     def widen(interface, state, label, records):
         increment_counter(Task.stage)
         name, known = Task.unasked.input_name(), findings(Task.stage)
@@ -211,7 +211,7 @@ def joining(*small, late=probe_late):
     }
 
 
-def test_a_total_within_its_limit_lets_the_earlier_stage_read_with_all_contributions(run):
+def test_a_small_side_within_the_size_limit_is_broadcast_to_the_earlier_stage(run):
     job = run(**joining("b", "a", "b"))
     assert [(word, ("early", "bab", 3000)) for word in "xy"] == list(job.result())
     [(text,), *others] = [one.decided for one in job.status().stages]
@@ -219,13 +219,13 @@ def test_a_total_within_its_limit_lets_the_earlier_stage_read_with_all_contribut
     assert "{size}" not in text
 
 
-def test_a_total_beyond_its_limit_lets_the_later_stage_read(run):
+def test_a_side_beyond_the_size_limit_moves_the_scan_to_the_later_stage(run):
     job = run(**joining(*"abcd"))
     assert [(word, ("late", None, 4000)) for word in "xy"] == list(job.result())
     assert ([4, 1, 2], ()) == (done(job), job.status().stages[0].decided)
 
 
-def test_contributions_may_fill_the_side_results_of_each_task(cluster):
+def test_each_task_can_contribute_up_to_its_side_result_limit(cluster):
     def fill(interface, state, label, records):
         contribute("full", room(), Task.inputs[0][-1].encode() * room())
         assert 0 == room()
@@ -238,7 +238,7 @@ def test_contributions_may_fill_the_side_results_of_each_task(cluster):
     assert [([(b"1", 32 << 20), (b"2", 32 << 20)], 0)] == list(job.result())
 
 
-def test_equal_contributions_all_count_in_the_cache(cluster):
+def test_duplicate_contributions_all_affect_the_cache_key(cluster):
     def run(*small):
         job = Job("cached-scans", cluster).run(**joining(*small), cache=True)
         return {seen for _, seen in job.result()}, job.status().stages[1].reused
@@ -260,7 +260,7 @@ def test_the_key_of_a_scan_task_ignores_the_outputs_of_the_stage_before(cluster)
 
 
 @pytest.mark.quick
-def test_a_reader_is_in_the_recipe_of_the_stage_that_uses_it(cluster):
+def test_a_reader_affects_only_the_cache_key_of_the_stage_that_uses_it(cluster):
     def run(reader):
         first = Stage("one", process=trace, input_chain={"b": [reader], "a": None})
         pipeline = [("split", first), ("split", stage("two", trace, "b"))]

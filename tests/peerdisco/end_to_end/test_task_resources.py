@@ -217,7 +217,7 @@ def test_an_executor_is_told_that_the_fitting_node_is_paused(node, until, capsys
         assert 1 == future.result()
 
 
-def test_the_embedded_node_is_told_by_variables():
+def test_the_embedded_node_reads_gpus_and_labels_from_the_environment():
     program = f"""
 import os, peerdisco
 def look(line, params):

@@ -326,7 +326,7 @@ def test_each_file_of_a_label_is_listed_and_read_once(cluster, tmp_path):
     job.purge()
 
 
-def test_a_concurrent_stage_is_not_handed_out_before_it_has_had_all_inputs(cluster, until):
+def test_results_of_a_concurrent_stage_are_unavailable_until_all_inputs_are_done(cluster, until):
     def first(interface, state, label, lines):
         while "3" in list(lines):
             time.sleep(WAIT_S)

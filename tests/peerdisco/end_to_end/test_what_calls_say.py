@@ -79,7 +79,7 @@ def test_a_terminal_gets_lines_while_a_call_runs_and_before_its_result(
 
 
 @pytest.mark.quick
-def test_lines_have_a_limit_and_omitted_ones_are_told(cluster, monkeypatch):
+def test_echoed_lines_are_limited_and_omissions_are_reported(cluster, monkeypatch):
     monkeypatch.setattr(sys, "stderr", terminal := Terminal())
     monkeypatch.setattr(echo, "LINES_MAX", 5)
     results = package.map(print, ["line\n" * 90] * 3, peer=cluster, show=False)
@@ -95,7 +95,7 @@ def test_lines_have_a_limit_and_omitted_ones_are_told(cluster, monkeypatch):
 
 
 @pytest.mark.quick
-def test_calls_that_warn_of_ever_new_things_leave_room_for_other_warnings(cluster, capsys):
+def test_distinct_warnings_from_calls_are_capped(cluster, capsys):
     def warn(number):
         for one in range(25):
             warnings.warn(f"novelty {number}.{one}", stacklevel=1)

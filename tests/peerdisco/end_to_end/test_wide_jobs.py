@@ -64,7 +64,7 @@ def test_little_data_gets_one_reduce_that_sees_each_key_whole(cluster, runner):
     assert job.status().stages[1].done == (2 if runner else 1)
 
 
-def test_equal_pairs_count_although_they_take_no_space(cluster):
+def test_auto_partitions_count_repeated_records_despite_run_length_encoding(cluster):
     def repeat(text, params):
         from itertools import chain, repeat
 

@@ -174,7 +174,7 @@ def test_a_folder_has_each_part_once_although_attempts_died(cluster, tmp_path):
     assert ["key,value\n"] == [one.read_text() for one in folder.glob("part-*")]
 
 
-def test_a_kill_leaves_no_parts_in_a_folder_or_all(cluster, tmp_path):
+def test_a_killed_job_leaves_either_no_parts_or_all_parts_in_a_folder(cluster, tmp_path):
     """The first job is killed in a map, the second between two moves of its commit."""
     pytest.importorskip("fsspec")
     folder = tmp_path / "out"

@@ -44,7 +44,7 @@ def big_machine(monkeypatch):
         "not understood",
     ],
 )  # fmt: skip
-def test_cores_are_those_of_the_quota(tmp_path, groups, files, cores):
+def test_allowed_cores_follow_the_cgroup_quota(tmp_path, groups, files, cores):
     assert cores == allowed_cores(machine(tmp_path, groups, files))
 
 

@@ -60,7 +60,9 @@ CASES = {
 
 
 @pytest.mark.parametrize(("groups", "files", "levels"), CASES.values(), ids=CASES)
-def test_each_limit_has_a_level_in_which_the_page_cache_is_free(tmp_path, groups, files, levels):
+def test_each_cgroup_limit_is_reported_with_page_cache_counted_as_free(
+    tmp_path, groups, files, levels
+):
     (machine(tmp_path, groups, files) / "proc/meminfo").write_text(MEMINFO)
     assert [MemoryLevel(*one) for one in ((8192, 5120, 2048), *levels)] == memory_levels(tmp_path)
 
@@ -72,7 +74,7 @@ def test_without_swappiness_only_the_machine_has_swap(tmp_path):
     assert [2048, 0] == [one.swap_bytes for one in memory_levels(tmp_path)]
 
 
-def test_the_cache_of_zfs_is_free_and_another_system_has_no_levels(tmp_path):
+def test_zfs_cache_counts_as_free_and_systems_without_meminfo_report_nothing(tmp_path):
     assert [] == memory_levels(tmp_path)
     (tmp_path / "proc/spl/kstat/zfs").mkdir(parents=True)
     (tmp_path / "proc/spl/kstat/zfs/arcstats").write_text("name type data\nc_min 4 80\nsize 4 960")

@@ -229,7 +229,7 @@ async def test_a_copy_goes_on_after_its_mover_although_the_first_response_was_dr
 
 
 @pytest.mark.quick
-async def test_a_mover_merges_what_its_daemon_would(start):
+async def test_a_mover_merges_outputs_exactly_as_the_daemon_does(start):
     node, members, indexes, draws = await start(), [], [], random.Random(1)
     for task in range(9):
         labels = sorted([*draws.sample(range(-5, 300), 100), 1 << 100])
@@ -290,7 +290,7 @@ async def test_a_mover_that_dies_or_hangs_ends_its_transfer_and_is_replaced(
     assert FILES[BLOB][: 3 * MIB] == await here.copy(there, CHUNKS)
 
 
-async def test_an_order_that_hangs_in_its_disk_ends(start):
+async def test_a_transfer_stuck_on_disk_io_times_out(start):
     node = await start(timeout_s=1.0)
     os.mkfifo(node.root / "stuck")
     assert await node.copy(node, [("stuck", 0, 1)]) == b""
@@ -317,7 +317,7 @@ async def test_movers_start_with_the_load_and_end_when_it_is_cancelled(start, mo
     await until(lambda: not any(map(psutil.pid_exists, pids)))
 
 
-async def test_a_mover_counts_as_its_node_and_ends_with_it(start):
+async def test_mover_cpu_time_is_counted_apart_from_tasks_and_movers_end_with_the_node(start):
     node, tree = await start(), ProcessTree()
     tasks_before_s, _ = tree.measure()
     await node.movers.hash(CHUNKS * 100)

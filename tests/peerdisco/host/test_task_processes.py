@@ -152,7 +152,7 @@ async def test_all_processes_end_with_a_node_that_is_killed(tasks):
 
 
 @pytest.mark.quick
-async def test_a_parent_that_cannot_start_says_why(tasks, monkeypatch):
+async def test_a_parent_process_that_cannot_start_reports_the_cause(tasks, monkeypatch):
     monkeypatch.setattr(
         "peerdisco.host.processes.task_processes.WORKER", "peerdisco.no_such_module"
     )

@@ -110,7 +110,7 @@ def test_each_item_gets_its_own_copy_of_any_array():
 
 
 @pytest.mark.parametrize("size", [20_000, 300_000, 2 << 20])
-def test_an_array_within_a_shared_value_is_the_one_beside_it(size):
+def test_an_array_inside_a_shared_value_keeps_its_identity_with_another_argument(size):
     array = bytearray(size)
     every = [array, *range(11_000)]
     assert results(lambda pair: pair[0][0] is pair[1], [(every, array)] * 4) == [True] * 4
@@ -155,7 +155,7 @@ def test_items_may_share_a_deep_structure():
     assert results(lambda link: link, [chain] * 3) == [chain] * 3
 
 
-def test_a_process_does_not_keep_a_large_value_for_each_function_that_has_it():
+def test_a_process_keeps_few_copies_of_a_large_value_shared_by_many_functions():
     table = deque([bytes(300_000), *range(11_000)], maxlen=12_345)
 
     def copies():

@@ -89,7 +89,7 @@ def test_a_large_value_is_sent_once_although_a_closure_in_it_comes_first():
     )
 
 
-def test_a_buffer_that_is_filled_anew_does_not_send_the_large_value_in_it_again():
+def test_a_reused_item_does_not_resend_the_large_value_inside_it():
     def items():
         item = {"value": [os.urandom(100) for _ in range(8000)]}
         for item["number"] in range(9):
@@ -108,7 +108,7 @@ def test_values_are_rechecked_only_if_the_iterable_runs_code():
     assert counts == [2, 2, 50]
 
 
-def test_an_executor_sends_a_large_value_once_and_what_it_has_taken_cannot_change():
+def test_an_executor_snapshots_a_large_value_and_sends_each_version_once():
     store, calls = Store(), CallMaker(sharing.Sharer(copies=True), {})
     buffer, made = bytearray(2 << 20), []
     for buffer[0] in (1, 1, 2, 1):
@@ -199,7 +199,7 @@ def prices():
     return PRICES.setdefault("a", RATE), KNOWN["prices"]["a"], cached_price()
 
 
-def test_what_calls_have_cached_goes_when_a_global_that_they_read_changes(call, change):
+def test_caches_filled_by_calls_are_reset_when_a_global_they_read_changes(call, change):
     for rate in (1, 2, 3, 1):
         change("RATE", rate)
         assert rate == call(lambda: RATE)
@@ -235,7 +235,7 @@ def opened():
 WEIGHTS = {least: 5, opened: 7}
 
 
-def test_a_function_among_the_arguments_is_the_one_that_the_globals_have(call):
+def test_a_function_argument_is_identical_to_the_same_function_in_the_globals(call):
     def weight(function):
         return WEIGHTS.get(function), function is least
 
@@ -276,7 +276,7 @@ tagged.tags, remembering.seen = ["a"], []
 STATEFUL = [tagged, collecting, decorated, remembering, model]
 
 
-def test_a_function_with_state_among_the_arguments_is_the_global_of_the_call(call, map_on_node):
+def test_a_stateful_function_argument_is_identical_to_the_calls_global(call, map_on_node):
     def by_name(item):
         return [item[0] is one for one in (tagged, collecting, decorated, remembering, model)]
 
@@ -291,7 +291,7 @@ def test_a_function_with_state_among_the_arguments_is_the_global_of_the_call(cal
         assert expected == [call(function, one) for one in items]
 
 
-def test_a_function_with_state_is_a_copy_unless_the_call_has_it_as_a_global(call):
+def test_a_stateful_function_argument_is_copied_unless_it_is_also_a_global(call):
     def tag(function):
         function.tags.append("b")
         return len(function.tags)
@@ -305,7 +305,7 @@ def test_a_function_with_state_is_a_copy_unless_the_call_has_it_as_a_global(call
 
 
 @pytest.mark.quick
-def test_a_function_with_state_is_as_it_was_yielded(map_on_node, monkeypatch):
+def test_a_stateful_function_item_is_snapshotted_when_yielded(map_on_node, monkeypatch):
     def items():
         for name in "ab":
             monkeypatch.setattr(tagged, "tags", [name])
@@ -315,7 +315,9 @@ def test_a_function_with_state_is_as_it_was_yielded(map_on_node, monkeypatch):
 
 
 @pytest.mark.parametrize("state", [lambda kind: kind, lambda kind: kind()])
-def test_a_function_that_brings_a_new_class_is_its_global(map_on_node, monkeypatch, state):
+def test_a_function_whose_state_has_a_new_class_stays_identical_to_its_global(
+    map_on_node, monkeypatch, state
+):
     monkeypatch.setattr(tagged, "tags", state(type("New", (), {})))
     assert [True] == map_on_node(lambda one: one is tagged, [tagged])
 
@@ -359,7 +361,7 @@ def test_a_name_that_a_call_has_assigned_stays_until_the_program_changes_it(call
 
 
 @pytest.mark.quick
-def test_what_the_program_has_deleted_is_gone(call, monkeypatch):
+def test_deleted_globals_and_class_attributes_are_deleted_in_workers(call, monkeypatch):
     class Options:
         fast = True
 
@@ -403,7 +405,7 @@ def test_an_override_in_an_enum_may_have_the_value_that_it_inherits(call):
     assert "red" == call(str, Color.RED)
 
 
-def test_a_class_keeps_its_own_entry_for_the_dictionary_of_its_objects(call):
+def test_a_class_that_overrides_dunder_dict_keeps_the_override(call):
     class Fixed:
         __dict__ = {"a": 1}
 
@@ -418,7 +420,7 @@ def test_a_class_keeps_its_own_entry_for_the_dictionary_of_its_objects(call):
     assert [*map(vars, objects)] == [call(lambda one: dict(vars(one)), one) for one in objects]
 
 
-def test_what_a_call_sets_on_a_function_among_its_arguments_is_undone(call):
+def test_attributes_set_on_a_function_argument_do_not_persist_across_calls(call):
     def mark(function, *_):
         function.__doc__ = (function.__doc__ or "") + "!"
         vars(function).setdefault("marks", []).append(1)
@@ -437,11 +439,11 @@ def counted(_):
     return counted.calls
 
 
-def test_the_function_keeps_what_calls_set_on_it(call):
+def test_attributes_set_on_the_called_function_persist_across_calls(call):
     assert [1, 2, 3, 4] == [call(one, 0) for one in (counted, partial(counted)) * 2]
 
 
-def test_a_function_that_is_bound_to_that_of_a_map_keeps_what_calls_set_on_it():
+def test_attributes_set_on_a_function_bound_by_partial_persist_across_calls():
     def count(function, _):
         function.calls = getattr(function, "calls", 0) + 1
         return function.calls
@@ -458,16 +460,16 @@ def tally(_):
     return tallied.calls
 
 
-def test_a_global_keeps_what_calls_set_on_it_although_it_is_their_argument(call):
+def test_attributes_set_on_a_global_persist_even_if_it_is_also_an_argument(call):
     assert [1, 2, 3] == [call(tally, tallied) for _ in range(3)]
 
 
 @pytest.mark.parametrize("function", [counted, remembering])
-def test_an_argument_keeps_what_it_sets_on_itself_through_its_global(call, function):
+def test_attributes_a_function_argument_sets_through_its_global_name_persist(call, function):
     assert [1, 2, 3] == [call(lambda one: one(0), function) for _ in range(3)]
 
 
-def test_a_class_after_one_of_its_objects_is_an_argument():
+def test_a_class_passed_after_its_instance_has_its_current_attributes():
     class Options:
         level = 0
 
@@ -494,7 +496,7 @@ def test_the_nodes_of_a_cyclic_graph_are_not_pickled_for_each_item(count):
 
 
 @pytest.mark.quick
-def test_a_link_that_is_not_pickled_does_not_bring_the_graph_along():
+def test_a_reference_excluded_by_getstate_does_not_pull_in_the_object_graph():
     class Child:
         parent = None
 
@@ -528,7 +530,7 @@ class Scaler:
         return self.factor + THRESHOLD, self.mark
 
 
-def test_an_object_is_built_again_when_what_built_it_has_changed(call, change):
+def test_a_per_process_object_is_rebuilt_when_its_arguments_or_globals_change(call, change):
     options = {"factor": 1}
     change("scale", peerdisco.per_process(Scaler, options))
     use = lambda: scale()  # noqa: E731, F821
@@ -557,7 +559,7 @@ def test_modules_of_one_name_have_their_own_globals(call, tmp_path, monkeypatch)
     assert call(lambda *given: [run() for run in given], *runs) == [2, 3]
 
 
-def test_an_item_may_be_a_part_of_what_is_bound_to_the_function():
+def test_an_item_keeps_its_identity_within_an_argument_bound_by_partial():
     def place(rows, row):
         return [one is row for one in rows].index(True), row[0]
 
@@ -586,7 +588,7 @@ def returning(value):
 
 @pytest.mark.parametrize("wrap", [list, lambda items: (one for one in items)])
 @pytest.mark.parametrize("size", [3, 20_000])
-def test_a_closure_among_the_items_has_the_parts_of_what_is_bound(wrap, size):
+def test_closure_items_keep_references_into_the_bound_object(wrap, size):
     graph = Graph(size)
     _, one, other = graph.nodes[:3]
     items = [(one, returning(one)), (returning(other),), (returning(one), graph.nodes, other)]
@@ -596,7 +598,7 @@ def test_a_closure_among_the_items_has_the_parts_of_what_is_bound(wrap, size):
     assert [*map(graph.visit, items)] == results(graph.visit, wrap(items))
 
 
-def test_a_closure_over_a_part_of_what_is_bound_is_as_it_was_yielded():
+def test_a_closure_over_part_of_a_bound_argument_is_snapshotted_when_yielded():
     def items():
         for rows[0][0] in (1, 2):
             yield returning(rows[0])
@@ -607,7 +609,7 @@ def test_a_closure_over_a_part_of_what_is_bound_is_as_it_was_yielded():
 
 
 @pytest.mark.parametrize("size", [10, 2 << 20])
-def test_a_part_of_an_own_kind_of_array_is_the_argument_beside_it(size):
+def test_an_attribute_of_an_array_like_object_keeps_its_identity_as_an_argument(size):
     class Samples:
         __array__ = None
 
@@ -635,7 +637,7 @@ class Column:
     get = lambda self, default=UNSET: default is UNSET  # noqa: E731
 
 
-def test_defaults_among_the_arguments_are_the_globals_that_the_function_has_too(call, change):
+def test_sentinel_defaults_of_function_arguments_stay_identical_to_the_globals(call, change):
     def named(getters):
         return [get() for get in getters], RATE and UNSET is not ABSENT
 

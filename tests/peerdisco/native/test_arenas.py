@@ -45,7 +45,7 @@ def printed(program, variables=None):
     )
 
 
-def test_objects_are_in_memory_for_huge_pages_which_is_unmapped_after_them():
+def test_objects_are_allocated_in_huge_page_arenas_that_are_unmapped_when_freed():
     program = """
 held = objects(100)
 assert list(map(int.from_bytes, held)) == list(range(len(held)))
@@ -69,7 +69,7 @@ for mib in (60, 45):
     assert [45] == printed(program)
 
 
-def test_polars_in_a_worker_has_its_tables_in_memory_for_huge_pages():
+def test_polars_in_a_worker_allocates_tables_in_huge_page_memory():
     pytest.importorskip("polars")
     if "[madvise]" not in (HUGE_PAGES / "enabled").read_text():
         pytest.skip("polars asks for huge pages only where the kernel waits to be asked")

@@ -105,7 +105,7 @@ def in_both(function, *arguments):
 
 
 @given(st.lists(RECORDS), st.integers(0, 9), st.booleans())
-def test_the_same_records_are_taken(records, count, is_failing):
+def test_native_and_python_take_chunk_return_the_same_records(records, count, is_failing):
     def function():
         yield from records
         if is_failing:
@@ -121,7 +121,7 @@ def test_the_same_records_are_taken(records, count, is_failing):
 
 
 @given(st.lists(st.lists(st.tuples(PARTS, PARTS), min_size=1)))
-def test_the_same_records_are_counted_in_the_same_order(chunks):
+def test_native_and_python_run_length_counting_agree(chunks):
     def count_all():
         runs = RunLengths()
         counted = [runs.add([k for k, _ in chunk], [v for _, v in chunk]) for chunk in chunks]
@@ -151,7 +151,7 @@ def test_keys_that_differ_in_one_place_are_counted_apart():
 
 
 @given(st.one_of(COLUMNS, st.lists(PLAIN), st.lists(st.lists(PLAIN, max_size=5).map(tuple))))
-def test_columns_are_pickled_alike(column):
+def test_native_and_python_column_pickling_agree(column):
     for counts in (None, [2] * len(column)):
         in_both(dumps_columns, Batch(column, column[::-1], counts))
 
@@ -216,12 +216,12 @@ def test_a_cycle_through_a_yielded_tuple_is_still_collected():
 
 
 @given(COLUMNS)
-def test_columns_are_sorted_alike(column):
+def test_native_and_python_column_sorting_agree(column):
     in_both(sorted_columns, column, list(range(len(column))))
 
 
 @given(COLUMNS, st.integers(1, 5), st.sampled_from([1, 2]))
-def test_keys_have_the_same_partitions(column, partitions, wire):
+def test_native_and_python_partition_labels_agree(column, partitions, wire):
     in_both(labels_of, column, partitions, wire)
 
 
@@ -253,7 +253,7 @@ def test_keys_fall_into_the_same_ranges(column, step):
 
 
 @given(st.lists(st.integers(-1, 5) | st.sampled_from([20_000, 1 << 17]), min_size=1))
-def test_columns_are_split_alike(labels):
+def test_native_and_python_column_splitting_agree(labels):
     def parts():
         into: dict[int, list[Batch]] = {}
         column = list(range(len(labels)))
@@ -270,7 +270,7 @@ def test_columns_are_split_alike(labels):
 
 
 @given(st.lists(st.lists(st.tuples(PARTS, PARTS), min_size=1)))
-def test_segments_have_the_same_bytes(chunks):
+def test_native_and_python_collectors_write_identical_segments(chunks):
     """So that a simulated cluster does the same with and without the module."""
 
     def combiner(key, value, buffer, done, params):
@@ -321,7 +321,7 @@ class Hostile:
         return UserString("copied")
 
 
-def test_objects_that_fail_and_change_lists_do_no_harm():
+def test_objects_that_raise_or_mutate_lists_behave_alike_in_both_implementations():
     def hostile():
         held: list[Any] = []
         held += [("a", [1]), (Hostile(held), "b"), ("c", Hostile(held)), ("d", 1)]

@@ -23,7 +23,7 @@ from tests.whole_node import WholeNode
 
 @pytest.mark.quick
 def test_a_node_with_a_full_disk_stops_with_a_message() -> None:
-    """An election on a full disk printed a traceback of a hundred lines."""
+    """Regression: an election on a full disk printed a traceback of a hundred lines."""
     with World(41) as world:
         ended: dict[str, str] = {}
         cluster, ready = Cluster(world, daemon), ReadyNodes(ended=ended.__setitem__)

@@ -100,7 +100,7 @@ def test_the_default_of_a_keyword_counts_although_the_code_is_the_same():
     assert digest(first) == digest(again) != digest(second)
 
 
-def test_the_identity_of_texts_and_tuples_does_not_count():
+def test_the_identity_of_strings_and_tuples_does_not_affect_the_fingerprint():
     text, pair = "".join(["a", "b"]), (1, [])
     assert digest([text, text, pair, pair]) == digest(["ab", text, pair, (1, pair[1])])
 
@@ -174,7 +174,7 @@ class Endless:
         return Endless, (), Endless()
 
 
-def test_what_cannot_be_pickled_is_refused(monkeypatch):
+def test_unpicklable_values_are_refused(monkeypatch):
     monkeypatch.setattr("peerdisco.program.value_hash.DEPTH_MAX", 500)
     for value in (threading.current_thread(), (one for one in ()), Endless()):
         with pytest.raises(Unkeyable, match=type(value).__name__):

@@ -101,7 +101,7 @@ def test_a_job_without_imports_lists_no_libraries():
     "source",
     ["imaging", "imaging.Thing", "[imaging.Thing()]", "imaging.function", "imaging.closure()"],
 )
-def test_a_library_is_needed_just_if_unpickling_fails_without_it(site, source):
+def test_a_library_is_required_exactly_if_unpickling_fails_without_it(site, source):
     value = eval(source, {"imaging": importlib.import_module("imaging")})
     data, found = cloudpickle.dumps(value), libraries(params=value)
     sys.modules["imaging"] = None
@@ -148,7 +148,7 @@ def test_a_disco_job_may_find_its_libraries_on_its_own_pythonpath(site):
 
 
 @pytest.mark.quick
-def test_an_environment_lacks_a_library_only_if_no_package_may_have_it(site):
+def test_a_library_is_reported_missing_only_if_no_locked_package_could_provide_it(site):
     def lacks(*names, need=Need.LOAD):
         return bool(lacking_in("".join(f"{one}==1\n" for one in names), [IMAGING(need)]))
 
@@ -163,7 +163,7 @@ def test_builtin_arrow_readers_and_formats_list_pyarrow():
         assert {"numpy": Need.RUN, "pyarrow": Need.RUN} == found
 
 
-def test_a_map_needs_the_libraries_of_its_function_more_than_those_of_its_items(site):
+def test_libraries_of_a_map_function_and_of_its_items_have_different_need_levels(site):
     function = importlib.import_module("imaging").function
     item = importlib.import_module("cloudy.store").Thing()
     maker = BlockMaker(None, {})
@@ -209,7 +209,7 @@ def test_other_code_beside_a_table_prevents_sharing_preloaded_libraries(site):
         assert Libraries(("numpy",), are_shared=False) == preloaded(site.parent, **functions)
 
 
-def test_duckdb_is_shared(tmp_path):
+def test_duckdb_is_preloaded_and_shared_between_jobs(tmp_path):
     duckdb = pytest.importorskip("duckdb")
     found = preloaded(tmp_path, map=lambda line, params: duckdb.sql(line))
     assert Libraries(("duckdb",), are_shared=True) == found
@@ -223,7 +223,7 @@ def test_requirements_are_followed_but_not_extras(site):
 
 
 @pytest.mark.quick
-async def test_a_node_sees_what_new_workers_would(tmp_path, monkeypatch):
+async def test_a_node_finds_the_libraries_that_a_new_worker_could_import(tmp_path, monkeypatch):
     folder = tmp_path / "not-yet-there"
     monkeypatch.setenv("PYTHONPATH", str(folder))
     node = HostInstallation(tmp_path)

@@ -93,7 +93,7 @@ def test_a_process_keeps_the_objects_that_were_used_last():
 
 
 @pytest.mark.usefixtures("in_a_task")
-def test_classes_count_by_identity():
+def test_wrappers_are_keyed_by_class_identity():
     def new_class(value):
         class Local:
             def __call__(self):
@@ -117,6 +117,6 @@ def test_a_factory_may_refer_to_its_own_wrapper():
     assert 120 == pickle.loads(dumps(factorial))(5)
 
 
-def test_what_a_function_has_built_must_be_callable():
+def test_a_factory_must_return_a_callable():
     with pytest.raises(TypeError, match="has built a list, which cannot be called"):
         per_process(sorted, "ba")()

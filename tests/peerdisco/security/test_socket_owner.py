@@ -65,7 +65,7 @@ def listener():
         yield listener
 
 
-def test_a_connection_of_the_same_user_is_known(connect, listener):
+def test_a_connection_from_the_same_user_is_trusted(connect, listener):
     with contextlib.closing(SocketOwners()) as neighbours:
         assert kernel_reports_users(neighbours.from_own_user)
     assert connect(listener).is_own
@@ -73,7 +73,7 @@ def test_a_connection_of_the_same_user_is_known(connect, listener):
 
 
 @needs_root
-def test_beside_the_own_user_only_root_is_known(connect, listener, monkeypatch):
+def test_only_the_own_user_and_root_are_trusted(connect, listener, monkeypatch):
     pairs = {user: connect(listener, user=user) for user in (0, 1000, 1001, NOBODY)}
     assert [0] == [user for user, pair in pairs.items() if pair.is_own]
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
@@ -81,7 +81,7 @@ def test_beside_the_own_user_only_root_is_known(connect, listener, monkeypatch):
 
 
 @needs_root
-def test_ipv4_within_ipv6_is_known_too(connect, listener):
+def test_the_owner_of_an_ipv4_mapped_connection_is_identified(connect, listener):
     if not socket.has_dualstack_ipv6():
         pytest.skip("this machine has no IPv6")
     mapped = f"::ffff:{HOST}"

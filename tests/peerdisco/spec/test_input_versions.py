@@ -11,10 +11,10 @@ def version(query):
     return version_of_document(f"http://files.test/get?{query}", {"ETag": '"1"'}.get, 10)
 
 
-def test_an_etag_holds_only_for_the_document_that_the_query_names():
+def test_the_same_etag_with_a_different_query_string_is_a_different_version():
     assert version("id=1") == version("id=1") != version("id=2")
 
 
 @pytest.mark.parametrize("name", ["sig", "Signature", "X-Amz-Signature", "X-Goog-Signature"])
-def test_a_signed_query_may_vary(name):
+def test_a_signed_query_string_does_not_affect_the_version(name):
     assert version(f"Expires=1&{name}=a") == version(f"Expires=2&{name}=b") != ""

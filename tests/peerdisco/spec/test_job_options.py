@@ -50,7 +50,7 @@ def test_every_option_has_a_field_at_its_destination(destination, fields):
         (Source.MODULE, f"{FROM_BOTH} encoding isolated"),
     ],
 )
-def test_no_further_name_of_a_program_becomes_an_option(source, names):
+def test_only_the_listed_class_and_module_attributes_are_read_as_options(source, names):
     """A program may have an attribute such as `cache` or `timeout` for purposes of its own."""
     assert set(names.split()) == {name for name, one in OPTIONS.items() if source in one.sources}
 

@@ -49,7 +49,7 @@ def test_the_longest_name_and_the_largest_labels_work(cluster):
     assert [(-LABEL_MAX, 0), (LABEL_MAX, 0)] == run(cluster, pipeline=pipeline)
 
 
-def test_so_do_the_most_partitions(cluster):
+def test_the_maximum_number_of_partitions_works(cluster):
     found = run(cluster, map=echo, reduce=lambda pairs, _: pairs, partitions=sys.maxsize)
     assert [("a", 1)] == found
 
@@ -63,13 +63,15 @@ def test_so_do_the_most_partitions(cluster):
         ({"map": echo, "partitions": 1 << 63}, "partitions must be from 0 to"),
     ],
 )
-def test_a_program_is_refused_before_it_submits(cluster, monkeypatch, arguments, reason):
+def test_the_client_refuses_a_job_over_a_limit_before_submitting(
+    cluster, monkeypatch, arguments, reason
+):
     monkeypatch.setattr(limits, "STAGES_MAX", 10)  # planning thousands of stages takes seconds
     with pytest.raises(BadJob, match=reason):
         run(cluster, **arguments)
 
 
-def test_the_most_stages():
+def test_the_number_of_stages_is_limited():
     limits.check_stages([""] * STAGES_MAX)
     with pytest.raises(OverLimit, match="at most 10000 stages"):
         limits.check_stages([""] * (STAGES_MAX + 1))
@@ -85,7 +87,7 @@ def test_the_most_stages():
     ],
     ids=["name", "partitions", "label", "size"],
 )
-def test_a_node_checks_the_pack_of_a_client_that_does_not(cluster, changes, reason):
+def test_a_node_refuses_a_pack_over_a_limit(cluster, changes, reason):
     data = cluster.job_pack(Job("limits", cluster).run(input=["raw://a"], map=echo).name)
     pack = jobpack.parse(data)
     spec = msgspec.structs.replace(pack.spec, name="unchecked@1", **changes)
@@ -93,7 +95,7 @@ def test_a_node_checks_the_pack_of_a_client_that_does_not(cluster, changes, reas
         cluster.submit(jobpack.replace_spec(data, pack, spec))
 
 
-async def test_a_job_in_json_is_refused(web):
+async def test_a_json_job_over_a_limit_is_refused(web):
     job = {"map": "cat", "reduce": "cat", "input": [], "partitions": 1 << 63}
     async with web.post("/api/v1/jobs", json=job) as response:
         assert (400, True) == (response.status, "partitions must be" in await response.text())
@@ -109,7 +111,7 @@ async def test_a_job_in_json_is_refused(web):
     ],
     ids=["name", "grouping", "label"],
 )
-async def test_a_pack_of_disco_is_refused_in_few_words(web, changes, reason):
+async def test_a_disco_pack_over_a_limit_is_refused_with_a_short_message(web, changes, reason):
     pack = disco_pack({**PIPELINE, **changes}, version=2)
     async with web.post("/disco/job/new", data=pack) as response:
         word, text = await response.json()
@@ -149,7 +151,7 @@ def test_a_task_that_exceeds_a_limit_ends_its_job(cluster, arguments, reason):
         run(cluster, **arguments)
 
 
-def test_labels_count_together_whenever_they_come(monkeypatch):
+def test_the_output_limit_counts_labels_across_all_batches(monkeypatch):
     monkeypatch.setattr(limits, "OUTPUTS_MAX", 2)
     writer, batches = SegmentWriter(None, ""), [Batch(["key"], [1], None)]
     for label in (1, 2, 1):

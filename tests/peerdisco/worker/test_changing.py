@@ -132,13 +132,13 @@ def turns(monkeypatch):
     return turns, draws
 
 
-def test_nodes_that_would_take_an_append_for_a_replacement_do_not_get_it():
+def test_an_append_requires_wire_version_5():
     options = {"output": "tag://t", "output_change": TableChange(APPEND)}
     assert 5 <= new_spec("append", (), options).wire
 
 
 @pytest.mark.quick
-def test_two_writes_and_their_backups_leave_what_one_order_of_them_would(tmp_path, turns):
+def test_concurrent_writes_and_their_backup_attempts_are_serializable(tmp_path, turns):
     turns, draws = turns
     outcomes = Counter()
     for seed in range(SEEDS):
@@ -176,7 +176,7 @@ def test_two_writes_and_their_backups_leave_what_one_order_of_them_would(tmp_pat
     assert {1, 2} <= set(outcomes)
 
 
-def test_of_two_first_appends_with_other_columns_one_at_most_lasts(tmp_path, turns):
+def test_at_most_one_of_two_first_appends_with_different_columns_succeeds(tmp_path, turns):
     turns, draws = turns
     for seed in range(SEEDS // 3):
         draws.seed(seed)
@@ -188,7 +188,7 @@ def test_of_two_first_appends_with_other_columns_one_at_most_lasts(tmp_path, tur
 
 
 @pytest.mark.quick
-def test_no_attempt_commits_after_one_was_refused_nor_is_refused_after_one_might(tmp_path, turns):
+def test_all_attempts_of_a_write_agree_on_commit_or_refusal(tmp_path, turns):
     turns, _ = turns
     outcomes = set()
     for life in range(999):
@@ -211,7 +211,7 @@ def test_no_attempt_commits_after_one_was_refused_nor_is_refused_after_one_might
 
 
 @pytest.mark.quick
-def test_a_claim_outlasts_an_error_of_the_store(tmp_path, monkeypatch):
+def test_a_commit_claim_survives_a_store_error(tmp_path, monkeypatch):
     ours, rival = (Commit(tmp_path, name, REPLACE_PARTITIONS, [0]) for name in "ab")
     with monkeypatch.context() as patch:
         patch.setattr(Store, "move", lambda _, paths: dict.fromkeys(paths, OSError("busy")))

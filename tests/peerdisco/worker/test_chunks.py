@@ -77,7 +77,7 @@ def test_each_part_of_a_table_has_its_header(bench, reader):
 @pytest.mark.parametrize(
     ("beginning", "warned"), [(b"name,n\nada,42\n", 0), (b"a,x\nb,y\n", 1), (b"a,1\nb,2\n", 1)]
 )
-def test_a_first_row_that_may_be_data_is_told(bench, beginning, warned):
+def test_a_guessed_header_that_may_be_data_causes_a_warning(bench, beginning, warned):
     part = compressed(b"c,z\n", beginning=beginning)
     outcome = bench.map({"map": entries, "map_reader": read_table}, bench.text(part), final=True)
     told = [one for one in outcome.warnings if "is taken for" in one]
@@ -90,7 +90,7 @@ def test_json_in_another_encoding_is_refused_with_the_option(bench):
     assert "encoding='latin-1'" in error.message
 
 
-def test_a_part_with_a_header_is_a_file_like_any_other(bench):
+def test_a_chunk_with_a_prepended_header_is_seekable(bench):
     def reader(fd, size, url):
         fd.seek(-5, 2)
         yield from (size, fd.read(), fd.seek(3), fd.read(7), fd.seek(9), fd.read())

@@ -50,7 +50,7 @@ def keys(bench, outcome):
     return [key for key, _ in bench.records(outcome)]
 
 
-def test_the_ready_functions_count_words(bench):
+def test_the_builtin_worker_functions_count_words(bench):
     functions = {"map": words, "combiner": sum_combiner, "reduce": sum_reduce}
     mapped = bench.map(functions, bench.text(TEXT))
     assert COUNTS == dict(bench.records(mapped))
@@ -63,7 +63,7 @@ def test_the_ready_functions_count_words(bench):
     assert COUNTS == dict(bench.records(bench.map(pairs, segments[0])))
 
 
-def test_functions_may_set_parameters_that_nobody_gave(bench):
+def test_functions_can_set_attributes_on_the_default_params(bench):
     def init(lines, params):
         params.header = next(lines)
 
@@ -144,7 +144,7 @@ def test_a_plain_output_stream_writes_lengths_and_texts(bench):
     assert "4 word 1 1\n" == (bench.root / outcome.outputs[0].url).read_text()
 
 
-def test_an_output_stream_without_add_is_refused_in_words(bench):
+def test_an_output_stream_without_add_gets_a_clear_error(bench):
     functions = {"map": words, "map_output_stream": (lambda stream, label, url: 7,)}
     assert "add(key, value)" in bench.fail("map", functions, bench.text("a\n")).error.message
 
@@ -183,7 +183,7 @@ def test_side_results_come_with_the_success_of_a_task(bench):
 
 
 @pytest.mark.parametrize(("key", "value"), [("a/b", b""), ("", b""), ("a", "text"), (7, b"")])
-def test_a_side_result_that_could_not_be_kept_is_refused(bench, key, value):
+def test_a_side_result_with_an_invalid_key_or_value_is_refused(bench, key, value):
     failed = bench.fail("map", {"map": lambda line, params: put(key, value)}, bench.text("a\n"))
     assert "invalid key" in failed.error.message or "must be bytes" in failed.error.message
 
@@ -201,7 +201,7 @@ def test_a_profile_is_a_side_result(bench):
     assert ("profile-map-3",) == outcome.side_results.keys
 
 
-def test_a_task_tells_how_far_it_is(bench, capsys):
+def test_status_interval_prints_progress(bench, capsys):
     text = bench.text("x\n" * 5000)
     bench.map({"map": entries, "status_interval": 2000}, text)
     told = capsys.readouterr().out.splitlines()
@@ -211,6 +211,6 @@ def test_a_task_tells_how_far_it_is(bench, capsys):
     assert "" == capsys.readouterr().out
 
 
-def test_what_the_client_warns_of_is_told_by_the_tasks(bench):
+def test_client_warnings_are_reported_in_the_task_outcome(bench):
     outcome = bench.map({"map": words, "warnings": ("sort has no effect",)}, bench.text("a\n"))
     assert ("sort has no effect",) == outcome.warnings

@@ -135,7 +135,7 @@ def test_a_join_equals_that_of_plain_python_also_in_little_memory(reduced, memor
     assert expected == sorted(record for part in found for record in part)
 
 
-def test_parts_have_whole_keys(reduced):
+def test_parts_never_split_a_key(reduced):
     def numbers_of(records, params):
         for number, part in enumerate(records.parts()):
             table = part.to_arrow("squares")
@@ -195,7 +195,7 @@ def test_pairs_can_be_read_as_a_table(reduced):
 
 
 @pytest.mark.parametrize("sort", [False, True])
-def test_tables_and_pairs_of_one_stage_do_not_part_equal_keys(bench, sort):
+def test_mixing_tables_and_pairs_in_one_stage_fails_the_reduce(bench, sort):
     def mixed(line, params):
         if line == "pairs\n":
             yield "ada", 1

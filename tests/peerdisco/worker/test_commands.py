@@ -76,7 +76,7 @@ def test_a_script_runs_whatever_its_name(bench, tmp_path, name, line):
     assert ["a\n"] == run(bench, "a\n", map=Command(line), reduce=Command("cat"))
 
 
-def test_a_command_and_a_function_understand_each_other(bench):
+def test_commands_and_python_functions_can_be_mixed_in_a_job(bench):
     def words(line, params):
         for word in line.split():
             yield word, 1
@@ -110,7 +110,7 @@ def test_a_command_may_read_only_the_beginning_of_a_large_input(bench):
         ("grep nothing", "exited with status 1: it printed no error; if that is not a failure"),
     ],
 )
-def test_a_failing_command_is_named_with_its_exit_code_and_its_last_words(bench, line, expected):
+def test_a_failing_command_is_reported_with_its_exit_code_and_stderr(bench, line, expected):
     error = bench.fail("map", functions(map=Command(line)), bench.text(TEXT)).error
     assert f"`{line}` {expected}" in error.message
 
@@ -131,7 +131,7 @@ def test_a_command_with_a_reader_of_its_own_is_refused():
         functions(map=WORDS, map_reader=lambda file, size, url: file)
 
 
-def test_a_command_reads_a_long_text_that_is_its_own_url(bench):
+def test_a_command_reads_a_long_raw_url_input(bench):
     text = "x" * 200_000
     given = LocalInput(f"raw://{text}", InputKind.TEXT, text=text)
     counted = bench.map(functions(map=Command("wc -c")), given, final=True)
@@ -154,7 +154,7 @@ def test_commands_get_a_text_as_a_function_does(bench, encoding):
     assert ["aRĊ\n", "b\n"] == bench.records(bench.reduce(functions(reduce=show), text, final=True))
 
 
-def test_a_line_end_between_two_blocks_is_one(bench):
+def test_a_crlf_split_across_two_blocks_is_one_line_end(bench):
     text = bench.text(b"x" * (BLOCK_BYTES - 1) + b"\r\n\r")
     given = functions(map=Command("tr -d x | tr '\\r' R"))
     assert ["\n", "\n"] == bench.records(bench.map(given, text, final=True))
@@ -182,13 +182,13 @@ def test_a_record_that_would_be_several_lines_is_refused(bench):
     assert "('a\\n', 1) has a line end within it" in bench.fail("reduce", given, part).error.message
 
 
-def test_a_text_that_is_its_own_url_reaches_a_command_as_bytes(bench):
+def test_a_raw_url_input_reaches_a_command_with_encoding_bytes(bench):
     given = functions(map=Command("cat"), encoding="bytes")
     text = LocalInput("raw://a", InputKind.TEXT, text="a")
     assert ["a\n"] == bench.records(bench.map(given, text, final=True))
 
 
-def test_a_last_line_without_an_end_reaches_a_loop_of_read(bench):
+def test_an_unterminated_last_line_reaches_a_shell_read_loop(bench):
     given = functions(map=Command('while read -r name; do echo "$name"; done'))
     own_url = LocalInput("raw://x", InputKind.TEXT, text="x")
     read = bench.map(given, bench.text("a\nb"), own_url, final=True)
@@ -227,7 +227,7 @@ def test_grep_keeps_lines_of_any_encoding_in_a_job_of_bytes(bench, stage):
     assert ["2"] == [line.strip() for line in bench.records(found)]
 
 
-def test_a_script_without_its_interpreter_is_told_so(bench, tmp_path):
+def test_a_missing_script_interpreter_is_named_in_the_error(bench, tmp_path):
     (tmp_path / "a.rb").write_text("#!/opt/absent/ruby\n")
     error = bench.fail("map", functions(map=Command("./a.rb")), bench.text(TEXT)).error
     assert "the interpreter /opt/absent/ruby in the #! line of ./a.rb is not" in error.message

@@ -38,7 +38,7 @@ def verdicts(tmp_path, script, *cases, timeout_s=20, **files):
         ("echo oops", CASES[0], "frame 2 of the worker is invalid"),
     ],
 )
-def test_a_verdict_names_the_frame_and_what_follows(tmp_path, script, case, problem):
+def test_a_verdict_describes_the_protocol_violation(tmp_path, script, case, problem):
     (found,) = verdicts(tmp_path, script, case)
     assert problem in found
     assert bool(problem) == bool(found)
@@ -60,12 +60,12 @@ def test_a_worker_that_hangs_is_ended(tmp_path):
 
 
 @pytest.mark.quick
-def test_a_worker_finds_what_it_would_on_a_node(tmp_path):
+def test_a_checked_worker_gets_the_same_home_and_files_as_on_a_node(tmp_path):
     script = """[ "$HOME" = "$PWD" ] && [ -s jobfile ] && ./helper && say DONE '""'"""
     assert [""] == verdicts(tmp_path, script, CASES[0], helper=b"#!/bin/sh\n")
 
 
-def test_what_a_worker_has_started_ends_with_it(tmp_path):
+def test_child_processes_of_a_worker_end_with_it(tmp_path):
     os.mkfifo(held := tmp_path / "held")
     with open(os.open(held, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
         script = f"""exec 3>{held}; sleep 20 & say DONE '""'"""

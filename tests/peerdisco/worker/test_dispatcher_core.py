@@ -127,7 +127,7 @@ def test_one_bad_item_does_not_take_its_batch_with_it(error):
 
 
 @pytest.mark.parametrize(("concurrency", "sent_max"), [(1, 750), (8, 750), (100, 750)])
-def test_a_bug_after_the_request_does_not_pay_again_and_again(concurrency, sent_max):
+def test_a_function_that_always_fails_causes_a_bounded_number_of_requests(concurrency, sent_max):
     calls, log = run(range(300), lambda *_: KeyError(), batch_size=50, concurrency=concurrency)
     assert all(call.is_done and call.error for call in calls)
     assert sum(len(items) for _, *items in log) <= sent_max

@@ -41,7 +41,7 @@ def run(**options):
         {"combiner": combiner},
     ],
 )
-def test_a_stop_iteration_that_cuts_records_off_is_named(options):
+def test_a_stop_iteration_that_truncates_records_causes_a_warning(options):
     with pytest.warns(UserWarning, match=r"early.*kept raised StopIteration \(test_early_ends.py"):
         assert [("a", 1)] == run(**options)
 

@@ -92,7 +92,7 @@ def test_one_warning_names_the_file_and_the_line(bench, store):
     assert warning.startswith("customers.txt: line 2 is not valid UTF-8")
 
 
-def test_a_task_that_fails_tells_what_it_saw_too(bench):
+def test_a_failed_task_still_reports_its_warnings(bench):
     def fail(entry, params):
         raise ValueError(entry)
 
@@ -169,7 +169,7 @@ def test_a_map_reader_that_fails_is_not_called_again(bench):
     assert "ValueError: b'one'" == error.error.message
 
 
-def test_a_damaged_file_is_no_shorter_table(bench):
+def test_a_truncated_gzip_file_is_an_input_error(bench):
     data = gzip.compress(b"1,Rome\n" * 100_000)[:-20]
     cities = msgspec.structs.replace(bench.text(data), origin="cities.csv.gz")
     error = bench.fail("map", {"map": entries, "map_reader": text_reader}, cities).error
@@ -205,7 +205,7 @@ def test_ready_made_readers_follow_a_byte_order_mark(bench, encoding):
     assert ["é", "Ċ"] == [group for (group,) in seen(bench, text, map_reader=quoted)]
 
 
-def test_an_array_of_several_lines_is_said_to_be_no_json_lines(bench):
+def test_a_multiline_json_array_gets_a_hint_about_json_lines(bench):
     functions = {"map": entries, "map_reader": ready.json_reader}
     error = bench.fail("map", functions, bench.text(b"[\n  1,\n  2\n]\n")).error
     assert "json_reader reads JSON lines" in error.message

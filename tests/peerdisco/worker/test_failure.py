@@ -42,7 +42,7 @@ def test_a_raising_map_is_shown_with_its_own_frames_its_input_and_its_record(ben
     assert "worker/tasks.py" not in error.traceback
 
 
-def test_a_package_that_is_installed_beside_ours_is_the_users():
+def test_a_package_with_a_similar_path_prefix_counts_as_user_code():
     file = f"{Path(messages.__file__).parent}_jobs/fetch.py"
     with pytest.raises(ConnectionResetError) as raised:
         exec(compile("raise ConnectionResetError", file, "exec"))
@@ -153,7 +153,7 @@ class Throttled(Exception):
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_failures_of_the_system_and_those_that_the_job_names_may_pass(bench, error, is_transient):
+def test_system_errors_and_retry_on_errors_are_transient(bench, error, is_transient):
     def raising(line, params):
         raise error
 
@@ -247,7 +247,7 @@ def test_an_error_keeps_its_type_and_its_first_line(bench, error, message):
     assert bench.fail("map", {"map": raising}, bench.text("a")).error.message.startswith(message)
 
 
-def test_memory_that_ran_out_is_called_that_and_may_be_there_on_another_node(bench):
+def test_a_memory_error_is_reported_as_out_of_memory_and_blamed_on_the_node(bench):
     def greedy(line, params):
         raise MemoryError("Unable to allocate 8 TiB")
 
@@ -257,7 +257,7 @@ def test_memory_that_ran_out_is_called_that_and_may_be_there_on_another_node(ben
     assert "in greedy" in error.traceback
 
 
-def test_what_cannot_be_pickled_is_said_in_one_line(bench):
+def test_an_unpicklable_record_is_reported_without_a_traceback(bench):
     function = lambda line, params: [(line, (letter for letter in line))]  # noqa: E731 - two words
     error = bench.fail("map", {"map": function}, bench.text("a\n")).error
     assert "its value cannot be pickled" in error.message
@@ -284,7 +284,7 @@ class Endless:
             yield number
 
 
-def test_an_exception_that_holds_much_is_not_copied_to_be_left_out():
+def test_a_huge_exception_attribute_is_dropped_without_being_fully_pickled():
     """A copy of a large table would end the task for its memory, in place of the user's error."""
     error = ValueError("bad table")
     error.table = Endless()

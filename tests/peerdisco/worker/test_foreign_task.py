@@ -212,7 +212,7 @@ say("DONE")
 
 
 def test_a_file_may_be_named_as_an_output_before_it_is_complete(workers):
-    """What was still in the worker's buffer was lost without a word."""
+    """Regression: what was still in the worker's buffer was lost without a word."""
     script = f"""{SPEAKER}
 ask("WORKER", hello)
 ask("OUTPUT", [0, "later", 0])
@@ -366,7 +366,9 @@ def test_files_of_a_job_that_cannot_be_unpacked_are_the_jobs_fault(tmp_path, dam
         ("#!/bin/sh\r", "./other has Windows line ends"),
     ],
 )
-def test_a_worker_without_its_interpreter_is_told_so(workers, monkeypatch, first_line, cause):
+def test_a_missing_worker_interpreter_is_named_in_the_error(
+    workers, monkeypatch, first_line, cause
+):
     monkeypatch.setitem(JOBDICT, "worker", "other")
     assert cause in workers.run("", other=f"{first_line}\n").error.message
 
@@ -378,7 +380,7 @@ def test_a_pack_without_its_worker_is_refused(workers, monkeypatch):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("worker", ["../secret", "{}/secret", "../secret an argument"])
-def test_a_pack_cannot_open_a_file_of_the_node_to_others_by_naming_it_its_worker(tmp_path, worker):
+def test_a_worker_path_outside_the_pack_is_refused_and_its_mode_unchanged(tmp_path, worker):
     secret = tmp_path / "secret"
     secret.touch(0o600)
     with pytest.raises(BadFunctions, match="does not contain its worker"):
@@ -389,7 +391,7 @@ def test_a_pack_cannot_open_a_file_of_the_node_to_others_by_naming_it_its_worker
 @pytest.mark.parametrize(
     ("worker", "said"), [("./my job (1)", "./my job (1)"), ("job a b", "./job a b")]
 )
-def test_a_worker_has_any_name_or_arguments(workers, monkeypatch, worker, said):
+def test_a_worker_name_may_contain_spaces_or_arguments(workers, monkeypatch, worker, said):
     monkeypatch.setitem(JOBDICT, "worker", worker)
     script = SPEAKER + 'say("FATAL", " ".join(sys.argv))'
     assert said == workers.run(script, **{"my job (1)": script}).error.message
@@ -397,7 +399,7 @@ def test_a_worker_has_any_name_or_arguments(workers, monkeypatch, worker, said):
 
 @pytest.mark.parametrize("is_last", [False, True])
 def test_a_worker_that_does_not_wait_for_its_last_inputs_gets_a_warning(bench, workers, is_last):
-    """The results lacked records, and nothing said so."""
+    """Regression: the results lacked records, and nothing said so."""
     later = [InputsArrived((bench.text("one"),), (0,), is_last=is_last)]
     outcome = workers.run(
         SPEAKER + 'ask("WORKER", hello)\nask("INPUT")\nsay("DONE")\n', later=later
@@ -406,7 +408,7 @@ def test_a_worker_that_does_not_wait_for_its_last_inputs_gets_a_warning(bench, w
 
 
 @pytest.mark.parametrize("promised", [b"9", b"3"])
-def test_an_output_elsewhere_is_kept_whole_or_not_at_all(workers, promised, monkeypatch):
+def test_a_remote_output_is_fetched_completely_or_the_attempt_fails(workers, promised, monkeypatch):
     """Its server may die amid the answer. It may be a node, so `all_proxy` does not apply."""
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as proxy:
         proxy.bind(("127.0.0.1", 0))  # it refuses connections

@@ -22,14 +22,14 @@ def skewed():
 
 
 @pytest.mark.parametrize("has_equal_values", [True, False])
-def test_the_counts_are_about_those_of_all_records(bench, has_equal_values):
+def test_sampled_key_counts_approximate_the_true_counts(bench, has_equal_values):
     keys = skewed()
     found = heaviest(bench, lambda: ((key, has_equal_values or n) for n, key in enumerate(keys)))
     truth = {repr(key): count for key, count in Counter(keys).most_common(2)}
     assert found == pytest.approx(truth, rel=0.2)
 
 
-def test_keys_that_take_turns_are_all_seen(bench):
+def test_sampling_sees_all_keys_of_a_periodic_sequence(bench):
     found = heaviest(bench, lambda: ((number % 4, 1) for number in range(3 * RECORDS)))
     assert found == pytest.approx(dict.fromkeys("0123", 3 * RECORDS / 4), rel=0.05)
 

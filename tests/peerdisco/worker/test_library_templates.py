@@ -37,7 +37,7 @@ def looking(*names):
     return look
 
 
-async def test_the_next_job_gets_the_loaded_library_as_it_was_before_the_last(tasks):
+async def test_changes_to_a_preloaded_library_do_not_reach_the_next_job(tasks):
     class Meddler:
         def __reduce__(self):  # runs in the job's template
             return exec, ("import polars; polars.VERSION = 'changed'",)
@@ -49,7 +49,7 @@ async def test_the_next_job_gets_the_loaded_library_as_it_was_before_the_last(ta
     assert await tasks.values(looking("polars")) == [(loader, 1, 1)]
 
 
-async def test_an_isolated_job_loads_its_own(tasks):
+async def test_an_isolated_job_does_not_share_preloaded_libraries(tasks):
     [(shared, _, _)] = await tasks.values(looking("polars"))
     [(own, _, _)] = await tasks.values(looking("polars"), isolated=True)
     assert own != shared
@@ -115,7 +115,7 @@ async def test_a_shared_library_takes_nothing_of_a_jobs_memory(tasks, library):
     assert tasks.read(await tasks.answer(await tasks.start(pack), limited)) == [10 << 20, "refused"]
 
 
-async def test_only_the_last_few_are_kept(tasks):
+async def test_only_the_most_recent_library_templates_are_kept(tasks):
     loaders = []
     for names in (["polars"], ["numpy"], ["pandas"], ["polars", "numpy"])[: KEPT_MAX + 1]:
         pack = tasks.pack(looking(*names))
@@ -126,7 +126,7 @@ async def test_only_the_last_few_are_kept(tasks):
 
 
 @pytest.mark.quick
-async def test_jobs_go_on_when_it_was_killed(tasks):
+async def test_jobs_continue_after_their_library_template_is_killed(tasks):
     pack = tasks.pack(looking("polars"))
     [(loader, _, _)] = tasks.read(await tasks.complete(pack))
     os.kill(loader, signal.SIGKILL)

@@ -51,7 +51,7 @@ def test_a_bad_limit_is_refused_by_its_name(options):
         limits_of(str, options)
 
 
-def test_only_options_or_an_async_def_bring_limits():
+def test_call_limits_apply_only_with_limit_options_or_an_async_function():
     assert limits_of(str, {"rate": None, "accept_remembered": False}) is None
     assert 100 == limits_of(asyncio.sleep, {}).concurrency
     with pytest.raises(TypeError, match=r"only for peerdisco\.map and datasets"):
@@ -112,7 +112,7 @@ def test_keys_stay_the_same_in_every_release():
     assert expected == [key_of(one).hex() for one in (plain, others)]
 
 
-def test_classes_of_one_name_differ_and_equal_parts_do_not():
+def test_keys_distinguish_same_named_classes_and_ignore_identity_of_equal_values():
     def question(text):
         class Question:
             def prompt(self):

@@ -93,7 +93,7 @@ def change():
 
 
 @LINUX
-async def test_what_one_task_changes_in_its_process_no_other_sees(tasks):
+async def test_process_state_changed_by_one_task_is_invisible_to_the_next(tasks):
     """Also when both are of one job, and although the first was short."""
 
     def look_and_change(line, params):
@@ -189,7 +189,7 @@ async def test_a_task_works_in_a_directory_of_its_own_which_goes_with_it(tasks):
     assert not os.path.exists(directory)  # noqa: ASYNC240 - a moment
 
 
-async def test_everything_that_a_task_prints_is_heard(tasks):
+async def test_all_output_of_a_task_is_captured(tasks):
     """By whatever way it leaves: logging, descriptors, forked children, other programs."""
 
     def printing(line, params):
@@ -225,7 +225,7 @@ async def test_everything_that_a_task_prints_is_heard(tasks):
         assert words in said, said
 
 
-async def test_what_was_printed_survives_the_process(tasks):
+async def test_printed_output_survives_a_killed_process(tasks):
     def dying(line, params):
         print("last words")
         os.kill(os.getpid(), signal.SIGKILL)
@@ -237,7 +237,7 @@ async def test_what_was_printed_survives_the_process(tasks):
     assert await process.wait() == -signal.SIGKILL
 
 
-async def test_definitions_of_the_program_are_where_python_looks_for_them(tasks):
+async def test_user_definitions_work_with_pickle_type_hints_and_process_pools(tasks):
     """So pickling, type hints and pools work as they do outside the cluster."""
 
     def using(line, params):
@@ -249,7 +249,9 @@ async def test_definitions_of_the_program_are_where_python_looks_for_them(tasks)
     assert [[0, 1, 4, 9], 3, "Inner"] == await tasks.values(using)
 
 
-async def test_what_a_task_yields_can_be_read_where_its_program_is_not(tasks, monkeypatch):
+async def test_records_can_be_read_without_the_module_that_defined_their_classes(
+    tasks, monkeypatch
+):
     def yielding(line, params):
         yield line, Record(Inner(3))
 
@@ -320,7 +322,7 @@ async def test_programs_that_a_task_starts_get_nothing_but_its_standard_streams(
 
 
 @LINUX
-async def test_what_a_task_started_ends_with_it_also_in_sessions_of_its_own(tasks):
+async def test_child_processes_end_with_their_task_even_in_new_sessions(tasks):
     def starting(line, params):
         command = "setsid sleep 60 & echo $!; sleep 60 & echo $!"
         shell = subprocess.run(

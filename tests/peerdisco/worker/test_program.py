@@ -98,7 +98,7 @@ def packed(function, **more):
 
 
 @WITH_TASKS
-async def test_each_task_draws_other_numbers_however_the_function_was_imported(tasks, program):
+async def test_each_task_gets_different_random_numbers_however_random_was_imported(tasks, program):
     pytest.importorskip("numpy")
     source = """
         from functools import partial
@@ -118,7 +118,7 @@ async def test_each_task_draws_other_numbers_however_the_function_was_imported(t
     assert len(set(drawn)) == 15
 
 
-def test_inline_tasks_draw_other_numbers_from_their_parameters():
+def test_inline_tasks_get_different_random_numbers_from_a_function_in_params():
     from random import uniform
 
     job = Job().run(
@@ -307,7 +307,7 @@ async def test_hooks_register_with_libraries_and_with_the_program_once(
 
 
 @WITH_TASKS
-async def test_the_new_of_a_metaclass_registers_with_libraries(program, same_in_a_task):
+async def test_a_metaclass_dunder_new_registers_classes_with_libraries(program, same_in_a_task):
     hook = """class Meta(type):
         def __new__(*more):
             note(cls := type.__new__(*more))
@@ -351,7 +351,7 @@ def test_a_subclass_that_cannot_be_sent_is_named_in_a_warning(program):
         (".py", EXTENSION_SUFFIXES[0], False),
     ],
 )
-def test_what_an_installer_has_put_into_a_folder_is_sent_unless_some_of_it_is_compiled(
+def test_a_package_installed_in_a_folder_is_sent_unless_it_has_compiled_code(
     program, monkeypatch, tmp_path_factory, beside, extension, is_sent
 ):
     other = tmp_path_factory.mktemp("other")

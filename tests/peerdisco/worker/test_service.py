@@ -17,7 +17,7 @@ def entries(entry, params):
     yield entry, 1
 
 
-def test_nonsense_is_answered_with_a_failure(bench):
+def test_an_undecodable_request_is_answered_with_a_failure(bench):
     [frame] = bench.service.handle(b"nonsense")
     response = decode_response(frame)
     assert isinstance(response, Completed)
@@ -47,7 +47,7 @@ def test_an_input_that_its_reader_still_holds_ends_no_worker(bench):
     gc.collect()  # the file complains of its view now, and not in another test
 
 
-def test_half_an_emoji_can_be_raised(bench):
+def test_a_lone_surrogate_in_an_error_message_is_escaped(bench):
     """It has no UTF-8, so it is spelt out."""
 
     def raising(line, params):
@@ -89,7 +89,7 @@ def test_a_pack_is_read_once_while_it_is_in_use(bench):
     assert [("x\n", 1)] == bench.records(bench.run(requests[1]))
 
 
-def test_a_pack_that_is_none_is_refused(bench):
+def test_a_file_that_is_not_a_job_pack_is_refused(bench):
     (bench.root / "text-as-pack").write_text("to be or not to be")
     outcome = bench.run(bench.request("text-as-pack", "map", []))
     assert (ErrorKind.USER, "not a job pack") == (outcome.error.kind, outcome.error.message)

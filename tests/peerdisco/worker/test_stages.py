@@ -152,7 +152,7 @@ def yields(interface, state, label, lines):
         ),
     ],
 )
-def test_a_stage_that_would_lose_records_fails_in_words(bench, functions, reason):
+def test_a_stage_that_would_lose_records_fails_with_an_explanation(bench, functions, reason):
     outcome = run(bench, stage(**functions), [bench.text("a\n")])
     assert reason in outcome.error.message
 
@@ -185,7 +185,7 @@ def test_done_can_read_the_records_that_process_has_kept(bench):
 
 @pytest.mark.parametrize("length", [1, 5000])
 @pytest.mark.parametrize("memory", [1, 1 << 26])
-def test_a_record_is_what_it_was_when_it_was_added(bench, length, memory):
+def test_a_record_is_snapshotted_when_added(bench, length, memory):
     def count(interface, state, label, lines):
         rows = [[0] for _ in range(length)]
         for rows[-1][0] in range(6):

@@ -62,8 +62,8 @@ def test_a_map_gets_lines_that_all_end_with_a_newline(bench):
 @pytest.mark.parametrize(
     "compress", [gzip.compress, bz2.compress, lzma.compress, zstandard.compress]
 )
-def test_a_compressed_text_is_read_as_what_is_in_it(bench, compress):
-    """As it is when a job pushes it; from a web server, it came as lines of garbage."""
+def test_compressed_text_is_decompressed_and_truncation_is_an_input_error(bench, compress):
+    """Regression: compressed text from a web server came as lines of garbage."""
     data = compress(b"one\ntwo\n" * 1000)
     outcome = bench.map({"map": entries}, bench.text(data), final=True)
     assert [("one\n", 1), ("two\n", 1)] * 1000 == bench.records(outcome)
@@ -320,7 +320,7 @@ def combining_what_changes(key, value, buffer, done, params):
         ("reduce", {"reduce": lambda pairs, _: pairs, "reduce_reader": changing, "sort": True}),
     ],
 )
-def test_a_record_is_what_it_was_when_it_was_yielded(bench, stage, functions):
+def test_a_record_is_snapshotted_when_yielded(bench, stage, functions):
     records = bench.records(getattr(bench, stage)(functions, bench.text("a\n")))
     assert [0, 1, 2, 3, 4] == sorted(order["address"]["number"] for _, order in records)
 
@@ -345,7 +345,7 @@ class Anonymous:
 @pytest.mark.parametrize(
     ("key", "warnings"), [(Anonymous(), 1), (("a", Anonymous()), 1), (("a", None, int), 0)]
 )
-def test_a_map_is_warned_of_keys_that_equal_nothing(bench, key, warnings):
+def test_keys_without_eq_cause_a_warning(bench, key, warnings):
     functions = {"map": lambda line, params: [(key, 1)], "reduce": lambda pairs, _: pairs}
     mapped = bench.map(functions, bench.text("a\nb\n"))
     assert warnings == sum("Anonymous have no __eq__" in warning for warning in mapped.warnings)

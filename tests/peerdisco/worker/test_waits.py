@@ -7,7 +7,7 @@ from peerdisco.worker.process.waits import Waits
 pytestmark = pytest.mark.quick
 
 
-def test_only_waits_for_own_jobs_are_told_and_only_during_a_task():
+def test_only_waits_for_own_jobs_during_a_task_are_reported():
     waits, told = Waits(), []
     waits.begin_task(told.append)
     waits.submitted("own")

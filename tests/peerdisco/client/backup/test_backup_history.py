@@ -47,14 +47,14 @@ def make(tmp_path):
     return made
 
 
-def test_the_newest_is_the_last_one_whatever_the_clocks_said(backups, make):
+def test_backups_are_ordered_by_creation_despite_wrong_clocks(backups, make):
     made = [make(20, "", a=b"1"), make(9, "aa", a=b"1"), make(5, "aa", a=b"2")]
     assert made == [one.id for one in backups.list()]
     assert made[2] == backups.verify().backup
     assert [made[1]] == backups.prune(keep=1).removed
 
 
-def test_limits_apply_to_one_cluster_which_must_be_known(backups, make):
+def test_pruning_backups_of_several_clusters_needs_a_cluster_id(backups, make):
     ours, theirs = [make(1, "aa", a=b"1"), make(2, "aa", a=b"2")], [make(3, "bb", a=b"3")]
     theirs.append(make(4, "bb", a=b"4"))
     with pytest.raises(BadInput, match="clusters aa, bb: name one with --cluster"):
@@ -78,7 +78,7 @@ def test_a_much_smaller_backup_does_not_displace_the_last_full_one(backups, make
 
 
 @pytest.mark.parametrize("cluster", ["aa", ""])
-def test_backups_without_a_cluster_are_pruned_only_for_one_with_their_data(backups, make, cluster):
+def test_backups_without_a_cluster_id_are_pruned_only_if_their_data_matches(backups, make, cluster):
     ours = [make(day, "", a=b"1", b=b"2", c=b"3") for day in (1, 2)]
     theirs = [make(day, "", a=b"7", b=b"8", c=b"3") for day in (3, 4)]
     make(5, cluster, a=b"1", b=b"2", c=b"4")
@@ -87,7 +87,7 @@ def test_backups_without_a_cluster_are_pruned_only_for_one_with_their_data(backu
     assert 3 == backups.verify(theirs[0]).tags
 
 
-def test_an_incomplete_backup_does_not_stand_for_the_last_full_one(backups, make):
+def test_prune_keeps_the_last_full_backup_despite_newer_incomplete_ones(backups, make):
     full = make(1, "aa", a=b"1", b=b"2", c=b"3")
     make(2, "aa", {"problems": {"c": "protected"}}, a=b"1", b=b"2")
     make(3, "aa", a=b"1")
@@ -95,14 +95,14 @@ def test_an_incomplete_backup_does_not_stand_for_the_last_full_one(backups, make
         assert [] == backups.prune(keep=2).removed
 
 
-def test_a_backup_of_some_tags_is_not_taken_for_an_older_one_of_all(backups, make):
+def test_verifying_a_partial_backup_warns_and_names_the_older_full_one(backups, make):
     full = make(1, "", a=b"1", b=b"2")
     make(2, "aa", {"patterns": ("a",)}, a=b"1")
     with pytest.warns(UserWarning, match=f"has only a; .* such as {full}"):
         backups.verify()
 
 
-def test_a_cluster_does_not_act_on_the_backups_of_the_only_other_one(backups, make, monkeypatch):
+def test_prune_and_restore_refuse_the_backups_of_another_cluster(backups, make, monkeypatch):
     monkeypatch.setattr("peerdisco.client.backup.backups._files", lambda _: None)
     monkeypatch.setattr("peerdisco.client.backup.backups._id_of", lambda _: "bb")
     ours = make(1, "", b=b"0")

@@ -321,7 +321,7 @@ def test_calls_wait_through_an_outage(executor, servers, nodes, gate, monkeypatc
         again.close()
 
 
-def test_a_program_with_an_initializer_a_fork_and_calls_left_at_its_exit(
+def test_a_program_can_use_an_initializer_fork_and_exit_with_pending_calls(
     program, cluster, tmp_path
 ):
     process = program("""
@@ -375,7 +375,7 @@ def test_ctrl_c_stops_the_calls_and_the_program(program, cluster, gate, waiting)
     assert not job_names(cluster)
 
 
-def test_a_call_that_may_be_long_holds_up_no_other(executor, gate):
+def test_a_long_call_does_not_block_short_calls(executor, gate):
     for _ in range(2):  # the cluster expects short calls now
         list(executor.map(abs, range(1000)))
     calls = [executor.submit(abs, number) for number in range(200)]
@@ -392,7 +392,7 @@ def test_a_call_that_may_be_long_holds_up_no_other(executor, gate):
 
 
 @pytest.mark.quick
-def test_a_busy_executor_purges_what_it_has_sent_and_read(executor, cluster, packs, monkeypatch):
+def test_a_busy_executor_rotates_and_purges_its_jobs(executor, cluster, packs, monkeypatch):
     monkeypatch.setattr(dispatcher, "JOB_BYTES_MAX", 250_000)
     for call in (lambda: (len, os.urandom(100_000)), lambda: (os.urandom, 100_000)):
         before = len(packs)

@@ -72,7 +72,7 @@ def peer(nodes, monkeypatch):
 
 @pytest.mark.usefixtures("peer")
 @pytest.mark.parametrize(("suite", "name"), cases())
-def test_cpython(suite, name, monkeypatch):
+def test_cpython_executor_test_suite_passes(suite, name, monkeypatch):
     module = sys.modules[suite.__module__]
     if run := getattr(module, "assert_python_ok", None):
 
@@ -108,7 +108,7 @@ def on_both(dask, *collections):
 
 
 @pytest.mark.usefixtures("peer")
-def test_dask_arrays(dask):
+def test_dask_arrays_compute_the_same_results_on_the_executor(dask):
     numpy = pytest.importorskip("numpy", reason="needs numpy")
     array = importlib.import_module("dask.array")
     x = array.random.default_rng(7).normal(size=(200, 200), chunks=(100, 100))
@@ -119,7 +119,7 @@ def test_dask_arrays(dask):
 
 
 @pytest.mark.usefixtures("peer")
-def test_dask_bags(dask):
+def test_dask_bags_compute_the_same_results_on_the_executor(dask):
     numbers = importlib.import_module("dask.bag").from_sequence(range(200), npartitions=3)
     expected, actual = on_both(
         dask,
@@ -132,7 +132,7 @@ def test_dask_bags(dask):
 
 
 @pytest.mark.usefixtures("peer")
-def test_dask_delayed(dask):
+def test_dask_delayed_computes_the_same_results_on_the_executor(dask):
     level = [dask.delayed(pow)(n, 3) for n in range(8)]
     while len(level) > 1:
         pairs = zip(level[::2], level[1::2], strict=True)

@@ -55,7 +55,7 @@ def are_distinct(*values):
 
 @settings(max_examples=12, deadline=None)
 @given(st.lists(VALUES, min_size=20, max_size=40))
-def test_keys_are_equal_where_the_values_print_alike(values):
+def test_keys_are_equal_exactly_when_reprs_are_equal(values):
     texts = list(map(repr, values))
     found = keys(values + copy.deepcopy(values[::-1]))
     texts += texts[::-1]
@@ -63,13 +63,13 @@ def test_keys_are_equal_where_the_values_print_alike(values):
 
 
 @pytest.mark.quick
-def test_it_matters_which_part_of_the_function_a_closure_has():
+def test_keys_distinguish_closures_over_different_parts_of_the_bound_arguments():
     rows = [[0], [0]]
     closures = [(lambda row=row: row) for row in (*rows, [0])]
     assert 3 == len(set(keys(closures, partial(print, rows))))
 
 
-def test_it_matters_which_mutable_objects_are_one_but_not_which_texts():
+def test_keys_depend_on_identity_of_mutable_objects_but_not_of_immutable_ones():
     one, text, cycle, large = [], "some text", [], [[n] for n in range(20_000)]
     cycle.append(cycle)
     assert are_distinct([one, one], [one, []], cycle, [cycle], [[]], bytearray(b"a"), b"a")
@@ -92,13 +92,13 @@ def test_a_value_has_one_key_whether_items_share_it_or_not():
 
 
 @pytest.mark.quick
-def test_equal_copies_within_large_values_are_not_one_object():
+def test_keys_distinguish_a_copy_from_a_shared_object_inside_large_values():
     large, padding = [[0]] + [0.5] * 40_000, [0.25] * 40_000
     first, second = [large, *padding], [copy.deepcopy(large), *padding, 1]
     assert are_distinct((first, second), (first, [large, *padding, 1]))
 
 
-def test_an_object_that_comes_again_is_told_from_its_neighbours():
+def test_keys_distinguish_a_repeated_object_from_a_similar_new_one():
     first, second = [], []
     pair = (first,)
     assert are_distinct([first, pair, second, pair], [first, pair, second, (second,)])
@@ -114,7 +114,7 @@ class Late:
         return Late, (0,), self.state, None, None, Late.__init__
 
 
-def test_what_a_setter_of_state_gets_counts():
+def test_keys_include_the_state_passed_to_a_state_setter():
     assert are_distinct(Late(1), Late(2), [Late(1), Late(2)], [Late(2), Late(1)])
 
 
@@ -153,7 +153,7 @@ class Bomb:
         return sys.exit, (1,)
 
 
-def test_nothing_that_a_pickle_names_is_called():
+def test_computing_a_key_calls_nothing_named_in_the_pickle():
     assert are_distinct(Bomb(), [Bomb()])
     ItemKeys(bytes).plain(pickle.dumps(Bomb()))
 

@@ -30,7 +30,7 @@ def ended(results):
 
 
 @pytest.mark.quick
-def test_values_are_taken_over_wherever_their_items_stand_and_the_others_run(cluster, capsys):
+def test_resume_reuses_results_of_reordered_items_and_runs_the_rest(cluster, capsys):
     def flawed(value):
         return os._exit(9) if value == "crash" else ("old", value + 0)
 
@@ -53,7 +53,7 @@ def test_values_are_taken_over_wherever_their_items_stand_and_the_others_run(clu
     assert any("3 of 8 items taken over" in event.text for event in cluster.events(new.name))
 
 
-def test_values_that_are_taken_over_are_of_the_class_as_it_is_defined_now(cluster):
+def test_reused_results_are_instances_of_the_redefined_class(cluster):
     def cell(items, **options):
         @dataclass
         class Row:
@@ -95,7 +95,7 @@ def test_a_map_that_has_raised_and_still_runs_is_waited_for(cluster, tmp_path, m
     assert [("new", 0), 2] == list(peerdisco.map(marked("new"), [0, 2], resume=old))
 
 
-def test_a_killed_map_is_resumed_and_so_is_one_that_has_copied_nothing_yet(cluster, tmp_path):
+def test_a_killed_map_can_be_resumed_even_if_it_was_itself_an_unfinished_resume(cluster, tmp_path):
     def stuck(number):
         Path(tmp_path, str(number)).touch()
         return time.sleep(60) if number < 0 else ("old", number)
@@ -167,7 +167,7 @@ def test_an_item_whose_value_is_lost_runs_again(cluster, monkeypatch):
 
 
 @pytest.mark.quick
-def test_what_cannot_be_resumed_is_refused_by_name(cluster, monkeypatch):
+def test_invalid_resume_targets_are_refused_with_the_reason(cluster, monkeypatch):
     job = Job("plain", cluster).run(input=["raw://a"], map=lambda line, _: [])
     purged, other = (ended(peerdisco.map(abs, [1], peer=cluster)) for _ in range(2))
     purged.purge()

@@ -38,7 +38,7 @@ def gated(folder):
 
 @settings(max_examples=4, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(st.tuples(KINDS, st.lists(VALUES, max_size=12)), min_size=1, max_size=3))
-def test_any_iterables_give_what_the_builtin_gives(cluster, columns):
+def test_map_equals_builtin_map_for_any_iterables(cluster, columns):
     def echo(*arguments):
         return arguments[::-1]
 
@@ -48,7 +48,7 @@ def test_any_iterables_give_what_the_builtin_gives(cluster, columns):
     assert len(expected) == len(results)
 
 
-def test_arrays_and_tables_give_what_the_builtin_gives(cluster):
+def test_map_equals_builtin_map_for_arrays_and_data_frames(cluster):
     numpy, pandas = pytest.importorskip("numpy"), pytest.importorskip("pandas")
     table = pandas.DataFrame({"a": [1, 2, 3], "b": ["x", None, "x"], "c": [0.5, 1, 2]}, [9, 8, 7])
 
@@ -83,14 +83,14 @@ def test_results_can_be_read_again_in_every_way_and_by_several_threads(cluster):
 
 
 @pytest.mark.quick
-def test_a_map_of_nothing_is_empty_for_other_programs_too(cluster):
+def test_an_empty_map_has_no_results_even_when_opened_by_name(cluster):
     results = peerdisco.map(abs, [], name="nothing", peer=cluster)
     assert [] == list(results) == list(results.as_completed()) == list(results.finished())
     assert [] == list(Map("nothing", cluster))
 
 
 @pytest.mark.quick
-def test_a_mistake_submits_nothing(cluster):
+def test_invalid_arguments_submit_no_job(cluster):
     def broken():
         yield 1
         raise KeyError("mine")
@@ -127,7 +127,7 @@ def test_an_exception_names_its_item_and_the_map_goes_on(cluster, tmp_path):
 
 
 @pytest.mark.parametrize("kind", [StopIteration, IndexError])
-def test_no_exception_is_taken_for_the_end(cluster, kind):
+def test_stop_iteration_and_index_error_in_a_call_do_not_end_iteration_silently(cluster, kind):
     def fail(number):
         if number == 1:
             raise kind
@@ -206,7 +206,7 @@ def test_progress_is_in_items_and_only_shown_if_asked_for(cluster, capsys, monke
     assert (1200, 1200, 300) == (listed.items, listed.items_done, listed.items_failed)
 
 
-def test_the_job_of_a_map_gives_no_results_that_lack_a_crashed_item(cluster):
+def test_job_result_raises_if_an_item_crashed(cluster):
     def crash_at_3(number):
         return os._exit(9) if number == 3 else 1 // number
 

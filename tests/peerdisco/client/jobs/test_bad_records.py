@@ -44,7 +44,7 @@ def anywhere(request):
     return Job(peer=request.getfixturevalue("cluster")).run
 
 
-def test_nothing_that_a_bad_record_had_yielded_counts(anywhere, tmp_path, capsys):
+def test_output_of_a_skipped_bad_record_is_discarded(anywhere, tmp_path, capsys):
     (path := tmp_path / "text").write_text("1 2\n3 x\n4\n" + "5 " * 5000 + "y\n6\n")
     job = anywhere(input=[path], map=numbers, max_bad_records=2, map_init=lambda *_: put("k", b"v"))
     assert [1, 2, 4, 6] == [key for key, _ in job.result()]
@@ -153,7 +153,7 @@ def test_a_batch_counts_by_its_rows(inline):
 
 
 @pytest.mark.parametrize("kind", [ConnectionError, KeyError, MemoryError, ModuleNotFoundError])
-def test_what_is_not_the_fault_of_a_record_is_not_skipped(inline, kind):
+def test_errors_unrelated_to_the_record_are_not_skipped(inline, kind):
     def fail(line, params):
         raise kind
 
@@ -186,7 +186,7 @@ def in_a_group(line):
         (lambda line: [put(str(n), b"") for n in range(1001)], "too many side results"),
     ],
 )
-def test_outages_setups_and_limits_cost_no_good_record(inline, call, problem):
+def test_outage_setup_and_limit_errors_are_not_treated_as_bad_records(inline, call, problem):
     with pytest.raises(Exception, match=problem):
         inline("1\n", map=lambda line, _: call(line))
 
@@ -215,7 +215,7 @@ def test_mistakes_of_the_program_and_bad_headers_still_fail(inline, options, pro
         inline('"a"b,c\n', **options)
 
 
-def test_held_records_are_snapshots(inline):
+def test_buffered_records_are_copied_when_yielded(inline):
     def growing(line, params):
         seen = []
         for word in line.split():
@@ -226,7 +226,7 @@ def test_held_records_are_snapshots(inline):
 
 
 @pytest.mark.quick
-def test_a_record_that_yields_more_than_is_held_is_never_half_counted(inline, monkeypatch):
+def test_a_bad_record_whose_output_overflowed_the_buffer_cannot_be_skipped(inline, monkeypatch):
     monkeypatch.setattr(local, "MEMORY_BYTES_MAX", 50_000)
     assert 2000 == len(list(inline("1 " * 2000).result()))
     with pytest.raises(ValueError, match="cannot skip this record"):

@@ -42,7 +42,7 @@ def with_option(file, size, url, params, limit=1):
         ({"map_reader": parquet_reader, "input": ["file:///t/a.parquet"]}, 2),
     ],
 )
-def test_only_jobs_that_earlier_nodes_would_get_wrong_exclude_them(options, wire):
+def test_a_job_requires_a_newer_wire_version_only_if_its_options_need_it(options, wire):
     plan = plan_job({"input": ["raw://a"], "map": lambda entry, params: (), **options})
     pack, _ = build_pack(SimpleNamespace(slots=lambda: 1), "job@1", plan)
     assert wire == pack[len(jobpack.MAGIC) - 1]
@@ -51,6 +51,6 @@ def test_only_jobs_that_earlier_nodes_would_get_wrong_exclude_them(options, wire
 @pytest.mark.parametrize(
     ("name", "is_partitioned"), [("sales/./year=2026/a.parquet", True), ("a.parquet", False)]
 )
-def test_the_folders_of_a_pushed_table_count_too(name, is_partitioned):
+def test_reads_partitions_detects_partition_folders_in_pushed_file_names(name, is_partitioned):
     functions = {"map_reader": parquet_reader}
     assert is_partitioned == reads_partitions(functions, ["tag://sales"], [name])

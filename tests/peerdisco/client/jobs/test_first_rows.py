@@ -46,7 +46,7 @@ def test_tables_are_shown_with_their_columns_and_convert_to_polars(cluster):
     assert [{"k": "a", "x": 1, "y": 2}] == pairs.to_polars(["k", "x", "y"]).to_dicts()
 
 
-def test_only_what_is_shown_is_read_and_only_once(records):
+def test_a_preview_reads_only_the_first_parts_and_only_once(records):
     opened = []
 
     def parts(reader):

@@ -40,7 +40,7 @@ def waiting(cluster, tmp_path):
 
 
 @pytest.mark.quick
-def test_jobs_are_awaited_and_come_as_they_end(cluster, waiting, tmp_path):
+def test_jobs_support_await_callbacks_and_as_completed(cluster, waiting, tmp_path):
     first, second, third = map(waiting, ("first", "second", "third"))
     told = SimpleQueue()
     second.add_done_callback(told.put)
@@ -148,7 +148,7 @@ def test_a_cancelled_job_raises_what_any_cancelled_future_raises(waiting):
     assert futures.wait([job], 60, futures.FIRST_EXCEPTION).done == {job}
 
 
-def test_a_job_that_was_submitted_here_has_not_ended_while_no_node_responds(waiting, tmp_path):
+def test_done_callbacks_do_not_fire_while_the_cluster_is_unreachable(waiting, tmp_path):
     class Away:
         """The cluster, which does not respond to the first requests."""
 
@@ -198,7 +198,7 @@ def fail(line, params):
 
 
 @pytest.mark.quick
-def test_an_exception_comes_back_as_it_was(cluster, tmp_path):
+def test_result_raises_the_original_exception_of_the_task(cluster, tmp_path):
     job = Job(peer=cluster).run(input=["raw://a", "raw://b"], map=fail)
     with pytest.raises(Mistake, match="code 7") as caught:
         job.result()
@@ -245,7 +245,7 @@ class Closed(OSError):
         ModuleNotFoundError("no x", name="x"),
     ],
 )
-def test_exceptions_of_python_keep_all_that_they_tell(error):
+def test_builtin_exceptions_keep_their_attributes_in_a_round_trip(error):
     error.seen = {1: "a"}
     back = there_and_back(error)
     assert (type(error), str(error), error.args) == (type(back), str(back), back.args)
@@ -254,7 +254,7 @@ def test_exceptions_of_python_keep_all_that_they_tell(error):
 
 
 @pytest.mark.quick
-def test_what_cannot_be_sent_is_left_out():
+def test_unpicklable_and_oversized_parts_of_an_exception_are_dropped():
     error = ValueError("x", open(os.devnull))  # noqa: SIM115 - closed below
     error.args[1].close()
     error.line = "y"
@@ -263,7 +263,7 @@ def test_what_cannot_be_sent_is_left_out():
 
 
 @pytest.mark.quick
-def test_no_code_runs_for_an_exception(monkeypatch):
+def test_rebuilding_an_exception_runs_none_of_its_code(monkeypatch):
     class Trap(Exception):
         def __init__(self, *arguments):
             pytest.fail("code has run")
@@ -277,7 +277,7 @@ def test_no_code_runs_for_an_exception(monkeypatch):
     assert type(original_exception(JobError("job", "", view))) is Trap
 
 
-def test_a_task_whose_input_is_not_known_does_not_run_again_here(cluster):
+def test_debug_refuses_a_task_of_a_concurrent_stage(cluster):
     def spread(interface, state, label, lines):
         for label in range(2):
             interface.output(label).add("a", 1)
@@ -296,7 +296,7 @@ def test_a_task_whose_input_is_not_known_does_not_run_again_here(cluster):
 
 
 @pytest.mark.quick
-def test_a_task_of_a_failed_job_runs_again_here(cluster, tmp_path):
+def test_debug_reruns_a_failed_task_locally(cluster, tmp_path):
     def pairs(line, params):
         yield from ((word, 1) for word in line.split())
 

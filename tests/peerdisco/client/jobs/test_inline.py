@@ -93,7 +93,7 @@ def test_an_exception_leaves_run_as_it_was_raised(tmp_path):
     assert f"in map task 1, at line 3 of {tmp_path}/text" == note
 
 
-def test_tasks_find_what_a_node_gives_them(tmp_path):
+def test_inline_tasks_get_params_required_files_and_side_results(tmp_path):
     def read(row, params):
         params.seen += 1
         assert Path("lib/notes").read_text() == "x"
@@ -132,7 +132,7 @@ def test_pipelines_run_too():
     assert [(1, ["a", "c"]), (2, ["bb"])] == list(job.result())
 
 
-def test_only_this_runner_is_known():
+def test_an_unknown_runner_is_refused():
     with pytest.raises(BadJob, match="runner must be 'inline'"):
         Job().run(runner="outline", input=["raw://a"], map=words)
 
@@ -157,7 +157,7 @@ COLUMNS = ("user", "amount", "city")
         ("sales.txt", "ada\t42\tZürich\nben\t7\tOslo\n"),
     ],
 )
-def test_results_are_saved_as_their_file_is_called(sales, tmp_path, name, content):
+def test_save_chooses_the_format_from_the_file_extension(sales, tmp_path, name, content):
     (tmp_path / name).write_text("what was there before")
     sales.save(tmp_path / name, columns=COLUMNS)
     assert content == (tmp_path / name).read_text("utf-8")
@@ -183,7 +183,7 @@ def records_of(*values):
 
 
 @pytest.mark.quick
-def test_json_has_the_nearest_of_what_it_lacks(tmp_path):
+def test_saving_json_converts_unsupported_types_to_the_closest_json_value(tmp_path):
     numpy = pytest.importorskip("numpy")
     given = (numpy.arange(2), numpy.float32(0.5), {7}, Point(1), [math.nan], {b"a": 1, (1, 2): 2})
     records_of(*given).save(tmp_path / "a.jsonl")
@@ -234,7 +234,7 @@ def test_a_failed_save_changes_nothing(sales, tmp_path):
         sales.save(tmp_path / "none/sales.csv")
 
 
-def test_tables(sales, tmp_path):
+def test_results_convert_to_pandas_arrow_and_parquet(sales, tmp_path):
     pytest.importorskip("pyarrow")
     pandas = pytest.importorskip("pandas")
     assert [("ada", 42, "Zürich"), ("ben", 7, "Oslo")] == [
@@ -246,7 +246,7 @@ def test_tables(sales, tmp_path):
 
 
 @pytest.mark.quick
-def test_inputs_may_be_anywhere(tmp_path):
+def test_inputs_can_be_fsspec_urls_and_custom_schemes(tmp_path):
     import fsspec
 
     def open_row(url):
@@ -269,7 +269,7 @@ def test_inputs_may_be_anywhere(tmp_path):
         Job().run(runner="inline", input=["memory://nothing"], map=words)
 
 
-def test_readers(tmp_path):
+def test_builtin_readers_work_inline(tmp_path):
     def read(name, content, reader):
         (tmp_path / name).write_bytes(content)
         job = Job().run(
@@ -290,7 +290,7 @@ def test_readers(tmp_path):
 PAIRS = partial(re_reader, "(.)=(.);")
 
 
-def test_arrow_and_parquet(tmp_path):
+def test_arrow_and_parquet_readers_work_inline(tmp_path):
     pa = pytest.importorskip("pyarrow")
     parquet = pytest.importorskip("pyarrow.parquet")
     table = pa.table({"n": list(range(10)), "m": ["x"] * 10})
@@ -313,7 +313,7 @@ def test_arrow_and_parquet(tmp_path):
         assert [(columns, 10), (columns, 35)] == list(job.result())
 
 
-def test_attributes_of_a_class_that_disco_had_no_parameter_for_are_its_own():
+def test_class_attributes_named_like_options_that_disco_lacks_are_not_used_as_options():
     class Customers(Job):
         input = ("raw://a b a",)
         priority = "gold"
@@ -392,7 +392,7 @@ def test_functions_that_cannot_take_their_arguments_are_refused():
             job.run(runner="inline", input=["raw://a"], **functions)
 
 
-def test_functions_that_take_more_than_they_say_are_not_refused():
+def test_functions_with_misleading_signatures_are_accepted():
     def wrapper(entry, params):
         yield entry, 1
 

@@ -39,7 +39,7 @@ def run(a, b, peer=None, **options):
 @pytest.mark.parametrize(
     "other", [{"id": [7]}, {"id": [0.5]}, {"id": [date(2026, 1, 1)]}, {"id": ["7"], "n": [1]}]
 )
-def test_keys_that_never_meet_fail_a_join(other, partitions, reduce):
+def test_incompatible_key_types_fail_a_join(other, partitions, reduce):
     with pytest.raises(BadRecord, match=r"'a' has the keys id \(string\), but the table 'b' has"):
         run({"id": ["7"]}, other, inputs=NAMED, partitions=partitions, reduce=reduce)
 
@@ -48,12 +48,12 @@ def test_keys_that_never_meet_fail_a_join(other, partitions, reduce):
     ("one", "other"),
     [([7], [7.0]), (["7"], [b"7"]), (["7"], [None]), (["7"], pa.array([], pa.float64()))],
 )
-def test_keys_that_may_meet_do_not(one, other):
+def test_compatible_key_types_do_not_fail_a_join(one, other):
     job = run({"id": one}, {"id": other}, inputs=NAMED, partitions=3)
     assert len(one) + len(other) == sum(count for _, count in job.result())
 
 
-def test_a_job_that_earlier_releases_ran_is_warned_once(cluster, capsys):
+def test_incompatible_keys_of_unnamed_inputs_only_warn_once(cluster, capsys):
     job = run({"id": ["7"]}, {"id": [7]}, cluster, input=["raw://a", "raw://b"], partitions=2)
     job.wait()
     assert 2 == sum(count for _, count in job.result())
@@ -83,14 +83,14 @@ def pipeline(reader):
 
 @pytest.mark.parametrize("as_url", [False, True])
 @pytest.mark.parametrize("pack", [bytes, gzip.compress])
-def test_a_header_alone_is_a_table(tmp_path, pack, as_url):
+def test_a_csv_with_only_a_header_is_an_empty_table(tmp_path, pack, as_url):
     (path := tmp_path / "a").write_bytes(pack(b"id,city\n"))
     inputs = {"a": path.as_uri() if as_url else path}
     job = Job().run(inputs=inputs, pipeline=pipeline({"a": csv_reader}), runner="inline")
     assert {"id": [], "city": []} == job.result().to_arrow().to_pydict()
 
 
-def test_a_split_without_row_groups_is_a_table(tmp_path):
+def test_parquet_splits_without_row_groups_do_not_break_a_pipeline(tmp_path):
     parquet.write_table(table := pa.table({"id": range(2000)}), path := tmp_path / "a")
     stages = pipeline({"a": parquet_reader})
     job = Job().run(inputs={"a": path}, pipeline=stages, split_size="4K", runner="inline")

@@ -123,7 +123,7 @@ COUNTS = [("a", 1), ("b", 2), ("a", 3)]
     ],
     ids=["map", "combiner", "add", "append", "command", "pipeline"],
 )
-def test_tasks_write_what_save_writes(tmp_path, form, options):
+def test_task_output_files_equal_those_of_save(tmp_path, form, options):
     run(input=["raw://0"], **options).result().save(tmp_path / "saved", form)
     run(input=["raw://0"], output=(tmp_path / "out").as_uri(), output_format=form, **options)
     assert (tmp_path / "saved").read_text() == text(tmp_path / "out") != ""
@@ -210,7 +210,7 @@ def test_tables_keep_their_types_and_are_matched_by_name(tmp_path, pa, parquet):
         ("parquet", {"a": [2**60 + 1], "b": [2]}, None, "column 'a'|not in range"),
     ],
 )
-def test_tasks_that_make_no_table_fail_the_job(tmp_path, pa, form, second, columns, message):
+def test_incompatible_task_tables_fail_the_job(tmp_path, pa, form, second, columns, message):
     tasks = [[Columns(pa.table(one))] for one in ({"a": [0.5], "b": [2]}, second)]
     with pytest.raises(TypeError, match=message):
         write(tmp_path, form, *tasks, output_columns=columns)
@@ -293,7 +293,7 @@ def test_other_files_are_never_replaced(tmp_path):
     assert ["thesis.txt"] == [one.name for one in tmp_path.iterdir()]
 
 
-def test_the_temporary_files_of_spark_are_not_ours(tmp_path):
+def test_an_output_folder_with_spark_temporary_files_is_refused(tmp_path):
     (tmp_path / "_temporary/0").mkdir(parents=True)
     with pytest.raises(BadJob, match="'_temporary/0', which no job has written"):
         write(tmp_path, "text", COUNTS)
@@ -328,12 +328,12 @@ def test_rows_of_nulls_come_back_from_csv(tmp_path):
         assert [["", ""], ["a", "1"], [" ", ""]] == [list(row.values()) for row in rows]
 
 
-def test_the_names_of_parts_are_no_input(tmp_path):
+def test_passing_output_part_names_as_input_is_refused_with_advice(tmp_path):
     with pytest.raises(BadInput, match=f"pass input=..{tmp_path.as_uri()}/"):
         read(write(tmp_path, "text", COUNTS).wait())
 
 
-def test_a_reader_keeps_its_own_split(tmp_path, pa, parquet):
+def test_split_size_is_ignored_if_the_reader_has_an_explicit_split(tmp_path, pa, parquet):
     parquet.write_table(pa.table({"a": range(4000)}), tmp_path / "a", row_group_size=500)
     reader = partial(parquet_reader, split=(0, 2))
     options = {"input": [tmp_path / "a"], "map_reader": reader, "split_size": "8K"}
@@ -344,7 +344,9 @@ def test_a_reader_keeps_its_own_split(tmp_path, pa, parquet):
 
 @pytest.mark.filterwarnings("ignore:tasks have written columns of different types")
 @pytest.mark.parametrize("seed", range(9))
-def test_parquet_takes_what_one_array_takes(tmp_path, pa, parquet, monkeypatch, seed):
+def test_parquet_output_infers_the_same_values_as_a_single_arrow_array(
+    tmp_path, pa, parquet, monkeypatch, seed
+):
     draws = random.Random(seed)
     pool = [
         [0, 7, 100, Decimal("1.5"), Decimal("100.25")],
@@ -496,7 +498,7 @@ def test_errors_have_no_credentials(tmp_path, shaky):
 
 
 @pytest.mark.parametrize("name", ["out", "out[1]"])
-def test_an_object_store_gets_the_same(tmp_path, name):
+def test_output_to_an_object_store_replaces_earlier_parts(tmp_path, name):
     store = fsspec.filesystem("memory")
     for word in ("old", "new"):
         write(f"memory://{tmp_path.name}/{name}", "text", [(word, 1)], [(word, 2)])

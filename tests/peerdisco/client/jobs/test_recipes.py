@@ -322,7 +322,7 @@ def moved_down(text):
         for name in MAP_CHANGES
     ],
 )
-def test_a_change_to_what_the_maps_do_misses_but_a_move_or_a_comment_hits(run, name):
+def test_changed_map_code_changes_the_cache_key_but_moved_code_does_not(run, name):
     first, second = both(run, MAP_CHANGES[name])
     assert all(changed(first, second))
     assert first == run(moved_down(MAP_CHANGES[name].replace("$", "1")), times=2)
@@ -334,11 +334,11 @@ def test_a_change_to_a_later_stage_keeps_the_first(run, name):
 
 
 @pytest.mark.parametrize("name", NO_CHANGES)
-def test_what_no_task_sees_does_not_count(run, name):
+def test_changes_invisible_to_tasks_keep_the_cache_key(run, name):
     assert NONE == changed(*both(run, NO_CHANGES[name]))
 
 
-def test_the_parts_name_what_has_changed(run):
+def test_fingerprint_parts_identify_what_changed(run):
     for case, parts in {
         "helper": ["map", "the code of f"],
         "global": ["map", "the global N"],
@@ -392,13 +392,13 @@ def test_models_of_pydantic_count_without_their_addresses(run):
 
 
 @pytest.mark.parametrize("cache", [True, "v1"])
-def test_the_build_of_the_client_counts(monkeypatch, cache):
+def test_the_cache_key_depends_on_the_client_build(monkeypatch, cache):
     first = reuse_of({"map": divmod, "cache": cache})
     monkeypatch.setattr(recipes, "own_build", lambda: "another")
     assert first.recipes[0].key != reuse_of({"map": divmod, "cache": cache}).recipes[0].key
 
 
-def test_a_word_stands_for_the_code_and_for_nothing_else(run):
+def test_a_cache_version_string_replaces_only_the_code_in_the_key(run):
     def with_word(case):
         main, dashes, files = dedent(MAP_CHANGES[case]).partition("\n--- ")
         return changed(*both(run, f"{main}\noptions['cache'] = 'v3'{dashes}{files}"))
@@ -413,7 +413,7 @@ def test_a_word_stands_for_the_code_and_for_nothing_else(run):
         assert BOTH == with_word(case), case
 
 
-def test_others_who_use_the_same_word_get_other_keys(run):
+def test_the_same_cache_version_string_gives_different_keys_to_different_jobs(run):
     program = "options['cache'] = 'v3'"
     assert run(program) == run(program, name="count@2")
     for other in (
@@ -426,19 +426,19 @@ def test_others_who_use_the_same_word_get_other_keys(run):
         assert BOTH == changed(run(program), other)
 
 
-def test_a_new_option_counts_until_it_is_declared_not_to(monkeypatch):
+def test_a_new_option_is_part_of_the_cache_key_by_default(monkeypatch):
     new = Option("flavour", "", Destination.CLIENT)
     monkeypatch.setattr(job_options, "_TABLE", (*job_options._TABLE, new))
     assert [True] == changed(*(reuse_of({"map": max, "flavour": one}) for one in "ab"))
 
 
-def test_only_options_that_exist_are_left_out():
+def test_options_excluded_from_the_cache_key_all_exist():
     internal = {"warnings", "output_change", "query_times", "sql_inputs"}
     assert internal == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
 
 
 @pytest.mark.quick
-def test_a_worker_in_another_language_counts_by_its_files(tmp_path):
+def test_the_cache_key_of_a_foreign_worker_depends_on_its_files(tmp_path):
     def reuse(folder, program, data, cache=True, **environment):
         (tmp_path / folder).mkdir()
         (tmp_path / folder / "worker").write_text(program)
@@ -482,12 +482,12 @@ def test_a_worker_in_another_language_counts_by_its_files(tmp_path):
         ("options = dict(cache_for=0)", "cache_for must be above 0"),
     ],
 )
-def test_what_has_no_key_is_refused_by_name(run, program, words):
+def test_a_value_that_cannot_be_fingerprinted_is_named_in_the_error(run, program, words):
     with pytest.raises(BadJob, match=words):
         run(program)
 
 
-def test_cells_that_run_again_under_other_names_hit(monkeypatch):
+def test_rerun_notebook_cells_give_the_same_cache_key(monkeypatch):
     cells = [HEAD, "class A:\n n = {'a', 'b'}", "def f(): return A()", USES + "f()"]
 
     def notebook(kernel, order):
@@ -521,7 +521,7 @@ print(test_recipes.reuse_in(shell.user_ns))
 
 
 @pytest.mark.parametrize("program", [EVERYTHING, IN_IPYTHON], ids=["python", "ipython"])
-def test_processes_with_other_hash_seeds_agree(tmp_path, monkeypatch, program):
+def test_cache_keys_do_not_depend_on_the_hash_seed(tmp_path, monkeypatch, program):
     if program is IN_IPYTHON and importlib.util.find_spec("IPython") is None:
         pytest.skip("needs IPython")
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))

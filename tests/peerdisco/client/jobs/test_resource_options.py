@@ -74,7 +74,7 @@ def test_any_number_of_equal_fractions_fits_one_device():
 @pytest.mark.parametrize(
     "labels", ["gpu=a100, os=arm", ["os=arm", "gpu=a100", "os=arm"], {"os": "arm", "gpu": "a100"}]
 )
-def test_labels_are_written_as_people_do(labels):
+def test_labels_can_be_a_string_list_or_dict(labels):
     assert ("gpu=a100", "os=arm") == asked(labels=labels)[0].labels
 
 
@@ -101,7 +101,7 @@ def test_committing_an_output_takes_no_gpu():
     assert Resources(labels=("nfs",)) == commit
 
 
-def test_only_what_earlier_releases_would_ignore_needs_a_new_one():
+def test_resource_options_raise_the_wire_version_only_when_needed():
     assert 1 == spec_of(gpus=0, labels=[]).wire
     assert 2 == spec_of(Stage(process=process), memory="1G").wire
     for one in ({"cpus": 1}, {"gpus": 1}, {"labels": "ssd"}):
@@ -148,6 +148,6 @@ def test_an_attribute_that_looks_like_a_request_is_warned_of():
 @pytest.mark.parametrize(
     "wrong", [{"cpus": -1}, {"gpus": 1500}, {"gpus": -1000}, {"labels": ("\n",)}]
 )
-def test_nodes_refuse_what_our_client_never_asks(wrong):
+def test_nodes_refuse_a_pack_with_invalid_resources(wrong):
     with pytest.raises(jobpack.BadPack, match="invalid resources of a stage"):
         jobpack.check_new(replace(spec_of(), options=RunOptions(**wrong)))

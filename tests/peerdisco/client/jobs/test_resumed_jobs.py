@@ -109,7 +109,7 @@ def test_only_the_tasks_that_were_not_finished_run(run, capsys):
     assert f"job {job.name}: 4 tasks reused, 4 run\n" in capsys.readouterr().err
 
 
-def test_a_mended_input_runs_and_the_order_of_inputs_does_not_count(run):
+def test_resume_runs_only_a_changed_input_regardless_of_input_order(run):
     inputs = ["raw://x y", *INPUTS[3::-1]]
     job = run(resume=run.failed().name, input=inputs)
     assert dict(job.result()) == Counter(" ".join(["x y", *LINES[:4]]).split())
@@ -137,7 +137,7 @@ def test_a_second_failure_loses_nothing_even_if_the_first_job_is_purged(run, nod
     assert run.called == LINES[4:]
 
 
-def test_finished_reduces_are_taken_unless_their_stage_is_named(run):
+def test_finished_reduces_are_reused_unless_recompute_from_names_their_stage(run):
     for key in COUNTS:  # one that is in the second partition
         first = run.failed(None, reduce=failing_at(key))
         if first.status().stages[1].done:
@@ -191,7 +191,7 @@ def test_a_killed_job_is_resumed_from_a_shell(run, servers, tmp_path, nodes):
     assert "--resume" not in command("show", first.name)
 
 
-def test_only_an_error_that_has_something_to_resume_says_how(run):
+def test_an_error_has_a_resume_hint_only_if_tasks_can_be_reused(run):
     with pytest.raises(JobError) as raised:
         run(LINES[1]).wait()
     error = pickle.loads(pickle.dumps(raised.value))
@@ -236,7 +236,7 @@ def test_params_count_for_a_partition_function_that_deletes_them_as_in_earlier_r
 
 
 @pytest.mark.quick
-def test_what_would_not_fit_is_refused_before_any_upload(run, puts, tmp_path, monkeypatch):
+def test_an_incompatible_resume_is_refused_before_any_upload(run, puts, tmp_path, monkeypatch):
     plain, own = run.failed(), run.failed(partition=by_params, params=1)
     (file := tmp_path / "text").write_text("a\n")
     stages = [("split", Stage("map", process=lambda *_: None))]
@@ -270,7 +270,7 @@ def test_what_would_not_fit_is_refused_before_any_upload(run, puts, tmp_path, mo
     assert not puts.asked
 
 
-def test_a_job_that_has_taken_over_nothing_says_what_that_needs(run, capsys):
+def test_a_resume_that_reuses_nothing_explains_why(run, capsys):
     run(resume=run.failed(), input=["raw://other"]).wait(show=False)
     assert "its inputs have the same content and names" in capsys.readouterr().err
     run(resume=run.failed()).wait(show=False)
@@ -389,7 +389,7 @@ def test_files_are_cut_as_before_on_another_cluster_and_not_sent_again(
 
 
 @pytest.mark.quick
-def test_what_a_resumed_job_has_run_is_found_by_the_next_cached_one(run, tmp_path):
+def test_tasks_run_by_a_resumed_job_are_cached_for_the_next_job(run, tmp_path):
     def lengths(line, params):
         if line == params:
             raise ValueError(line)
@@ -475,7 +475,7 @@ def sample(line, params):
     yield os.urandom(8).hex(), 1
 
 
-def test_equal_inputs_never_share_one_random_output(run):
+def test_duplicate_inputs_do_not_reuse_the_same_random_output(run):
     first = run.failed(input=["raw://n", "raw://n", "raw://bad", "raw://n"], map=sample)
     job = run(resume=first, input=["raw://n"] * 4, map=sample)
     assert (len(dict(job.result())), reused(job)[0]) == (4, 2)
@@ -485,7 +485,7 @@ def test_equal_inputs_never_share_one_random_output(run):
     assert (len(fresh), cached) == (4, fresh)
 
 
-def test_equal_outputs_of_a_stage_never_share_one_in_the_next(cluster):
+def test_duplicate_stage_outputs_do_not_share_a_cache_entry_in_the_next_stage(cluster):
     def seed(interface, state, label, records):
         interface.output(0).add("n", 1)
 
@@ -499,7 +499,7 @@ def test_equal_outputs_of_a_stage_never_share_one_in_the_next(cluster):
 
 
 @pytest.mark.quick
-def test_another_number_for_partitioned_output_fails_instead_of_parting_keys(cluster):
+def test_resume_fails_if_partitioned_output_gets_a_different_count(cluster):
     def start(partitions, bad=None, **options):
         def words(interface, state, label, lines):
             for line in lines:
@@ -566,7 +566,7 @@ def test_a_cached_output_names_the_node_that_has_its_file(run, nodes):
 
 
 @pytest.mark.quick
-def test_what_a_partition_method_reads_of_its_job_must_be_the_same(cluster, tmp_path):
+def test_resume_is_refused_if_an_attribute_used_by_the_partition_method_changed(cluster, tmp_path):
     class Shifted(Job):
         shift, unrelated = 0, 0
 

@@ -60,7 +60,7 @@ def test_a_bad_setting_is_refused_by_name(name, value, reason):
 
 
 @pytest.mark.parametrize("size", ["1536M", "1.5G", "1.5 GB", "1536MiB"])
-def test_memory_is_written_as_people_do(size):
+def test_memory_sizes_accept_common_unit_spellings(size):
     assert 1536 << 20 == plan_job({"map": words, "memory": size}).options.memory_bytes
 
 
@@ -95,7 +95,7 @@ def test_files_are_cut_only_where_the_first_stage_reads_lines():
     assert not plan_job({"reduce": words}).splits
 
 
-def test_settings_without_their_function_are_named():
+def test_an_option_for_a_missing_function_causes_a_warning():
     warnings = plan_job({"map": words, "sort": True, "reduce_init": words}).functions["warnings"]
     assert (
         "sort has no effect: the job has no reduce function",
@@ -119,6 +119,6 @@ def test_one_class_of_exceptions_needs_no_list():
     assert (Busy,) == plan_job({"map": words, "retry_on": Busy}).functions["retry_on"]
 
 
-def test_inputs_can_fail_one_by_one_only_where_each_has_a_task():
+def test_max_failed_inputs_requires_a_map_function():
     with pytest.raises(BadJob, match="max_failed_inputs needs a map"):
         plan_job({"reduce": words, "max_failed_inputs": 0.1})

@@ -74,7 +74,7 @@ def test_a_pushed_column_with_digits_and_text_is_text(sales, cluster):
             read(source, reader=partial(parquet_reader, text_partitions=["cdoe"]), peer=cluster)
 
 
-def test_a_reader_of_the_program_is_told_to_name_columns_with_digits_and_text(sales):
+def test_a_custom_reader_gets_an_error_advising_text_partitions(sales):
     def own(fd, size, url, params):
         return parquet_reader(fd, size, url)
 
@@ -130,7 +130,7 @@ def test_an_index_that_pandas_stores_as_a_range_is_a_column(tmp_path, ids):
         assert frame.equals(pd.concat(b.to_pandas() for b in parquet_reader(file, batch_rows=2)))
 
 
-def test_a_range_that_only_numbers_rows_or_is_outdated_is_no_column(tmp_path):
+def test_a_default_or_stale_range_index_is_not_read_as_a_column(tmp_path):
     frame = pytest.importorskip("pandas").DataFrame({"n": [5, 7, 8]})
     frame.to_parquet(tmp_path / "a")
     parquet.write_table(pa.Table.from_pandas(frame.rename_axis("id")).slice(1), tmp_path / "b")

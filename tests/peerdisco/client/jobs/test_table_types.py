@@ -167,7 +167,7 @@ def test_a_join_keeps_the_order_of_its_keys():
     assert ["S", "M", "L"] == list(job.result().to_pandas()["a"].sort_values())
 
 
-def test_results_have_floats_beside_missing_integers_unless_one_is_rounded():
+def test_integers_with_nulls_become_floats_in_pandas_unless_precision_is_lost():
     table = pa.table({"a": [1, 2], "small": [3, None], "large": [LARGE, None]})
     found = shuffled(table, reduce=None).to_pandas().sort_values("a")
     assert [True, False] == [value > 1 for value in found["small"]]
@@ -198,7 +198,7 @@ def test_results_with_columns_in_different_orders_warn_of_a_next_job():
         shuffled(*tables, reduce=None)
 
 
-def test_names_that_a_result_has_select_its_columns():
+def test_to_arrow_selects_existing_columns_by_name():
     results = shuffled(pa.table({"a": [1], "x": [2]}))
     assert [{"x": 2, "a": 1}] == results.to_arrow(["x", "a"]).to_pylist()
     assert [{"x": 2}] == results.to_arrow(["x"]).to_pylist()

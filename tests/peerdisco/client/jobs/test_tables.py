@@ -54,7 +54,7 @@ def test_results_are_rows_or_one_table(job, tmp_path):
         job.result().to_arrow(["a", "b"])
 
 
-def test_a_misspelt_name_gives_no_column_the_name_of_another(job, tmp_path):
+def test_a_misspelt_column_name_is_refused_instead_of_renaming_columns(job, tmp_path):
     with pytest.raises(BadInput, match=r"no column 'usr'.* would call 'user' 'n'"):
         job.result().save(tmp_path / "a.csv", columns=["n", "usr", "city"])
     assert ["who", "n", "city"] == job.result().to_arrow(["who", "n", "city"]).column_names
@@ -79,7 +79,7 @@ def test_another_job_reads_tables_or_rows(job):
     assert {("ada", (1, "Oslo")), ("ada", (4, "Oslo"))} < set(again.result())
 
 
-def test_pairs_beside_tables_are_no_table(tmp_path):
+def test_to_arrow_refuses_results_that_mix_pairs_and_tables(tmp_path):
     parquet.write_table(pa.table(ROWS), tmp_path / "a.parquet")
 
     def either(records, params):

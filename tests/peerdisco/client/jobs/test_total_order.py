@@ -82,7 +82,7 @@ def test_a_heavy_key_stays_together_and_the_others_share_the_rest():
     assert [500, 5001, 500, 499] == pytest.approx(sizes_of_sorted(run(pieces), pieces), abs=30)
 
 
-def test_inputs_count_by_their_sizes():
+def test_partitions_are_balanced_for_inputs_of_unequal_sizes():
     spans = [range(30_000), *[range(-300, 0)] * 9]
     job = run(spans, map=lambda entry, params: ((key, 0) for key in params[int(entry)]))
     pieces = [[(key, 0) for key in span] for span in spans]
@@ -91,12 +91,12 @@ def test_inputs_count_by_their_sizes():
 
 @pytest.mark.parametrize("pieces", [[[]], [[], [(1, 1)], []], [[(1, 1)] * 9], [[(2, 1), (1, 1)]]])
 @pytest.mark.parametrize("partitions", [None, 7, "auto"])
-def test_few_records_or_none(pieces, partitions):
+def test_total_sort_works_with_few_or_no_records(pieces, partitions):
     sizes_of_sorted(run(pieces, partitions), pieces)
 
 
 @pytest.mark.parametrize("order", ["random", "descending"])
-def test_a_small_part_of_a_file_is_mapped_twice(tmp_path, order):
+def test_sampling_maps_only_a_small_part_of_a_file_twice(tmp_path, order):
     keys = list(range(200_000))[:: -1 if order == "descending" else 1]
     if order == "random":
         random.Random(1).shuffle(keys)
@@ -175,7 +175,7 @@ def test_a_map_that_needs_every_entry_is_warned_of_and_works(tmp_path, capsys, r
         ({"map": None, "reduce": sum_reduce}, "needs a map"),
     ],
 )
-def test_what_would_break_the_order_is_refused(options, message):
+def test_options_incompatible_with_total_sort_are_refused(options, message):
     with pytest.raises(BadJob, match=message):
         run([[]], **options)
 
@@ -277,7 +277,7 @@ def test_parquet_files_count_by_their_rows_and_little_is_read_twice(tmp_path, is
 
 
 @pytest.mark.quick
-def test_tables_of_a_join_meet_whatever_their_names_and_types():
+def test_join_tables_are_partitioned_alike_despite_different_key_names_and_types():
     pa = pytest.importorskip("pyarrow")
     left = Columns(pa.table({"id": pa.array(range(99, -1, -1), pa.int32())}), "id", "left")
     right = Columns(pa.table({"ref": [float(n) for n in range(100)]}), "ref", "right")
@@ -302,7 +302,7 @@ def test_tables_need_keys(partitions):
 # In a cluster
 
 
-def test_a_cluster_samples_some_of_many_inputs_and_shows_nothing_of_that(cluster):
+def test_sampling_reads_at_most_64_inputs_and_is_hidden_from_the_status(cluster):
     def noting(entry, params):
         put(f"attempt-{Task.attempt}", b"")
         return params[int(entry)]
@@ -351,7 +351,7 @@ def test_an_error_of_the_map_names_its_own_task(cluster):
     assert "map task 2" in str(raised.value)
 
 
-def test_debug_has_the_ranges_of_the_job(cluster):
+def test_debug_uses_the_partition_ranges_of_the_job(cluster):
     pieces = [[(key, 0) for key in range(600, 0, -1)], [(key, 0) for key in range(600)]]
     job = run(pieces, 3, cluster)
     job.wait()

@@ -93,7 +93,7 @@ def run_uv(*words):
     subprocess.run([uv.find_uv(), *words, "-q", "--python", sys.executable], check=True)
 
 
-def test_every_way_to_ask_for_the_same_gives_the_lock_with_the_hashes_of_the_files(wheels):
+def test_equivalent_requirement_forms_resolve_to_the_same_hashed_lock(wheels):
     expected = wheels.environment("high==1.0", "low==1.0")
     written("inner.txt", "LOW < 2  # a comment\n")
     for asked in (
@@ -144,7 +144,7 @@ def test_extras_of_peerdisco_bring_their_libraries(wheels):
         (lambda: written("other.toml", "a = 1"), "neither a pylock.toml"),
     ],
 )
-def test_what_cannot_be_met_is_refused_with_the_reason(asked, message):
+def test_unsatisfiable_requirements_are_refused_with_the_reason(asked, message):
     with pytest.raises(BadJob, match=message):
         resolve(asked())
 
@@ -182,7 +182,7 @@ def test_a_resolution_is_remembered_until_a_file_changes_or_the_cache_is_deleted
     assert 3 == len(runs)
 
 
-def test_without_a_cache_folder_the_process_remembers(monkeypatch, tmp_path):
+def test_resolutions_are_cached_in_memory_without_a_cache_folder(monkeypatch, tmp_path):
     monkeypatch.setenv("UV_CACHE_DIR", str(tmp_path / "uv"))
     monkeypatch.setenv("XDG_CACHE_HOME", written("file", ""))
     assert (resolve(["low"]), 1) == (resolve(["low"]), len(runs))
@@ -243,7 +243,7 @@ def test_dependencies_in_another_file_of_a_project_are_read_again(asked, monkeyp
 
 
 @pytest.mark.quick
-def test_a_project_changes_with_all_that_may_be_its_code_or_data():
+def test_a_project_fingerprint_covers_code_and_data_but_not_build_artifacts():
     def changes_with(name):
         before, file = cache.stamp("app"), Path("app", name)
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -328,7 +328,7 @@ def test_the_lock_is_for_the_platforms_of_the_nodes(wheels):
         platforms_to_serve(["plan9 mips"])
 
 
-def test_same_takes_this_programs_versions_without_builds_that_no_index_has(monkeypatch, tmp_path):
+def test_packages_same_pins_installed_versions_without_local_suffixes(monkeypatch, tmp_path):
     site = tmp_path / "site-packages"
     for name, version, requires in (("high", "1.0+cpu", ["low", "peerdisco"]), ("low", "1.0", [])):
         shutil.unpack_archive(build_wheel(Path(), name, version, requires=requires), site, "zip")
@@ -341,7 +341,7 @@ def test_same_takes_this_programs_versions_without_builds_that_no_index_has(monk
 
 
 @pytest.mark.quick
-def test_same_sends_what_was_installed_from_a_path(monkeypatch, tmp_path):
+def test_packages_same_sends_a_wheel_that_was_installed_from_a_path(monkeypatch, tmp_path):
     """An index may have another package of that name and version."""
     wheel, site = build_wheel(tmp_path, "low", "1.0", "ours = True"), tmp_path / "site-packages"
     run_uv("pip", "install", "--target", site, wheel)
@@ -480,7 +480,7 @@ def warnings_of(packages, libraries=()):
     ).warnings
 
 
-def test_same_warns_of_a_project_that_has_changed_since_it_was_installed(monkeypatch, tmp_path):
+def test_packages_same_warns_of_a_project_changed_since_its_installation(monkeypatch, tmp_path):
     project, site = write_project(tmp_path / "app", "app", "x = 1"), tmp_path / "site-packages"
     run_uv("pip", "install", "--target", site, project)
     monkeypatch.syspath_prepend(site)

@@ -43,7 +43,9 @@ def start_crashing(cluster, program, argument, folder, files=(), **env):
     )
 
 
-def test_tags_jobs_and_maps(cluster, finish, tmp_path):
+def test_a_program_using_tags_jobs_and_maps_survives_a_crash_at_every_step(
+    cluster, finish, tmp_path
+):
     peerdisco.DDFS(cluster).push("words", [BytesIO(b"stale")])
     run = finish(start_crashing(cluster, PROGRAMS / "refill.py", "words", tmp_path))
     assert (run.status, run.stdout) == (0, REFILLED), run.stderr
@@ -51,7 +53,7 @@ def test_tags_jobs_and_maps(cluster, finish, tmp_path):
 
 
 @pytest.mark.parametrize("table", ["tag://orders", "file://{}/orders/"])
-def test_writes_of_a_table(cluster, finish, tmp_path, table):
+def test_table_writes_apply_once_despite_a_crash_at_every_step(cluster, finish, tmp_path, table):
     pytest.importorskip("duckdb")
     moment = "" if NODE_FAULTS == "all" else "applied"
     table = table.format(tmp_path)

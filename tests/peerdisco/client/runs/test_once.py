@@ -59,7 +59,7 @@ def test_results_errors_and_random_numbers_are_replayed(start, finish, tmp_path)
     assert sorted((tmp_path / "calls").read_text().split()) == ["0", "1", "sent"]
 
 
-def test_what_a_restart_could_not_replay_is_refused(start, finish, cluster):
+def test_once_refuses_functions_that_a_restart_could_not_replay(start, finish, cluster):
     run = finish(
         start("""
         for function in (

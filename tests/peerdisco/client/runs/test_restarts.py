@@ -108,7 +108,7 @@ def test_an_error_is_replayed_and_executor_calls_are_repeated(start, finish, tmp
     assert (tmp_path / "calls").read_text() == "call\ncall\n"
 
 
-def test_the_folder_of_the_attempt_is_not_a_difference(start, finish):
+def test_a_changed_attempt_folder_does_not_fail_the_replay(start, finish):
     run = finish(
         start("""
         from peerdisco.disco.core import Job
@@ -183,7 +183,7 @@ def test_a_table_is_read_by_its_path_and_then_replaced(start, finish):
     assert run.stdout == "[2]\n", run.stderr
 
 
-def test_the_check_of_a_restart_names_the_differing_value_of_a_dataset(start, finish):
+def test_check_restart_names_the_dataset_value_that_differs(start, finish):
     pytest.importorskip("duckdb")
     source = """
         import datetime
@@ -198,7 +198,7 @@ def test_the_check_of_a_restart_names_the_differing_value_of_a_dataset(start, fi
     assert run.status == 1
 
 
-def test_the_check_of_a_restart_makes_no_new_change(start, finish, cluster):
+def test_check_restart_reports_a_new_change_without_applying_it(start, finish, cluster):
     source = """
         ddfs.tag("t", ["raw://first"])
         if is_restarted:

@@ -310,7 +310,7 @@ def test_a_reader_may_change_a_record_that_it_has_yielded(ddfs, write):
 
 
 @pytest.mark.parametrize("form", ["zstd", "plain", "disco"])
-def test_chunks_of_lines_become_a_table_together_or_not_at_all(ddfs, tmp_path, form):
+def test_line_chunks_convert_to_csv_only_together_with_the_header_chunk(ddfs, tmp_path, form):
     expected = []
     for name in "ab":
         text = f"{name},note\n" + "".join(f'{n},"one\ntwo"\n' for n in range(40))

@@ -70,7 +70,7 @@ def test_a_pattern_finds_each_row_of_several_tags_once(files):
         files.glob("days/*/*.parquet")
 
 
-def test_tags_below_are_not_mixed_into_the_table(files):
+def test_child_tags_are_not_read_as_part_of_the_parent_table(files):
     expected = write(files, "sales", 2)
     write(files, "sales:sums", 1)
     assert ["sales/sums"] == files.ls("sales", detail=False) == files.glob("sales/*")
@@ -98,7 +98,7 @@ def test_the_tag_is_copied_moved_and_deleted_as_a_whole(files, tmp_path):
 
 
 @pytest.mark.quick
-def test_pushed_files_are_a_folder_unless_one_would_be_left_out(files, tmp_path):
+def test_pushed_files_appear_as_a_folder_unless_a_name_is_duplicated(files, tmp_path):
     paths = [tmp_path / "a b.parquet", tmp_path / "c.parquet"]
     for number, path in enumerate(paths):
         parquet.write_table(pa.table({"n": [number]}), path)

@@ -140,7 +140,7 @@ def test_a_failure_shows_the_record_of_the_inputs_own_map(cluster):
 
 
 @pytest.mark.quick
-def test_no_name_is_given_where_it_is_not_known():
+def test_this_input_name_raises_when_no_named_input_is_being_read():
     def pairs(file, size, url):
         yield this_input_name(), 1
 
@@ -155,7 +155,7 @@ def test_no_name_is_given_where_it_is_not_known():
 
 
 @pytest.mark.quick
-def test_a_mapping_as_input_stands_for_its_keys_as_in_the_releases():
+def test_a_dict_passed_as_input_is_treated_as_a_list_of_its_keys():
     run = partial(Job().run, runner="inline", map=lambda text, params: [(text, 1)])
     assert {"a": 1} == totals(run(input={"raw://a": "raw://b"}))
 

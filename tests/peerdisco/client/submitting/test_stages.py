@@ -58,7 +58,7 @@ def test_a_pipeline_has_its_functions_in_its_stages(cluster):
         Job(peer=cluster).run(pipeline=[("split", STEP)], map=process, partitions=2)
 
 
-def test_what_cannot_travel_is_named(cluster):
+def test_an_unpicklable_stage_function_is_named_in_the_error(cluster):
     thread = threading.Thread()
 
     def stuck(interface, state, label, records):

@@ -177,7 +177,7 @@ def test_rows_become_a_table_with_all_their_columns(tmp_path):
 
 
 @pytest.mark.parametrize("as_table", [False, True])
-def test_keys_choose_the_labels_that_they_choose_in_a_map(as_table):
+def test_partitioned_output_assigns_the_same_labels_as_a_classic_map(as_table):
     def records(*_):
         keys = [f"k{number}" for number in range(50)]
         return [Columns(pa.table({"key": keys}), "key")] if as_table else [(key, 1) for key in keys]
@@ -229,7 +229,7 @@ def one_row(keys=()):
         (lambda out, text: out.output(0).add(*([one_row()] if text == "a" else (1, 2))), "others"),
     ],
 )
-def test_what_would_lose_rows_or_part_equal_keys_is_refused(write, message):
+def test_output_that_would_lose_rows_or_separate_equal_keys_is_refused(write, message):
     stages = [
         ("split", Stage(process=lambda out, state, label, texts: write(out, next(texts)))),
         ("group_label", Stage(process=lambda out, state, label, records: len(list(records)))),

@@ -167,7 +167,7 @@ def test_every_write_has_an_operation_id(ddfs, operations):
     assert all(session for session, _ in operations)
 
 
-async def test_the_same_methods_for_asyncio(cluster):
+async def test_async_ddfs_supports_the_same_operations(cluster):
     files = AsyncDDFS(master=cluster)
     await files.tag("a:1", ["raw://1", "tag://a:2"])
     tag, urls = await files.push("a:2", io.BytesIO(b"bytes"))

@@ -19,7 +19,7 @@ sys.exit("the mail server is down")
 
 
 @pytest.mark.slow
-def test_only_a_plain_append_that_was_committed_holds(nodes, database, tmp_path):
+def test_only_a_committed_plain_append_holds_its_schedule(nodes, database, tmp_path):
     cluster = peerdisco.connect(nodes[0].address)
     cluster.secrets.set("SHOP", database.url)
     database.run("create table orders (id bigint check (id > 0))")

@@ -58,7 +58,7 @@ async def test_an_unreadable_setting_trusts_no_other_users(tmp_path):
         (OWN, "127.0.0.1", False),
     ],
 )
-def test_a_notice_appears_only_without_a_decision(users, host, told):
+def test_the_open_access_notice_appears_only_if_no_option_was_chosen(users, host, told):
     config = NodeConfig("ada", ("127.0.0.1", 1), http_host=host, local_users=users)
     assert told == is_left_open(config)
 

@@ -88,7 +88,7 @@ async def test_bad_requests_are_refused_and_leave_the_job_as_it_was(web, cluster
 
 
 @pytest.mark.quick
-def test_a_job_without_items_says_so_and_an_unknown_one_is_not_found(cluster, whole_node):
+def test_item_requests_are_refused_for_a_plain_job_and_an_unknown_job(cluster, whole_node):
     name = unique_job_name("plain")
     spec = JobSpec(name, "ann@here", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
     assert isinstance(refusal(cluster.done_batches, name), NotFound)

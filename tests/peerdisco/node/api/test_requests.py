@@ -115,7 +115,7 @@ async def test_tags_are_listed_by_prefix_in_pages(web):
         assert (await response.json())["names"] == ["a:3"]
 
 
-async def test_attributes_of_a_tag(web):
+async def test_tag_attributes_can_be_set_read_and_deleted(web):
     async with web.post("/api/v1/tags/t", json={"urls": []}):
         pass
     path = "/api/v1/tags/t/attributes"

@@ -150,7 +150,7 @@ def test_earlier_releases_accept_strict_tokens_but_no_read_only_ones(whole_node,
         check_grant(secret, "api", grant_in(cluster.tokens.create(read_only=True).client), now)
 
 
-def test_full_access_from_an_earlier_release_is_never_passed_off_as_read_only(whole_node):
+def test_a_read_only_token_request_to_an_earlier_release_is_refused(whole_node):
     app = whole_node.app({"POST /api/v1/tokens": ClientString(client="full")})
     with whole_node.serving(app) as address:
         assert connect(address).client_string() == "full"

@@ -103,7 +103,7 @@ async def test_tags_are_expanded_and_may_name_tags(world, pack):
 
 
 async def test_a_long_job_keeps_what_it_reads_although_its_tag_is_replaced(world, pack):
-    """Garbage collection took blobs that only a running job still needed."""
+    """Regression: garbage collection took blobs that only a running job still needed."""
     world.config = replace(world.config, keep_inputs_after_s=0.02)
     await world.start_storage()
     await world.start("n0", "n1", "n2")
@@ -245,7 +245,7 @@ def _jobs(world):
 
 
 async def test_a_job_runs_where_its_python_is(world, pack):
-    """While a cluster is upgraded, nodes with another one failed each task once, and first."""
+    """Regression: during an upgrade, nodes with another Python first failed each task once."""
     world.pythons = {"n1": "3.0", "n2": "3.0"}
     await world.start("n0", "n1", "n2")
     await submit(world, "n1", pack(inputs=[f"raw://{number}" for number in range(9)]))
@@ -504,7 +504,7 @@ async def test_a_listing_is_complete_although_few_summaries_are_cached(world, pa
 
 
 async def test_a_list_says_when_ended_jobs_may_be_lacking(world, pack):
-    """A node on the small side of a partition listed what it had, as if that were all."""
+    """Regression: a node on the small side of a partition listed its jobs as if they were all."""
     await world.start("n0", "n1", "n2")
     await submit(world, "n0", pack())
     await world.ended("n0", "job@1")
@@ -629,7 +629,7 @@ async def test_many_jobs_share_the_slots_and_all_end(world, pack):
 
 
 async def test_a_job_is_taken_although_its_first_voter_is_gone(world, pack):
-    """The others had formed its group, and of those one was never counted."""
+    """Regression: the others had formed its group, and of those one was never counted."""
     await world.start("n0", "n1", "n2")
     data = pack()
     digest = hashlib.sha256(data).digest()
@@ -655,7 +655,7 @@ async def test_forming_a_group_completes_although_the_submission_is_cancelled(wo
 
 
 async def test_a_large_job_is_described_less_often_to_those_who_watch_it(world, pack, monkeypatch):
-    """Each program that waited for a job of 100,000 tasks took a quarter of its coordinator."""
+    """Regression: each program waiting for a job of 100,000 tasks took 25% of its coordinator."""
     monkeypatch.setattr(coordinator, "PACED_TASKS", 2)
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
@@ -683,7 +683,7 @@ async def elect_n1_in_vain(world):
     await world.transfer("n1")
 
 
-async def test_a_leader_that_can_commit_nothing_lets_the_other_voters_join(world):
+async def test_a_leader_that_cannot_commit_still_invites_the_missing_voters(world):
     """One that had joined may be gone for good, and another may never have been reached."""
     world.config = replace(world.config, sweep_interval_s=60.0)  # a sweep would ask them too
     await world.start("n0", "n1", "n2")
@@ -695,7 +695,7 @@ async def test_a_leader_that_can_commit_nothing_lets_the_other_voters_join(world
     assert (world.leader(), world.commits) == ("n1", 0)
 
 
-async def test_amid_a_change_of_voters_the_old_ones_may_join_too(world):
+async def test_old_voters_can_still_join_during_a_membership_change(world):
     """Both halves must elect; of the old one, a voter was never reached and another is gone."""
     world.config = replace(world.config, upkeep_interval_s=60.0)
     await world.start("n0", "n1", "n2", "n3")
@@ -739,9 +739,7 @@ async def test_a_leader_that_cannot_commit_reports_no_status(world):
     assert (reply.code, world.leader()) == (ResponseCode.NOT_LEADER, "n1")
 
 
-async def test_a_leader_that_nobody_follows_any_more_does_not_say_that_a_job_still_runs(
-    world, pack
-):
+async def test_a_leader_without_followers_does_not_report_job_status(world, pack):
     """The others may have elected a new one, which has seen the end of the job."""
     await world.start("n0", "n1", "n2")
     world.gates["map"] = asyncio.Event()
@@ -756,7 +754,9 @@ async def test_a_leader_that_nobody_follows_any_more_does_not_say_that_a_job_sti
     assert reply.code is ResponseCode.NOT_LEADER
 
 
-async def test_a_job_that_was_given_up_is_not_accepted_after_all(world, pack, monkeypatch):
+async def test_an_abandoned_submission_is_refused_even_if_its_pack_is_stored_late(
+    world, pack, monkeypatch
+):
     """Its functions are stored at last, in the moment before DDFS takes its record too."""
     world.config = replace(world.config, abandoned_s=0.02)
     await world.start_storage()

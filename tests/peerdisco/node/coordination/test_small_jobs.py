@@ -30,7 +30,7 @@ async def test_a_trivial_job_is_committed_once(world, pack):
     assert world.commits == 1
 
 
-async def test_a_job_that_goes_on_is_committed_before_it_is_acknowledged(world, pack):
+async def test_an_unfinished_job_is_committed_before_its_submission_is_acknowledged(world, pack):
     await world.start(*NODES)
     world.gates["map"] = asyncio.Event()
     await world.nodes["n0"].jobs.submit(pack())
@@ -40,7 +40,7 @@ async def test_a_job_that_goes_on_is_committed_before_it_is_acknowledged(world, 
 
 
 @pytest.mark.quick
-async def test_attempts_that_ran_ahead_of_a_lost_commit_are_not_taken_for_other_tasks(world, pack):
+async def test_attempt_numbers_issued_before_a_lost_commit_are_not_reused(world, pack):
     """The next coordinator gives the same tasks to other nodes, in another order."""
     world.config = replace(world.config, run_ahead_s=5.0)
     await world.start(*NODES, slots=1)
@@ -61,7 +61,7 @@ async def test_attempts_that_ran_ahead_of_a_lost_commit_are_not_taken_for_other_
     assert min(later) > AHEAD_MAX
 
 
-async def test_nothing_runs_ahead_while_a_node_of_the_first_release_could_take_over(world, pack):
+async def test_no_task_starts_before_the_commit_while_a_first_release_node_is_present(world, pack):
     world.wires["n2"] = 1
     await world.start(*NODES)
     commits = []

@@ -24,7 +24,7 @@ TROUBLES = 100
 @pytest.mark.parametrize(
     "seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 7))]
 )
-async def test_a_job_comes_out_exactly_right_of_any_storm(world, pack, seed):
+async def test_a_job_gives_exact_results_under_random_faults(world, pack, seed):
     """And what tasks print is told once, in order."""
     rng = random.Random(seed)
     world.config, world.is_chatty = replace(world.config, listen_s=0.005, gather_s=0.002), True

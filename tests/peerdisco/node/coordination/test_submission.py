@@ -90,10 +90,10 @@ async def test_a_group_is_not_formed_again_once_its_voters_have_begun_to_change(
     assert not any(method == "job/form" for _, _, method in world.calls)
 
 
-async def test_a_submission_that_meets_the_end_of_a_coordinator_goes_on_with_the_next(
+async def test_a_submission_continues_with_the_next_coordinator_if_the_first_is_deposed(
     world, pack, monkeypatch
 ):
-    """It waited for a commit that nobody would make."""
+    """Regression: it waited for a commit that nobody would make."""
     world.config = replace(world.config, commit_timeout_s=60.0)
     await world.start("n0")
     invite, ended = Coordinator._offer_to_own_node, []

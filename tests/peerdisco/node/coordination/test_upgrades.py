@@ -79,7 +79,9 @@ async def test_a_job_starts_again_when_its_release_is_gone(world, pack, wire, na
 
 
 @pytest.mark.parametrize("wire", range(1, WIRE))
-async def test_a_job_ends_on_its_release_while_a_node_of_that_is_left(world, pack, wire):
+async def test_a_job_finishes_on_its_original_release_while_one_such_node_remains(
+    world, pack, wire
+):
     await start(world, wire)
     gate = await run_until(world, pack, "map:5")
     await upgrade(world, "n0", "n1")

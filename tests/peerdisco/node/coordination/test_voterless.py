@@ -78,7 +78,7 @@ async def test_a_node_that_has_just_started_does_not_call_a_job_lost(world, jobs
 
 
 @pytest.mark.quick
-async def test_removed_voters_are_lost_at_once_and_a_survivor_is_named(world, jobs):
+async def test_a_job_whose_voters_were_removed_is_lost_at_once_and_names_a_survivor(world, jobs):
     await crash(world, VOTERS[:2])
     world.removed = [*VOTERS[:2]]
     with pytest.raises(JobLost, match=f"raft recover job/{JOB} --keep c"):

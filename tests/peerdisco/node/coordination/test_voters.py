@@ -201,7 +201,7 @@ async def test_a_late_voter_does_not_receive_the_initial_voters_after_a_change(w
 
 
 async def test_only_voters_that_have_acknowledged_nothing_are_asked_to_join(world, led):
-    """Hundreds of small jobs at once kept their nodes busy with calls that changed nothing."""
+    """Regression: hundreds of small jobs kept nodes busy with calls that changed nothing."""
     await led.form(joined=["n1"])
     upkeep = led.keep_up(is_new=True)
     await world.until(lambda: "n2" in led.group.followers)
@@ -271,7 +271,7 @@ async def test_a_failed_change_leaves_old_and_new_voters_in_the_record(world, le
     assert {*(await world.records.read("job@1")).voters} == {*FOUNDERS, "n3"}
 
 
-async def test_a_group_of_one_grows_to_three_and_replaces_the_dead_one_after_the_other(world, pack):
+async def test_a_group_grows_to_three_voters_and_replaces_dead_ones_one_by_one(world, pack):
     """Nothing that was committed is lost on the way, and the record follows."""
     await world.start_storage()
     await world.start("a")

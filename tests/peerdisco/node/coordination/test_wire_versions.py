@@ -36,7 +36,7 @@ def test_a_job_gets_the_wire_version_that_all_known_nodes_support():
     assert ["b"] == supporting_nodes(["a", "b"], {"a": (2, 3), "b": (1, 2)}, 1)
 
 
-async def test_where_all_are_upgraded_a_job_has_the_newest_wire(world, pack):
+async def test_a_fully_upgraded_cluster_gives_jobs_the_newest_wire_version(world, pack):
     await world.start("n0", "n1", "n2", slots=1)
     await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS))
     assert ANSWER == await world.counts(await world.ended("n1", "job@1"))

@@ -40,5 +40,5 @@ def test_a_wrong_clock_is_reported_until_it_is_set():
     [([], 0), ([H], H), ([0, H], 0), ([H, H], H), ([None, None, H, 1], 1), ([0, H, -H, 1], 1)],
     ids=["alone", "of two nobody knows", "another's", "one's own", "silent ones", "two of five"],
 )
-def test_the_majority_of_clocks_is_right(differences, off):
+def test_the_clock_offset_is_the_median_of_the_differences(differences, off):
     assert off == median_difference(differences)

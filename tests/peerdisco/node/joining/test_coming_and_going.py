@@ -180,7 +180,7 @@ def test_a_node_takes_no_tasks_shortly_before_its_time_is_up(scene):
 
 
 @pytest.mark.quick
-def test_storms_take_all_ephemeral_nodes_at_once():
+def test_jobs_survive_when_all_ephemeral_nodes_are_reclaimed_at_once():
     faults = tuple(Fault(at, "reclaim", params={"back_s": 1.0}) for at in (1.0, 4.0))
     outcome = execute(
         Schedule(

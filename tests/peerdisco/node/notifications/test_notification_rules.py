@@ -76,7 +76,7 @@ def test_a_pause_is_reported_only_if_a_revoked_token_has_caused_it():
     assert [observer.see(revoked), observer.see(revoked)] == [["revoked"], []]
 
 
-def test_only_a_lasting_delay_is_reported():
+def test_an_overdue_schedule_is_reported_only_if_it_stays_overdue():
     observer, overdue = Observer(), view(state="overdue")
     assert observer.see(overdue) + observer.see(view(), after_s=100) + observer.see(overdue) == []
     assert [observer.see(overdue, after_s=100) for _ in range(2)] == [["overdue"], []]
@@ -84,7 +84,7 @@ def test_only_a_lasting_delay_is_reported():
     assert observer.see(view("done", "done")) == []
 
 
-def test_only_a_cluster_that_was_fault_tolerant_reports_a_lasting_loss():
+def test_lost_fault_tolerance_is_reported_only_if_it_existed_and_stays_lost():
     observer, small = Observer(), core.Health(False, False, "2 nodes alive")
     assert observer.see(health=small) + observer.see(health=small, after_s=1000) == []
     assert observer.see() + observer.see(health=small) + observer.see(after_s=1000) == []

@@ -119,7 +119,7 @@ async def test_a_daily_job_over_a_rolling_window_does_not_grow(cluster):
 
 @pytest.mark.quick
 @in_cluster(3)
-async def test_a_tag_is_rewritten_only_when_its_use_rows_outweigh_its_entries(cluster):
+async def test_a_cache_tag_is_compacted_only_when_usage_rows_outweigh_its_entries(cluster):
     cache = await Cache(cluster).opened()
     await cache.entries.add(cache.tag, [stored(number) for number in range(300)])
     rows = []
@@ -133,7 +133,7 @@ async def test_a_tag_is_rewritten_only_when_its_use_rows_outweigh_its_entries(cl
 
 
 @in_cluster(3)
-async def test_expired_entries_are_a_miss_before_any_sweep_and_the_longest_life_counts(cluster):
+async def test_entries_expire_after_the_longest_lifetime_even_before_a_sweep(cluster):
     cache = await Cache(cluster).opened()
     await cache.entries.open(spec_of("brief@1", days=1), 0)
     await cache.add(1)
@@ -244,7 +244,7 @@ async def test_beyond_the_limits_an_entry_is_a_miss(cluster, monkeypatch):
 
 
 @in_cluster(3)
-async def test_what_a_failed_job_keeps_is_replaced_and_expires(cluster):
+async def test_resume_entries_of_a_failed_job_are_replaced_and_expire(cluster):
     cache, tag = Cache(cluster), resume_tag("count@1", 0)
     await cache.entries.keep(cache.spec, 0, [stored(1)])
     await cache.entries.keep(cache.spec, 0, [stored(n, MISSING) for n in range(2, 5000)])
@@ -257,7 +257,7 @@ async def test_what_a_failed_job_keeps_is_replaced_and_expires(cluster):
 
 @pytest.mark.quick
 @in_cluster(3)
-async def test_the_changed_parts_are_named_for_each_name_and_owner(cluster):
+async def test_a_miss_names_the_changed_fingerprint_parts_per_job_name_and_owner(cluster):
     entries = Cache(cluster).entries
     assert await entries.open(spec_of("a@1", map="1", params="1", numpy="1"), 0) == ""
     assert await entries.open(spec_of("b@2", map="2"), 0) == ""

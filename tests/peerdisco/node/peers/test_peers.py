@@ -457,7 +457,7 @@ async def test_a_truncated_request_is_not_logged_as_an_error(method, caplog):
 
 
 @pytest.mark.quick
-async def test_a_mover_that_hangs_up_before_its_turn_is_no_error_of_this_node():
+async def test_a_mover_request_on_a_closing_connection_gets_a_400():
     """A TLS connection that is closing still has its transport, but no socket."""
     everybody = cast("TransportSecurity", SimpleNamespace(identify=lambda *_: "a peer"))
     app = peer_app(Handlers(), lambda *_: None, NoMovers(), everybody, web.RouteTableDef(), ())

@@ -54,7 +54,7 @@ async def test_peers_reach_each_other_beside_strangers_that_never_begin_tls():
 async def test_a_stranger_without_tls_leaves_nothing_in_memory(
     monkeypatch,
 ):
-    """Each left 256 KiB until cycles were looked for: a few thousand took hundreds of MB."""
+    """Regression: each left 256 KiB until cycles were collected: hundreds of MB in all."""
     made: list[weakref.ref[SSLProtocol]] = []
     gone: asyncio.Queue[object] = asyncio.Queue()
     make = SSLProtocol.__init__

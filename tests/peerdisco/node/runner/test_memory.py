@@ -96,7 +96,7 @@ def test_a_task_within_its_reservation_is_spared(node):
     assert "each task of map now reserves" in node.end("later")[1]
 
 
-def test_a_nested_job_reserves_nothing_since_the_task_that_waits_for_it_may_have_it(node):
+def test_a_nested_job_reserves_no_memory(node):
     node.submit(2040, 2030, is_nested=True)
     state, events = node.end()
     assert ("ready", [0, 0, 0]) == (state, [reserved for reserved, _ in node.began])
@@ -160,7 +160,7 @@ def test_no_task_begins_while_running_ones_have_nearly_all_memory(node):
     assert [(0, 1), (0, 1)] == node.began
 
 
-def test_a_shortage_that_others_cause_slows_jobs_down_and_says_so_until_it_is_over(node):
+def test_external_memory_pressure_throttles_tasks_with_one_warning_until_it_ends(node):
     node.processes.foreign_bytes = 4090 * MIB
     node.scene.world.run_for(2.0)
     node.submit(1, 1, 1)

@@ -120,6 +120,6 @@ async def test_the_number_of_idle_persistent_processes_is_limited(machine, run):
     assert [True, False, True] == alive(machine)
 
 
-def test_stages_that_reserve_the_same_share_no_process_if_their_memory_limits_differ():
+def test_stages_with_different_memory_limits_do_not_share_a_process():
     limited = Allocation("job", 0, Resources(), (), memory_limit=1 << 30)
     assert not limited.is_like(Allocation("job", 1, Resources(), ()))

@@ -212,7 +212,7 @@ async def test_a_changed_task_attribute_that_was_read_is_a_cache_miss(jobs, one,
     assert (name in ("taskid", "host")) == bool(same.made_by)
 
 
-async def test_the_name_of_another_jobs_output_counts_if_it_is_used(jobs, one, world):
+async def test_the_origin_of_an_input_affects_the_cache_only_if_the_task_reads_it(jobs, one, world):
     made = await jobs.run(one, cached=False)
     output = made.outputs[0]
     kept = Input((output.url,), 0, output.size, 0, output.records, "job://a", made.digest)
@@ -308,13 +308,13 @@ async def test_a_document_that_is_read_in_ranges_is_restored_too(jobs, one, site
         ("tar://b::file:///a.tar", {"mtime": 1}, False),
     ],
 )
-def test_metadata_of_fsspec_count_if_a_change_would_show_in_them(url, info, has_version):
+def test_fsspec_metadata_is_a_version_only_if_it_would_reveal_a_change(url, info, has_version):
     versions = InputVersions(1e9)
     versions.note_info(url, {"size": 5, **info})
     assert has_version == bool(versions.by_url[url])
 
 
-async def test_a_validator_holds_only_where_the_redirects_end(jobs, one, site):
+async def test_a_changed_redirect_target_is_a_cache_miss_despite_an_equal_etag(jobs, one, site):
     site.headers, inputs = {"ETag": '"1"'}, [Input((f"{site.url}/latest",))]
     await jobs.run(one, inputs)
     site.latest = "/b"

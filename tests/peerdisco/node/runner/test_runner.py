@@ -247,7 +247,7 @@ async def test_inputs_that_are_out_of_reach_now_are_not_the_users_fault(world):
     assert outcome.error.kind is ErrorKind.NODE
 
 
-async def test_an_input_without_any_replica_is_the_inputs_fault(world):
+async def test_an_input_without_replicas_is_an_input_error(world):
     node = await world.start("one")
     outcome = await node.runner.run(world.assignment(await world.pack(SEED), "map", [Input(())]))
     assert isinstance(outcome, Failed)

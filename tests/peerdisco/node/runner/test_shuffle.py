@@ -209,7 +209,7 @@ async def test_a_node_sums_its_outputs_by_label(shuffle):
 
 
 @pytest.mark.quick
-async def test_a_check_of_a_bundle_that_cannot_be_found_does_not_make_it_empty(world, shuffle):
+async def test_diagnosing_a_missing_bundle_does_not_cache_it_as_empty(world, shuffle):
     job = await shuffle()
     job.nodes[1].find_bundle = nothing
     await job.nodes[0].runner.shuffle.diagnose(

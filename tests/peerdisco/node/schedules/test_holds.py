@@ -101,7 +101,7 @@ def test_undo_changes_nothing_if_one_table_was_rewritten(cluster, add, mail):
         cluster.schedules.resolve("load", "undo")
 
 
-def test_an_append_that_only_looks_up_a_value_in_its_target_holds(cluster, add, mail):
+def test_an_append_that_only_looks_up_a_value_in_its_target_holds_the_schedule(cluster, add, mail):
     write(cluster, 5)
     numbered = "select id + (select max(id) from sales) as id from new"
     query = f"peerdisco.query('{numbered}', new=rows, sales=peerdisco.read('tag://sales'))"
@@ -122,7 +122,9 @@ def test_a_union_with_the_target_counts_as_an_append(cluster, add, mail):
         cluster.schedules.resolve("load", "undo")
 
 
-def test_an_append_to_a_folder_holds_but_cannot_be_undone(cluster, add, mail, tmp_path):
+def test_an_append_to_a_folder_holds_the_schedule_and_cannot_be_undone(
+    cluster, add, mail, tmp_path
+):
     add(f"{LOAD}rows.write('file://{tmp_path}/sales/', mode='append'){MAIL}", mail)
     assert f"{tmp_path}/sales"[:80] in fail(cluster).held
     with pytest.raises(Refused, match="in a folder"):
@@ -164,7 +166,7 @@ def test_undo_is_refused_without_the_earlier_versions(cluster, add, mail):
     assert entries(cluster) == ["a", "b", "a", "b", "first"]
 
 
-def test_appends_that_cannot_double_rows_do_not_hold(cluster, add, mail):
+def test_appends_that_cannot_duplicate_rows_do_not_hold_the_schedule(cluster, add, mail):
     write(cluster, 1)
     program = """
 new = rows.join(peerdisco.read("tag://sales"), "id", how="anti")
@@ -185,19 +187,19 @@ rows.map(lambda row: 1 / 0, schema={"id": int}).write("tag://sales", mode="appen
     )  # A run that has appended is not repeated.
 
 
-def test_a_child_process_that_uses_the_interval_counts(cluster, add, mail):
+def test_using_the_interval_in_a_child_process_also_holds_the_schedule(cluster, add, mail):
     child = "[sys.executable, '-c', 'import peerdisco; peerdisco.run_interval()']"
     program = f"import subprocess\nsubprocess.run({child}, check=True)\n"
     add(f"{program}peerdisco.DDFS().tag('log', [['raw://a']]){MAIL}", mail)
     assert fail(cluster).held
 
 
-def test_a_job_cannot_mistake_the_interval_for_all_of_history(cluster, add):
+def test_run_interval_raises_inside_a_task(cluster, add):
     add("list(peerdisco.map(lambda _: peerdisco.run_interval().start, [1]))")
     assert "Call it in the program" in fail(cluster).error
 
 
-def test_the_option_restores_the_next_run_and_survives_a_replacement(cluster, add, mail):
+def test_hold_false_prevents_a_hold_and_survives_a_replacement(cluster, add, mail):
     add(RAW + MAIL, mail, hold=False)
     add(RAW + MAIL, mail, replace=True)
     assert fail(cluster).state == "failed"
@@ -265,7 +267,7 @@ def test_a_failed_run_is_repeated_with_the_same_interval(cluster, add, mail):
     assert first.duration > 0
 
 
-def test_a_backfill_leaves_the_position(cluster, add):
+def test_a_backfill_does_not_move_the_schedule_position(cluster, add):
     since = datetime(2024, 1, 1, tzinfo=UTC)
     add("print(*peerdisco.run_interval())", since=since, timezone="Asia/Tokyo")
     first, last = datetime.fromisoformat("2020-01-01"), datetime(2020, 2, 1, tzinfo=UTC)

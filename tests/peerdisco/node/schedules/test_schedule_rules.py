@@ -61,7 +61,7 @@ def live(days, schedule=DAILY, failing=()):
         ("@hourly", "2027-03-28T00:30+01:00", ["28 01:00 CET", "28 03:00 CEST"]),
     ],
 )
-def test_daylight_saving_time(cron, after, expected):
+def test_due_times_are_correct_across_daylight_saving_changes(cron, after, expected):
     zone, times = "Europe/Berlin", [datetime.fromisoformat(after).timestamp()]
     for text in expected:
         times.append(next_due(cron, zone, times[-1]))
@@ -70,13 +70,13 @@ def test_daylight_saving_time(cron, after, expected):
 
 
 @pytest.mark.parametrize("cron", ["daily", "61 * * * *", "0 0 30 2 *", "0 30 2 * * *", "@reboot"])
-def test_invalid_expressions(cron):
+def test_invalid_cron_expressions_are_refused(cron):
     with pytest.raises(ValueError, match="cron expression"):
         next_due(cron, "UTC", START)
 
 
 @pytest.mark.parametrize("zone", ["Berlin", "Europe", "../UTC", "localtime", "zone.tab", "a\0"])
-def test_invalid_zones(zone):
+def test_unknown_time_zones_are_refused(zone):
     with pytest.raises(ValueError, match="unknown time zone"):
         next_due("@daily", zone, START)
 
@@ -92,7 +92,7 @@ def test_invalid_zones(zone):
         pytest.param([2, 3, 1, 2, 3, 4], [(1, 2), (2, 3), (3, 4)], id="days behind"),
     ],
 )
-def test_outages_and_wrong_clocks(days, later_intervals):
+def test_intervals_are_correct_after_outages_and_clock_jumps(days, later_intervals):
     assert live([0.5, 1, *days])[1] == [(None, 1), *later_intervals]
 
 
@@ -129,7 +129,7 @@ def test_a_run_that_hangs_makes_its_schedule_overdue():
     assert not core.is_overdue(requests.pause(begun, "by ada"), on(3))
 
 
-def test_more_own_changes_than_the_history_holds_cause_only_a_few_runs():
+def test_self_triggered_runs_are_bounded_when_the_tag_history_is_incomplete():
     schedule, runs = DAILY, 0
     authors = Authors(has_run=True, has_others=False, is_complete=False)
     for version in range(1, 10):
@@ -187,7 +187,7 @@ def test_only_a_failed_run_that_would_double_rows_holds_its_schedule(outcome, po
     ("decision", "intervals"),
     [(Decision.ACCEPT, [(2, 3)]), (Decision.REPEAT, [(1, 2), (2, 3)])],
 )
-def test_a_decision_releases_a_hold(decision, intervals):
+def test_accept_and_repeat_release_a_held_schedule(decision, intervals):
     held = run_once(live([1])[0], 2, APPENDED)
     with pytest.raises(Conflict, match="held"):
         requests.trigger(held, "id", on(2.5))
@@ -218,7 +218,7 @@ def test_a_run_that_has_appended_or_was_killed_is_not_repeated(outcome):
     assert core.next_time(schedule, on(1)) == on(2).earliest
 
 
-def test_no_number_of_backfills_moves_the_position():
+def test_many_backfills_do_not_move_the_schedule_position():
     schedule = live([1, 2])[0]
     past = Interval(on(-9).earliest, on(-8).earliest)
     for _ in range(2 * core.HISTORY_RUNS_MIN):
@@ -283,6 +283,6 @@ def test_a_retried_replacement_keeps_the_previous_program():
         ("0 6 * * sun-mon", "0 6 * * 0,1"),
     ],
 )
-def test_other_spellings_of_cron(cron, same):
+def test_equivalent_cron_expressions_have_the_same_due_times(cron, same):
     for day in range(8):
         assert next_due(cron, "UTC", on(day).earliest) == next_due(same, "UTC", on(day).earliest)

@@ -129,7 +129,7 @@ async def test_the_time_in_which_a_node_was_down_stays_a_gap(cluster):
     assert [point.at - EPOCH for point in history.points] == [15, 30, 105, 120]
 
 
-def test_a_sum_starts_anew_when_the_clock_is_set_back():
+def test_summed_samples_are_reset_when_the_clock_is_set_back():
     total = Sum()
     total.add("a", [UsageSample(1000, (1.0,) * 8)])
     total.keep(900)

@@ -100,7 +100,7 @@ async def test_a_pause_survives_restarts_until_any_node_ends_it():
     assert () == warn_of_paused_nodes(cluster.members())
 
 
-async def test_slots_that_were_set_last_until_the_node_starts_with_another_number():
+async def test_a_slot_override_persists_until_the_configured_count_changes():
     cluster = Cluster("a", "b")
 
     async def start(name, count):

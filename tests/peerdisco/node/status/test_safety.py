@@ -64,7 +64,7 @@ def test_a_problem_of_one_node_is_reported_by_all(load, what, seconds):
     assert (0, seconds) == (lack.can_lose, lack.seconds)
 
 
-def test_moving_registers_are_reported_first_with_the_longest_time():
+def test_moving_registers_are_reported_as_a_weakness_with_the_longest_estimate():
     """Regression: `status` said that one node could be lost, and its loss then lost tags."""
     moving = msgspec.structs.replace(LAYOUT, previous=(LAYOUT.placement,))
     (lack,) = list_weaknesses(moving, cluster(eve=NodeLoad(since=SINCE, safe_s=20)), LONG_AGO)
@@ -77,13 +77,13 @@ def test_a_job_without_progress_is_reported_by_every_node():
     assert list_weaknesses(LAYOUT, members, LONG_AGO) == ()
 
 
-def test_no_node_promises_anything_right_after_a_departure():
+def test_fault_tolerance_is_not_reported_right_after_a_node_leaves():
     """The affected nodes may not have reported yet."""
     (lack,) = list_weaknesses(LAYOUT, cluster(), 1.0)
     assert SETTLE_S - 1 == lack.seconds
 
 
-def test_five_copies_with_jobs_on_three_nodes_survive_one_loss():
+def test_a_job_with_three_voters_limits_tolerance_to_one_loss_despite_five_copies():
     layout = msgspec.structs.replace(LAYOUT, nodes=tuple(map(StorageNode, "abcde")), replicas=5)
     members = cluster(ada=NodeLoad(since=SINCE, spare=1, groups=("job/x",)))
     assert [1] == [lack.can_lose for lack in list_weaknesses(layout, members, LONG_AGO)]

@@ -182,7 +182,7 @@ async def test_batches_never_queue_behind_each_other(world):
 
 
 async def test_a_broken_machine_asks_for_less_and_less_work(world, fails):
-    """A node with a full disk had soon failed each task of a large job, and once more."""
+    """Regression: a node with a full disk soon failed each task of a large job, and once more."""
     broken: list[Failed | None] = [fails(ErrorKind.NODE, "disk full")]
     world.misbehave = lambda _node, _task: broken[0]
     await world.start("n0", slots=1)
@@ -196,7 +196,7 @@ async def test_a_broken_machine_asks_for_less_and_less_work(world, fails):
     await world.until(lambda: len(ran(world)) > 20)
 
 
-async def test_a_job_that_no_machine_can_run_keeps_no_slots_from_others(world, fails):
+async def test_a_job_that_fails_everywhere_does_not_starve_other_jobs(world, fails):
     """Its web server is silent, or it wants more memory than there is: others want neither."""
     failure = fails(ErrorKind.NODE, "no answer")
     world.misbehave = lambda _node, task: failure if task.job == "sick" else None
@@ -225,7 +225,7 @@ async def test_outcomes_are_reported_until_a_new_leader_takes_them(world):
     assert [report.attempt for report in new.seen[-1].reports or new.seen[-2].reports] == [1]
 
 
-async def test_a_report_that_is_to_be_kept_is_repeated_until_it_is_acknowledged(
+async def test_a_report_with_the_keep_flag_is_repeated_until_acknowledged(
     world,
 ):
     await world.start("n0", slots=1)
@@ -299,7 +299,7 @@ async def test_segments_are_swept_if_the_end_of_their_job_was_missed(world):
 
 
 async def test_a_file_that_cannot_be_deleted_stops_no_node(world):
-    """Every node deletes at the end of every job, so it was all of them."""
+    """Regression: every node deletes at the end of every job, so it was all of them."""
     world.config = replace(world.config, garbage_interval_s=0.01)
     await world.start("n0")
     node = world.nodes["n0"]
@@ -323,7 +323,7 @@ async def test_a_job_without_a_coordinator_leaves_the_slots_to_others(world):
 
 
 async def test_a_job_that_was_out_of_reach_for_long_is_taken_up_again(world):
-    """The node ended instead, and would have taken no offer of it any more."""
+    """Regression: the node ended instead, and would have taken no offer of it any more."""
     world.config = replace(world.config, ask_timeout_s=0.01, give_up_s=0.05)
     await world.start("n0", slots=1)
     boss = await play(world)
@@ -337,7 +337,7 @@ async def test_a_job_that_was_out_of_reach_for_long_is_taken_up_again(world):
 
 
 async def test_the_end_of_a_task_does_not_wake_every_waiting_job(world, monkeypatch):
-    """With a thousand in the queue each looked at all others, which took more than a second."""
+    """Regression: each of 1,000 queued jobs looked at all others, which took over a second."""
     looks = 0
     share = Agent._count_attempts_to_request
 
@@ -356,8 +356,10 @@ async def test_the_end_of_a_task_does_not_wake_every_waiting_job(world, monkeypa
     assert looks < 60 * 20
 
 
-async def test_jobs_that_are_kept_for_others_take_no_room_from_new_ones(world, monkeypatch):
-    """A thousand temporary results, or jobs that died within an hour, stopped the cluster."""
+async def test_jobs_retained_for_their_outputs_do_not_count_towards_the_job_limit(
+    world, monkeypatch
+):
+    """Regression: a thousand temporary results, or recently dead jobs, stopped the cluster."""
     monkeypatch.setattr("peerdisco.node.coordination.agent.agent.JOBS_MAX", 3)
     await world.start("n0", slots=1)
     boss = await play(world)
@@ -386,7 +388,7 @@ async def test_a_job_whose_tasks_grow_long_does_not_keep_a_new_one_waiting_for_a
 
 
 async def test_the_second_stage_of_a_job_of_short_tasks_is_shared_by_idle_nodes(world, pack):
-    """One node took all of it, as it might have been short, too, and the others waited."""
+    """Regression: one node took all of it, as it might have been short, and the others waited."""
     for name in ("n0", "n1", "n2"):
         await world.start(name, slots=1)
     world.gates["reduce"] = asyncio.Event()

@@ -161,7 +161,7 @@ async def test_memory_and_gpus_are_not_lent_and_the_job_says_so_after_a_minute(s
 
 
 @pytest.mark.quick
-async def test_a_job_says_what_holds_the_slots_from_a_minute_on_until_it_gets_one(site):
+async def test_a_job_without_a_slot_for_a_minute_reports_who_holds_the_slots(site):
     await site.start("n0", 2)
     await site.hold("long", 2)
     site.seconds["other"] = 1000

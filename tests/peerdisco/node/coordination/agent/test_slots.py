@@ -20,7 +20,7 @@ def claims(shares, count):
     return made
 
 
-def test_free_slots_are_divided_among_the_jobs_and_the_first_gets_the_rest():
+def test_free_slots_are_divided_evenly_with_the_remainder_to_the_first_job():
     shares = Shares(Capacity(8), Policy.FAIR)
     made = claims(shares, 3)
     assert [shares.free_for(claim) for claim in made] == [3, 2, 2]
@@ -47,7 +47,7 @@ def test_fifo_gives_all_slots_to_the_oldest_job_that_can_use_them():
     assert shares.free_for(made[1]) == 4
 
 
-def test_jobs_of_the_highest_priority_share_and_the_others_get_what_they_leave():
+def test_top_priority_jobs_share_the_slots_and_others_get_the_unused_ones():
     shares = Shares(Capacity(4), Policy.PRIORITY)
     made = claims(shares, 4)
     for claim in made[1:3]:

@@ -79,7 +79,7 @@ async def test_the_uploads_of_a_job_that_never_started_are_deleted_with_it(world
 
 
 async def test_many_results_are_released_a_few_at_a_time(world):
-    """One after the other took a minute for six thousand: whoever purged the job gave up first."""
+    """Regression: releasing six thousand one by one took a minute, and the purge timed out."""
 
     await world.start_storage()
     archive = await archive_on(world, "n0")

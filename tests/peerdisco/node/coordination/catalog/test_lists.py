@@ -58,7 +58,7 @@ async def test_a_list_says_when_a_node_does_not_answer(world, pack):
 
 
 async def test_pages_of_jobs_follow_each_other_without_a_gap_or_a_repeat(world, pack):
-    """Only the newest thousand jobs could be listed, and the list said that those were all."""
+    """Regression: only the newest 1,000 jobs were listed, and the list claimed to be complete."""
     await world.start("n0")
     names = [f"job@1:{number:x}:0" for number in range(12)]
     await run(world, pack, *names)
@@ -85,7 +85,7 @@ async def test_a_page_of_jobs_reads_no_records_but_its_own(world, pack):
 
 @pytest.mark.quick
 async def test_a_list_does_not_wait_for_ended_jobs_that_nobody_can_read(world, pack, monkeypatch):
-    """Each took as long as a read may, a few at a time: the list of a hundred came never."""
+    """Regression: each took as long as a read may, so a list of a hundred never came."""
     world.config = replace(world.config, list_timeout_s=0.2)
     await world.start("n0")
     await run(world, pack, "job@1:1:0")
@@ -106,7 +106,7 @@ async def test_a_list_does_not_wait_for_ended_jobs_that_nobody_can_read(world, p
 
 
 @pytest.mark.quick
-async def test_a_search_that_ends_early_goes_on_without_a_gap(world, pack):
+async def test_a_search_that_times_out_continues_on_the_next_page_without_a_gap(world, pack):
     """Also on a node that remembers few jobs; one that cannot be read is skipped, and said."""
     world.config = replace(world.config, summaries_cached_max=3)
     await world.start("n0")

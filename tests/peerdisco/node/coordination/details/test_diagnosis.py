@@ -76,7 +76,7 @@ async def test_healthy_jobs_get_no_diagnosis_however_their_tasks_vary(spread):
         assert not await run.sentence()
 
 
-async def test_too_few_tasks():
+async def test_too_few_tasks_are_diagnosed():
     said = await Run().stage(each(1), labels=1).stage(each(30)).sentence()
     assert "reduce has only 1 task where 6 could run at once, and took 30 s" in said
     assert "split its input" in await Run(2).stage(each(30)).sentence()
@@ -143,12 +143,12 @@ async def test_one_waiting_task_does_not_make_its_stage_count_as_waiting():
     )
 
 
-async def test_a_slow_node():
+async def test_a_slow_node_is_diagnosed():
     run = Run(60).stage(lambda _, node: 10 if node == "n1" else 2)
     assert "Node n1 needs 5 times as long as the others" in await run.sentence()
 
 
-async def test_no_free_slots():
+async def test_waiting_for_slots_held_by_other_jobs_is_diagnosed():
     run = Run()
     run.beat(others=2)
     run.now = 40.0

@@ -110,7 +110,7 @@ async def test_a_job_has_a_limit_of_inputs(monkeypatch):
 
 
 def test_the_names_of_inputs_have_a_limit_too():
-    """A job with more of them was accepted, and its log could never take them."""
+    """Regression: a job with more of them was accepted, and its log could never take them."""
     url = "http://x/" + "y" * 10_000
     with pytest.raises(Unresolvable, match=r"1300 inputs take 12.4 MiB, and the limit is 12 MiB"):
         check_limits([(url,)] * 1300)
@@ -128,7 +128,7 @@ def test_an_input_is_located_on_its_replicas_and_assigned_to_one_of_them():
 
 @pytest.mark.parametrize("url", ["blob:b3-oops", "segment://[", "http://[broken/x"])
 def test_an_invalid_input_is_located_on_no_node(url):
-    """The job's own attempts say what is wrong; its coordinators ended, one after the other."""
+    """Regression: the job's coordinators ended one after the other."""
 
     def home(blob):
         raise ValueError(blob)

@@ -75,7 +75,7 @@ def test_the_rate_is_used_evenly(rate, call_s):
     assert most_within(began, 1) <= 1.5 * rate + 1
 
 
-def test_fewer_calls_than_tasks_are_all_used():
+def test_a_concurrency_below_the_number_of_tasks_is_fully_used():
     assert 2 == run(CallLimits(concurrency=2), 1)[1]
 
 

@@ -116,7 +116,7 @@ def test_a_million_items_of_a_microsecond_take_few_tasks():
     assert len(cluster.begun) < 40
 
 
-def test_very_many_quick_items_take_one_task_for_each_slot_and_a_trial():
+def test_many_quick_items_take_one_trial_task_plus_one_task_per_slot():
     cluster = Cluster([100_000], lambda _: 1e-7).run()
     cluster.check(100_000)
     assert len(cluster.begun) == 1 + WIDTH
@@ -217,7 +217,7 @@ def test_new_calls_of_an_open_job_are_spread_although_earlier_ones_were_quick():
     assert cluster.now < 103
 
 
-def test_repeated_items_are_added_once_and_late_ones_never():
+def test_add_items_is_idempotent_and_ignored_after_the_job_closes():
     cluster = Cluster([2], lambda _: 1, is_open=True)
     for _ in range(2):
         cluster.core.inputs.add_items(AddItems("j", 2, (Block(3),)), 0.0)

@@ -485,7 +485,7 @@ def test_a_killed_job_answers_that_it_is_over():
     assert turn.again_at is None
 
 
-def test_a_core_without_a_job_waits_for_one():
+def test_a_core_accepts_only_the_first_job_that_it_is_started_with():
     lead = Lead(started=False)
     assert lead.core.inputs.spec_to_list is None
     lead.core.start(SPEC, "b3-pack", 100.0)

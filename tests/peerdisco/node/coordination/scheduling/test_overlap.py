@@ -49,7 +49,7 @@ async def test_a_task_begins_while_the_last_one_before_it_runs(world, pack):
 
 
 @pytest.mark.quick
-async def test_a_waiting_attempt_does_not_leave_its_slot_to_one_that_would_wait_too(world, pack):
+async def test_a_waiting_attempt_does_not_yield_its_slot_to_another_that_would_wait(world, pack):
     """Regression: after short tasks, a node was given several for its free slot."""
     gate = world.gates["first:0"] = asyncio.Event()
     await world.start("n0", slots=2)
@@ -85,7 +85,7 @@ async def test_waiting_attempts_leave_their_slots_to_another_job(world, pack):
     assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
 
 
-async def test_a_slot_that_a_waiting_attempt_leaves_is_not_taken_by_the_next_one(world, pack):
+async def test_a_yielded_slot_is_not_taken_by_another_waiting_task_of_the_same_job(world, pack):
     """Regression: a high-priority job started all its tasks in turn while another job waited."""
     gate = world.gates["first:0"] = asyncio.Event()
     await world.start("n0", slots=2)

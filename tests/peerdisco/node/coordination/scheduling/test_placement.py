@@ -42,7 +42,7 @@ async def test_a_node_runs_as_many_tasks_as_fit(site, options, most):
 
 
 @pytest.mark.parametrize("seed", range(2))
-async def test_drawn_jobs_all_finish_and_no_node_runs_more_than_it_has(site, seed):
+async def test_random_jobs_all_finish_without_exceeding_node_resources(site, seed):
     rng = random.Random(seed)
     has = {
         "n0": (4, 8, 2, ("ssd",)),

@@ -108,7 +108,7 @@ async def test_only_the_node_with_a_needed_library_gets_tasks(site, need):
 
 
 @pytest.mark.parametrize("need", [Need.RUN, Need.ITEMS])
-async def test_a_library_that_may_not_be_needed_and_that_no_node_has_excludes_none(site, need):
+async def test_an_optional_library_missing_on_all_nodes_excludes_no_node(site, need):
     await site.start(n0="", n1="", n2="")
     await site.submit(libraries=(Library("sklearn", "scikit-learn", "1.5", need),))
     assert JobPhase.READY is (await site.after(2)).status
@@ -203,7 +203,7 @@ async def test_a_failing_job_does_not_wait_for_nodes_that_lack_what_its_items_ne
     assert "disk full" in (await site.after(10)).error.message
 
 
-async def test_other_versions_give_one_warning_although_the_coordinator_changes(site):
+async def test_library_version_mismatches_warn_once_across_a_coordinator_change(site):
     await site.start(n0="1.4", n1="1.4", n2="1.6", n3="1.5")
     await site.submit(tasks=60)
     await asyncio.sleep(1.5)
@@ -237,7 +237,7 @@ async def test_other_jobs_have_all_slots_while_an_environment_is_built(site):
     await site.world.until(lambda: not site.held["n0"])
 
 
-async def test_ready_nodes_of_any_python_begin_and_the_end_of_the_job_stops_the_others(site):
+async def test_ready_nodes_start_at_once_and_the_end_of_the_job_cancels_other_builds(site):
     site.build_s["n0"], site.broken["n1"], site.world.pythons["n2"] = 200, "no uv", "3.9"
     await site.start(n0="", n1="", n2="")
     await site.submit(environment=ENVIRONMENT, wire=3)

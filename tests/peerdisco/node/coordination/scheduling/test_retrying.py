@@ -208,7 +208,7 @@ def test_tasks_that_wait_for_a_server_hold_up_no_others():
     assert (0, 399) in [choice.task for choice in choices]
 
 
-def test_a_large_job_survives_a_server_that_is_down_as_soon_as_a_small_one():
+def test_a_large_job_recovers_promptly_from_a_server_outage():
     state, now = job(inputs=1000), 0.0
     scheduler = Scheduler(SchedulerConfig(), lambda _: ())
     while not state.stages[0].complete:

@@ -150,7 +150,7 @@ def test_a_failed_job_keeps_what_it_has_finished():
 
 
 @pytest.mark.parametrize(("needs", "is_kept"), [(1, True), (5, False)])
-def test_tasks_outlive_the_upgrade_from_0_4_0_unless_their_functions_need_it(needs, is_kept):
+def test_tasks_from_0_4_0_are_reused_unless_the_job_needs_a_newer_wire_version(needs, is_kept):
     before = Run([A], None, on=4).to_end().kept
     after = Run([A], RESUMED, cached=(), resumed=before, wire=needs).to_end()
     assert [[is_kept]] * 2 == after.reused
@@ -166,7 +166,7 @@ def test_an_input_that_was_skipped_is_not_done():
     ]
 
 
-def test_a_resumed_task_may_be_cached_in_case_it_has_to_run():
+def test_a_resumed_task_also_gets_a_cache_key_in_case_it_must_run():
     old = Run([A], None).to_end()
     both = replace(CACHED, resumes="old", resumed_stages=1)
     run = Run([A, B], both, resumed=old.kept[:1]).to_end()

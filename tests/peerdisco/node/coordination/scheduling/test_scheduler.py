@@ -316,7 +316,7 @@ def test_a_task_with_more_input_than_others_may_take_longer_before_it_gets_a_bac
     )
 
 
-def test_what_was_grouped_by_node_is_reduced_there():
+def test_group_node_tasks_run_on_the_node_that_holds_their_inputs():
     state, scheduler = reduces(Grouping.GROUP_NODE, {"b": {0: 1, 1: 1}, "a": {0: 1, 1: 1}})
     assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=1.0) == Choice((1, 1))
     assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=1.0) == Choice((1, 0))

@@ -17,7 +17,7 @@ def cut(records, **fields):
 
 
 @given(st.lists(st.sampled_from([0, 1, 7, 1000, TASK_RECORDS]), max_size=40), st.integers(0, 50))
-def test_each_label_has_one_task_and_enough_tasks_have_records(records, least):
+def test_label_ranges_cover_each_label_once_and_enough_ranges_are_non_empty(records, least):
     ranges = [range(first, last + 1) for first, last, _ in cut(records, tasks_min=least)]
     assert list(range(len(records))) == [label for one in ranges for label in one]
     filled = sum(any(records[label] for label in one) for one in ranges)

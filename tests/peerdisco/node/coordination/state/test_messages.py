@@ -150,7 +150,7 @@ def has_grown(before, now):
 
 
 @pytest.mark.parametrize(("message", "golden"), GOLDEN, ids=lambda value: type(value).__name__)
-def test_released_messages_are_understood_and_only_grow(message, golden):
+def test_released_messages_still_decode_and_only_gain_fields(message, golden):
     released = bytes.fromhex(golden)
     assert decode(released, type(message)) == message
     assert has_grown(cbor2.loads(released), cbor2.loads(encode(message)))

@@ -484,7 +484,7 @@ def test_an_input_that_fails_the_second_time_is_not_in_the_totals():
 
 @settings(max_examples=40)
 @given(seed=st.integers(0, 2**32), stages=pipelines, cut=st.floats(0, 1))
-def test_no_attempt_of_a_round_with_findings_counts(seed, stages, cut):
+def test_attempts_of_a_round_with_schema_updates_are_discarded(seed, stages, cut):
     job = scattering(seed, stages, temporary=False)
     job.finds = lambda of: () if of.stage or not of.task else (("key", b"%d" % of.task),)
     storm(job, random.Random(seed), int(cut * 100))
@@ -645,7 +645,7 @@ def test_contributions_of_the_own_stage_are_in_the_assignment_but_not_in_the_cac
 
 
 @pytest.mark.quick
-def test_the_shares_of_a_label_have_keys_of_their_own_and_one_place_in_bundles():
+def test_splits_of_a_label_have_distinct_cache_keys_and_share_one_bundle_range():
     stages = deciding(tasks_min=4, divides=True)
     job = Job(stages, lambda attempt, record: 0, auto=True, wire=5)
     job.run((0, 0))

@@ -559,7 +559,7 @@ def test_inputs_lost_before_the_producer_ran_again_do_not_count_against_it():
 def test_what_a_map_writes_under_another_label_when_it_runs_again_is_read(
     grouping,
 ):
-    """Only what the first run had written was: records of random partitions were missing."""
+    """Regression: only labels of the first run were read, so random partitions lost records."""
     play = Play(
         spec_of([StageSpec("map", Grouping.SPLIT), StageSpec("reduce", grouping)], ["a", "b"])
     )
