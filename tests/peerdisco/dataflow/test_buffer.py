@@ -22,7 +22,7 @@ def collect(files, records, *, partitions=0, memory=1 << 30):
     )
     for start in range(0, len(records), 100):
         collector.add(records[start : start + 100])
-    collector.finish()
+    return collector.finish()
 
 
 @pytest.mark.parametrize("memory", [1, 1 << 30])
@@ -92,4 +92,7 @@ def test_objects_of_local_classes_and_lambdas_can_be_stored(files):
     class Local:
         """Pickle cannot find it, cloudpickle writes it down."""
 
-    collect(files, [("a", Local()), ("b", lambda: 1)])
+    [segment] = collect(files, [("a", Local()), ("b", lambda: 1)])
+    stored = dict(files.records(segment))
+    assert isinstance(stored["a"], Local)
+    assert stored["b"]() == 1

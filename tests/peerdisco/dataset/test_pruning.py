@@ -214,7 +214,7 @@ def test_a_key_that_widens_to_a_float_still_matches(tmp_path, scanned):
     small = read(tmp_path / "keys.csv")
     (tmp_path / "keys.csv").write_text(f"k\n0.5\n{1 << 53}\n")
     large = stored(tmp_path / "t", {"k": [(1 << 53) + 1], "amount": [7]})
-    scanned(large.join(small, "k", broadcast=True).select("amount"))
+    scanned(large.join(small, "k", broadcast=True).select("amount"), [(7,)])
 
 
 @pytest.fixture
