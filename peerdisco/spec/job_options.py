@@ -4,7 +4,7 @@ Everything that handles options in general reads this table: the client, the com
 API, the Disco layer, the simulator and `docs/reference/job-options.md`. To add an option, add its
 parameter to `Job.run` and a row here, and write the code that obeys it. That code finds the checked
 value at the row's `Destination`. Rules that involve several options are in
-`client/jobs/planning.py`, and `docs/architecture.md` lists the further places.
+`client/jobs/planning.py`, and `CONTRIBUTING.md` lists the further places.
 
 Daemons import this module, so it imports nothing of the client.
 """

@@ -13,7 +13,7 @@ and the result would depend on timing.
 The *state* of a function is everything in its globals, its closure and its defaults, including
 `per_process` objects and the objects of libraries. The state is compared by its pickle. State that
 cannot be compared, such as a database connection, counts as changed. The global variables of
-libraries are not inspected.
+libraries are not inspected; see `user_code.py` for what counts as a library.
 """
 
 from __future__ import annotations
@@ -28,26 +28,31 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import cache
+from importlib.util import resolve_name
 from random import Random
 from types import FunctionType, ModuleType
 from typing import Any, Generic, NamedTuple
 
+from peerdisco.dataset.execution.user_code import CYTHON, UserCode
 from peerdisco.program.bytecode import code_names, import_statements, variables
-from peerdisco.program.modules import OURS, is_library_module, is_on_every_node
+from peerdisco.program.modules import OURS
 from peerdisco.program.per_process import Objects, PerProcess
 
 STATE_BYTES_MAX = 1 << 20
 """Larger state counts as changed, because the comparison is repeated for each slow row."""
+OBJECT_BYTES = 200
+"""Inspecting one object takes as long as pickling this much plain data, and counts as that size."""
 
 _SEEDING = frozenset({"seed", "manual_seed", "set_seed", "seed_everything"})
 """After a call of one of these names, every process might draw the same random numbers."""
 _DRAWING = frozenset({"random", "default_rng", "uuid1", "uuid4", "urandom", "secrets"})
 """If a `per_process` setup uses one of these names, every process might build another object."""
 
-_STATELESS = (Enum, _thread.LockType, _thread.RLock)
+_INDIRECT = frozenset({"globals", "__subclasses__"})
+"""With these names, code can reach state that none of its variables refers to."""
+
+_STATELESS = (_thread.LockType, _thread.RLock)
 _STATELESS_BASES = (object, ABC, Generic)
-_CYTHON = "_cython"
-"""The prefix of the modules, without files, that define the types of compiled functions."""
 
 
 class _Snapshot(NamedTuple):
@@ -62,7 +67,7 @@ class FunctionState:
 
     def __init__(self, functions: Sequence[Any]) -> None:
         self._functions = functions
-        self._owner = _Owner(functions)
+        self._user_code = UserCode(functions)
         self._initial = self._take_snapshot(functions)
         self._built: dict[int, tuple[object, _Snapshot | None]] = {}
         """Each `per_process` object by its ID, with its state when it was first seen."""
@@ -92,33 +97,14 @@ class FunctionState:
     def _take_snapshot(self, value: object) -> _Snapshot | None:
         """Return a snapshot of everything that a value refers to, or None if that is impossible."""
         output = _HashingFile()
-        pickler = _StatePickler(output, self._owner)
+        pickler = _StatePickler(output, self._user_code)
         try:
             pickler.dump(value)
         except Exception:
             return None
-        if pickler.has_random_setup():
+        if pickler.has_hidden_state():
             return None
         return _Snapshot(output.hash.digest(), output.size)
-
-
-class _Owner:
-    """Tells the modules of the user's program from those of libraries."""
-
-    def __init__(self, functions: Sequence[Any]) -> None:
-        # A row function from an installed package is the user's code too.
-        modules = (str(getattr(function, "__module__", "")) for function in functions)
-        self._packages = {name.partition(".")[0] for name in modules if not is_on_every_node(name)}
-        self._answers: dict[str, bool] = {}
-
-    def owns(self, module: object) -> bool:
-        """Return True if the module with this name belongs to the user's program."""
-        name = str(module)
-        if name not in self._answers:
-            is_own_package = name.partition(".")[0] in self._packages
-            is_library = is_library_module(name) or name.startswith(_CYTHON)
-            self._answers[name] = is_own_package or not is_library
-        return self._answers[name]
 
 
 class _HashingFile:
@@ -129,10 +115,13 @@ class _HashingFile:
         self.size = 0
 
     def write(self, data: Any) -> None:
-        self.size += memoryview(data).nbytes
+        self.add_size(memoryview(data).nbytes)
+        self.hash.update(data.raw() if isinstance(data, pickle.PickleBuffer) else data)
+
+    def add_size(self, size: int) -> None:
+        self.size += size
         if self.size > STATE_BYTES_MAX:
             raise pickle.PicklingError("the state is too large to compare")
-        self.hash.update(data.raw() if isinstance(data, pickle.PickleBuffer) else data)
 
 
 class _StatePickler(pickle.Pickler):
@@ -141,21 +130,25 @@ class _StatePickler(pickle.Pickler):
     The output is never unpickled, so an object may be replaced by any description of its state.
     """
 
-    def __init__(self, output: _HashingFile, owner: _Owner) -> None:
+    def __init__(self, output: _HashingFile, user_code: UserCode) -> None:
         super().__init__(output, pickle.HIGHEST_PROTOCOL)
-        self._owner = owner
+        self._user_code = user_code
+        self._output = output
         self._names: set[str] = set()
         """The global and attribute names in the user's code that was reached."""
         self._has_setup = False
 
-    def has_random_setup(self) -> bool:
-        """Return True if random numbers could make the result depend on the number of processes."""
-        suspicious = _SEEDING | _DRAWING if self._has_setup else _SEEDING
+    def has_hidden_state(self) -> bool:
+        """Return True if the names in the user's code suggest state that the pickle lacks."""
+        suspicious = _SEEDING | _INDIRECT
+        if self._has_setup:
+            suspicious |= _DRAWING
         return not suspicious.isdisjoint(self._names)
 
     def reducer_override(self, value: Any) -> Any:
         if value is object:
             return NotImplemented
+        self._output.add_size(OBJECT_BYTES)
         parts = self._list_parts(value)
         # Pickle memoizes an object before it saves the third item, which ends cycles.
         return NotImplemented if parts is None else (object, (), parts)
@@ -167,7 +160,9 @@ class _StatePickler(pickle.Pickler):
         if isinstance(value, FunctionType):
             return list(self._list_function_parts(value))
         if isinstance(value, ModuleType):
-            return [value.__name__]
+            return self._list_module_parts(value)
+        if isinstance(value, Enum):
+            return [id(value), *(part for name, part in vars(value).items() if name[0] != "_")]
         if isinstance(value, _STATELESS) or _is_standard_stream(value):
             return [id(value)]
         if isinstance(value, Iterator | Random) or hasattr(type(value), "standard_normal"):
@@ -180,38 +175,45 @@ class _StatePickler(pickle.Pickler):
             return [value.__func__]
         if isinstance(value, property):
             return [value.fget, value.fset]
-        if hasattr(type(value), "cache_info") and self._owner.owns(value.__module__):
+        if hasattr(type(value), "cache_info") and self._user_code.includes(value.__module__):
             if value.cache_info().currsize:
                 raise pickle.PicklingError("the values in a functools cache cannot be seen")
             return [value.__wrapped__]
         if all(map(self._is_plain_base, type(value).__mro__)):
             # The class's own `__getstate__` could leave out the attributes that change.
             return [object.__getstate__(value), type(value)]
+        if hasattr(type(value), "nbytes") and value.nbytes > STATE_BYTES_MAX:
+            raise pickle.PicklingError("pickling this array could copy all its data")
         self._note_library_function(value)
         return None
 
+    def _list_module_parts(self, module: ModuleType) -> list[Any]:
+        if not self._user_code.includes(module.__name__):
+            return [module.__name__]
+        return [value for name, value in vars(module).items() if not name.startswith("__")]
+
     def _is_plain_base(self, kind: type) -> bool:
-        return kind in _STATELESS_BASES or self._owner.owns(kind.__module__)
+        return kind in _STATELESS_BASES or self._user_code.includes(kind.__module__)
 
     def _note_library_function(self, value: object) -> None:
         """Record a function's real name, because `import ... as` hides it from the user's code."""
-        if callable(value) and type(value).__module__.startswith(("builtins", _CYTHON)):
+        if callable(value) and type(value).__module__.startswith(("builtins", CYTHON)):
             self._names.add(getattr(value, "__name__", ""))
 
     def _list_class_parts(self, kind: type) -> list[Any]:
-        if not self._owner.owns(kind.__module__):
+        if not self._user_code.includes(kind.__module__):
             return [id(kind)]
         attributes = [
             attribute
             for name, attribute in vars(kind).items()
             if isinstance(attribute, FunctionType) or not name.startswith(("__", "_abc_"))
         ]
-        return [*attributes, *kind.__bases__]
+        return [*attributes, *kind.__bases__, type(kind)]
 
     def _list_function_parts(self, function: FunctionType) -> Iterator[Any]:
         yield id(function.__code__)
         yield vars(function)
-        if not self._owner.owns(function.__module__):
+        if not self._user_code.includes(function.__module__):
             self._note_library_function(function)
             # A library's decorator keeps the user's function in its closure.
             for cell in function.__closure__ or ():
@@ -223,18 +225,28 @@ class _StatePickler(pickle.Pickler):
         yield function.__defaults__
         yield function.__kwdefaults__
         values = [value for _, value in variables(function)]
-        values += [sys.modules.get(module) for module, _ in import_statements(function)]
-        yield from self._add_module_attributes(values, names)
+        values += self._list_imported_modules(function)
+        yield from self._expand_modules(values, names)
 
-    def _add_module_attributes(self, values: list[Any], names: list[str]) -> list[Any]:
-        """Append the attributes with these names of each user module among the values."""
-        opened = set()
-        for value in values:  # The loop also visits the submodules that it appends.
-            is_own = isinstance(value, ModuleType) and self._owner.owns(value.__name__)
-            if is_own and value not in opened:
-                opened.add(value)
+    def _list_imported_modules(self, function: FunctionType) -> list[ModuleType]:
+        """Return the user's loaded modules that import statements inside a function name."""
+        package = function.__globals__.get("__package__")
+        names = (resolve_name(name, package) for name, _ in import_statements(function))
+        loaded = (name for name in names if name in sys.modules)
+        return [sys.modules[name] for name in loaded if self._user_code.includes(name)]
+
+    def _expand_modules(self, values: list[Any], names: list[str]) -> Iterator[Any]:
+        """Yield the values, but replace each of the user's modules by its attributes in `names`.
+
+        Comparing a whole module would keep most functions in their task.
+        """
+        expanded = set()
+        for value in values:  # The loop also visits the attributes that it appends.
+            if not (isinstance(value, ModuleType) and self._user_code.includes(value.__name__)):
+                yield value
+            elif value not in expanded:
+                expanded.add(value)
                 values.extend(map(vars(value).get, names))
-        return values
 
 
 @cache
