@@ -99,7 +99,7 @@ class FunctionState:
         output = _HashingFile()
         pickler = _StatePickler(output, self._user_code)
         try:
-            pickler.dump(value)
+            pickler.dump_state(value)
         except Exception:
             return None
         if pickler.has_hidden_state():
@@ -136,7 +136,18 @@ class _StatePickler(pickle.Pickler):
         self._output = output
         self._names: set[str] = set()
         """The global and attribute names in the user's code that was reached."""
+        self._modules: list[ModuleType] = []
         self._has_setup = False
+
+    def dump_state(self, value: object) -> None:
+        """Pickle a value, and those attributes of the user's modules that its code mentions."""
+        self.dump(value)
+        dumped = None
+        # The attributes may include further functions and modules, so repeat until none is new.
+        while dumped != (len(self._modules), len(self._names)):
+            dumped = len(self._modules), len(self._names)
+            names = sorted(self._names)
+            self.dump([vars(module).get(name) for module in self._modules for name in names])
 
     def has_hidden_state(self) -> bool:
         """Return True if the names in the user's code suggest state that the pickle lacks."""
@@ -160,7 +171,9 @@ class _StatePickler(pickle.Pickler):
         if isinstance(value, FunctionType):
             return list(self._list_function_parts(value))
         if isinstance(value, ModuleType):
-            return self._list_module_parts(value)
+            if self._user_code.includes(value.__name__):
+                self._modules.append(value)
+            return [value.__name__]
         if isinstance(value, Enum):
             return [id(value), *(part for name, part in vars(value).items() if name[0] != "_")]
         if isinstance(value, _STATELESS) or _is_standard_stream(value):
@@ -186,11 +199,6 @@ class _StatePickler(pickle.Pickler):
             raise pickle.PicklingError("pickling this array could copy all its data")
         self._note_library_function(value)
         return None
-
-    def _list_module_parts(self, module: ModuleType) -> list[Any]:
-        if not self._user_code.includes(module.__name__):
-            return [module.__name__]
-        return [value for name, value in vars(module).items() if not name.startswith("__")]
 
     def _is_plain_base(self, kind: type) -> bool:
         return kind in _STATELESS_BASES or self._user_code.includes(kind.__module__)
@@ -220,13 +228,11 @@ class _StatePickler(pickle.Pickler):
                 with suppress(ValueError):  # The variable is not assigned yet.
                     yield cell.cell_contents
             return
-        names = code_names(function)
-        self._names.update(names, _list_import_time_seeding(function.__module__))
+        self._names.update(code_names(function), _list_import_time_seeding(function.__module__))
         yield function.__defaults__
         yield function.__kwdefaults__
-        values = [value for _, value in variables(function)]
-        values += self._list_imported_modules(function)
-        yield from self._expand_modules(values, names)
+        yield from (value for _, value in variables(function))
+        yield from self._list_imported_modules(function)
 
     def _list_imported_modules(self, function: FunctionType) -> list[ModuleType]:
         """Return the user's loaded modules that import statements inside a function name."""
@@ -234,19 +240,6 @@ class _StatePickler(pickle.Pickler):
         names = (resolve_name(name, package) for name, _ in import_statements(function))
         loaded = (name for name in names if name in sys.modules)
         return [sys.modules[name] for name in loaded if self._user_code.includes(name)]
-
-    def _expand_modules(self, values: list[Any], names: list[str]) -> Iterator[Any]:
-        """Yield the values, but replace each of the user's modules by its attributes in `names`.
-
-        Comparing a whole module would keep most functions in their task.
-        """
-        expanded = set()
-        for value in values:  # The loop also visits the attributes that it appends.
-            if not (isinstance(value, ModuleType) and self._user_code.includes(value.__name__)):
-                yield value
-            elif value not in expanded:
-                expanded.add(value)
-                values.extend(map(vars(value).get, names))
 
 
 @cache

@@ -88,7 +88,10 @@ def test_state_in_the_users_package_is_found(shop, name):
 
 
 def test_state_in_a_module_that_is_an_argument_is_found(shop):
-    assert keeps_state(partial(shop.module_argument, state=sys.modules["shop.state"]))
+    state = sys.modules["shop.state"]
+    assert keeps_state(lambda row: shop.module_argument(row, state))
+    state.seen.clear()
+    assert keeps_state(partial(shop.module_argument, state=state))
 
 
 def test_importing_a_library_in_the_first_call_is_not_a_change(shop, monkeypatch):
