@@ -190,7 +190,7 @@ class Schedules:
         return _request_once("trigger", name, send)
 
     def resolve(self, name: str, decision: Literal["undo", "accept", "repeat"]) -> ScheduleView:
-        """Release a schedule that is held because a run has failed after appending to a table.
+        """Unblock a schedule that was put on hold when a run failed after appending to a table.
 
         Args:
             name: The name of the schedule.
@@ -221,7 +221,7 @@ class Schedules:
         confirmed: bool = False,
         wait: bool = False,
     ) -> ScheduleView:
-        """Run the program for a past interval, without moving the schedule's position.
+        """Run the program for a past interval, without changing the schedule's own progress.
 
         The run starts as soon as no other run is active, even if the schedule is paused.
 
@@ -249,7 +249,7 @@ class Schedules:
         return _request_once("backfill", name, send)
 
     def rollback(self, name: str) -> ScheduleView:
-        """Return to the program that the last `add` has replaced, with that program's options.
+        """Restore the program and options that the schedule had before the last `add`.
 
         The schedule keeps its timing and its position. A second rollback undoes the first.
         """
@@ -272,7 +272,10 @@ class Schedules:
     def _wait_for_run(
         self, view: ScheduleView, is_requested: Callable[[ScheduledRunView], bool]
     ) -> ScheduleView:
-        """Wait for the end of the first requested run that is not yet listed in `view`."""
+        """Wait until a newly requested run of a schedule has ended.
+
+        This is the first run that satisfies `is_requested` and is not yet listed in `view`.
+        """
         earlier = {run.name for run in view.runs}
         while True:
             threading.Event().wait(POLL_S)
@@ -321,7 +324,9 @@ def call_schedule(
 
 
 def _request_once(verb: str, name: str, send: Callable[[str], ScheduleView]) -> ScheduleView:
-    """Call `send` with a query that identifies the request, so that the cluster ignores retries.
+    """Call `send` with a unique request ID, so that the cluster ignores duplicates.
+
+    The ID is passed as a URL query string.
 
     A restarted run replays both steps, so it does not repeat the request either.
     """
@@ -348,7 +353,10 @@ def _warn_of_dropped_options(old: ScheduleView, new: ScheduleView) -> None:
 
 
 def _warn_of_moved_position(old: ScheduleView, new: ScheduleView) -> None:
-    """Warn if `since` has rewound a schedule, as it does if a user repeats the first `add`."""
+    """Warn if the `since` option has moved a schedule back in time.
+
+    This happens if a user repeats the `add` command that created the schedule.
+    """
     if new.since < old.since:
         position = datetime.fromtimestamp(old.since, UTC).isoformat()
         warn(

@@ -66,7 +66,10 @@ def _parse_client_string(text: str) -> Target:
 
 
 def _parse_url_with_token(text: str) -> Target:
-    """Parse a URL with a token for a node without TLS, which must be on this machine."""
+    """Parse a node's URL that contains a token.
+
+    The connection will not use TLS, so the node must be on this machine.
+    """
     match = _WITH_TOKEN.fullmatch(text)
     if match is None:
         raise BadPeer("a client string begins with pdc1.; create one with `peerdisco token create`")

@@ -22,7 +22,10 @@ SLICE_S = 0.2 if sys.platform == "win32" else None
 
 
 def slice_timeout(timeout_s: float | None = None) -> Iterator[float | None]:
-    """Yield the timeouts of consecutive waits that add up to `timeout_s`, or never end if None."""
+    """Split a timeout into short consecutive waits, and yield the length of each.
+
+    The waits add up to `timeout_s`. If `timeout_s` is None, the total wait is unlimited.
+    """
     if SLICE_S is None:
         yield timeout_s
         return

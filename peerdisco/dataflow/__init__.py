@@ -1,4 +1,4 @@
-"""Records on disk: partition, combine, spill, merge.
+"""Partitions, combines, spills and merges the records that tasks keep on disk.
 
 Pure code on `Files`: no asyncio, no clock, no network, no knowledge of jobs. Clients need
 `read_records`; the worker uses all of it. Start with `record_stream.py` and `formats.py`.

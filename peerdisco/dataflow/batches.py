@@ -1,4 +1,6 @@
-"""Reads a record stream as batches of pairs or as tables, whichever of the two was written. Pure.
+"""Reads a record stream as batches of pairs or as tables, converting it if necessary.
+
+Pure: it does no I/O and reads no clock.
 
 pyarrow is imported only when a table is read or requested.
 """

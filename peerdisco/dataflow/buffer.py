@@ -1,4 +1,6 @@
-"""A task's buffer of records, which can attribute an error to one of them. Pure.
+"""Buffers a task's records, so that an error can name the record that caused it.
+
+Pure: it does no I/O and reads no clock.
 
 Records are stored long after their function yielded them, so an error names the record's number,
 key and value. `collect.py` uses this buffer.
@@ -18,7 +20,10 @@ ROUND_TRIP_BYTES_MAX = 1 << 20
 
 
 class RecordBuffer:
-    """Keys and values in arrival order, with their numbers among all of the task's records."""
+    """A buffer of keys and values in arrival order.
+
+    It also remembers each record's position among all of the task's records.
+    """
 
     def __init__(self, checked: dict[type, None] | None = None) -> None:
         self.keys: list[Any] = []
@@ -32,7 +37,7 @@ class RecordBuffer:
         return RecordBuffer(self._checked_types)
 
     def add(self, keys: list[Any], values: list[Any], number: int) -> None:
-        """Append records, the first of which has this number.
+        """Append records. `number` is the position of the first one among the task's records.
 
         Raises BadRecord for one that can be pickled but not unpickled.
         """
@@ -45,7 +50,10 @@ class RecordBuffer:
                 self._check_new_types(column)
 
     def _check_new_types(self, column: list[Any]) -> None:
-        """Round-trip the first object of each class, as a sample for all of them."""
+        """Check that the first object of each new class survives pickling and unpickling.
+
+        That object serves as a sample for its whole class.
+        """
         for part in column:
             if type(part) not in self._checked_types:
                 self._checked_types[type(part)] = None

@@ -1,4 +1,6 @@
-"""The map side of a job: collects the records that a function yields into one segment per label.
+"""The map side of a job: collects yielded records into one output segment per partition.
+
+A partition is identified by its *label*.
 
 Pure.
 
@@ -53,7 +55,7 @@ Labels = Callable[[Sequence[Any]], Sequence[int]]
 
 
 class Collector(Protocol):
-    """Receives a task's records in chunks, and writes them as one segment per label."""
+    """Receives a task's records in chunks, and writes one output segment per partition."""
 
     def add(self, pairs: Pairs) -> int:
         """Add a chunk of records, and return the estimated memory per record in bytes.
@@ -142,7 +144,7 @@ class RunCollector:
 
 
 class BareCollector:
-    """Collects records that need not be key-value pairs, in order and under a single label."""
+    """Collects records that need not be key-value pairs, in order and in a single partition."""
 
     def __init__(self, segments: SegmentWriter, label: int, memory_bytes_max: int) -> None:
         self._segments = segments
@@ -224,7 +226,10 @@ def _sample_items(container: Any) -> Sequence[Any]:
 def labeller(
     partitions: int, partition: PartitionFunction | None, params: Any, wire: int = 1
 ) -> Labels:
-    """Return the function that labels a column of keys; without partitions all labels are 0."""
+    """Return a function that computes the partition label of each key in a list.
+
+    If the job has no partitions, all labels are 0.
+    """
     if partitions > 0 and partition is not None:
 
         def labels(keys: Sequence[Any]) -> Sequence[int]:
@@ -251,7 +256,9 @@ def _as_label(chosen: Any, key: Any) -> int:
 
 
 def split(batch: Batch, labels: Sequence[int], into: dict[int, list[Batch]]) -> None:
-    """Split a batch by `labels`, and append each part to its label's list in `into`.
+    """Split a batch by the partition label of each record.
+
+    Each part is appended to the list for its label in `into`.
 
     Order is kept.
     """
@@ -273,7 +280,7 @@ def split(batch: Batch, labels: Sequence[int], into: dict[int, list[Batch]]) -> 
 def split_lazily(
     keys: list[Any], values: list[Any], labels: Sequence[int]
 ) -> Mapping[int, Iterable[Batch]]:
-    """Group records into batches by label, building each batch only when it is iterated.
+    """Group records into one batch per partition, building each batch only on demand.
 
     With many labels, all records together do not fit into the processor's cache.
     """
@@ -301,7 +308,7 @@ def _pick(column: Sequence[Any], indexes: list[int]) -> list[Any]:
 
 
 class LabelledRecords:
-    """Collects records whose labels are given, not derived from keys, in arrival order.
+    """Collects records in arrival order, under partition labels that the caller supplies.
 
     `source` names their producer in error messages.
     """
@@ -316,7 +323,7 @@ class LabelledRecords:
         self._bytes = 0
 
     def add(self, label: int, records: list[tuple[Any, Any]]) -> None:
-        """Add records under a label.
+        """Add records to the partition with the given label.
 
         Call `account` regularly to keep memory use within the limit.
         """
@@ -324,7 +331,10 @@ class LabelledRecords:
         self._new[label] = self._new.get(label, 0) + len(records)
 
     def account(self, record_bytes: int) -> None:
-        """Account for the memory of the new records, and spill if necessary. Raises BadRecord."""
+        """Add the new records to the memory estimate, and spill to disk if it is too high.
+
+        Raises BadRecord if a record cannot be pickled.
+        """
         new = self._new
         self._new = {}
         for label, count in new.items():
@@ -336,7 +346,10 @@ class LabelledRecords:
             self._store(self._segments.hold, full)
 
     def encode(self, label: int) -> None:
-        """Pickle the records of a label now, after `account`. Raises BadRecord."""
+        """Pickle the buffered records of one partition.
+
+        Call `account` first. Raises BadRecord if a record cannot be pickled.
+        """
         if label in self._records:
             self._store(self._segments.hold, [label])
 
@@ -358,7 +371,10 @@ class LabelledRecords:
 
 
 def with_record(error: BadRecord, source: str, records: Iterable[tuple[Any, Any]]) -> BadRecord:
-    """Add the offending record and its producer to an error, if it is among `records`."""
+    """Return an error that also names the offending record and what produced it.
+
+    The error is returned unchanged if that record is not among `records`.
+    """
     for record in records:
         if error.part is not None and any(part is error.part for part in record):
             return BadRecord(f"{source}, {shown(record)}: {error}", error.part)

@@ -1,4 +1,6 @@
-"""The map side of jobs with a combiner, with Disco's semantics. Pure.
+"""The map side of jobs with a combiner, with Disco's semantics.
+
+Pure: it does no I/O and reads no clock.
 
 `combiner(key, value, buffer, done, params)` sees every record after partitioning, with one
 dictionary per label as its buffer. Only what it returns or yields is stored. After the last record
@@ -71,7 +73,7 @@ class CombiningCollector:
         return size
 
     def finish(self) -> list[Segment]:
-        """Let the combiner empty its buffers, write what is left and merge."""
+        """Flush the combiner's buffers, write the remaining records, and return the segments."""
         for label in sorted(self._buffers):
             records = self._combiner(None, None, self._buffers[label], True, self._params)
             if records is not None:

@@ -1,4 +1,6 @@
-"""Reads and writes Disco's own record stream, for chunks that Disco's programs must read. Pure.
+"""Reads and writes Disco's record format, for chunks that Disco programs must read.
+
+Pure: it does no I/O and reads no clock.
 
 A stream is a series of hunks. Each has a header (version, compression flag, CRC-32 of the
 uncompressed bytes, length), then concatenated pickles of protocol 1, optionally compressed by zlib.
@@ -34,7 +36,9 @@ DecodeLine = Callable[[bytes], Any]
 
 
 class DiscoWriter:
-    """Writes one stream; a hunk ends with the record that brings it over `hunk_bytes`.
+    """Writes one record stream in Disco's format, as a series of blocks called hunks.
+
+    A hunk ends as soon as its size exceeds `hunk_bytes`.
 
     Attributes:
         size: Bytes stored so far; records of the hunk that is being filled do not count yet.
@@ -47,7 +51,10 @@ class DiscoWriter:
         self.size = 0
 
     def write(self, record: object) -> None:
-        """Append a record; a line is bytes. Raises BadRecord for what cannot be pickled."""
+        """Append a record. Pass a line of text as bytes.
+
+        Raises BadRecord if the record cannot be pickled.
+        """
         if isinstance(record, bytes):
             self._hunk += pickled_line(record)
         else:
@@ -59,7 +66,10 @@ class DiscoWriter:
             self._flush()
 
     def close(self) -> None:
-        """Write what is left and the empty hunk; the file stays open."""
+        """Write the remaining records, and the empty hunk that ends the stream.
+
+        The file stays open.
+        """
         if self._hunk:
             self._flush()
         self._flush()

@@ -1,4 +1,7 @@
-"""Errors about records and input files. The type says whose fault it is. Pure."""
+"""Errors about records and input files. Each class identifies a different cause.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,10 @@ class CorruptRecords(ValueError):
 
 
 class NoText(ValueError):
-    """A text was requested, but the file's records are not lines. The file is intact."""
+    """A file cannot be read as text, because its records are not lines.
+
+    The file is not damaged.
+    """
 
     def __str__(self) -> str:
         return (

@@ -1,4 +1,6 @@
-"""The file system interface of the data plane. Pure.
+"""The interface through which record processing reads and writes files.
+
+Pure: it does no I/O and reads no clock.
 
 A worker process implements it on the node's data directory, the simulator on a simulated disk, and
 tests on a dictionary.
@@ -27,7 +29,7 @@ class Files(Protocol):
 
 
 class SpooledFile(io.BufferedIOBase):
-    """A new file that is only created once it is longer than `bytes_max`.
+    """A new file that stays in memory until it grows beyond `bytes_max`.
 
     Attributes:
         data: What was written, as long as there is no file.

@@ -66,7 +66,10 @@ class TextIndex(Protocol):
     size: int
 
     def text(self, start: int, stop: int) -> tuple[int, bytes]:
-        """Return the offset and the bytes of a piece of the text that covers `start` to `stop`."""
+        """Return a piece of the text that covers at least the range from `start` to `stop`.
+
+        The result is the piece's offset and its bytes.
+        """
 
 
 OpenFile = Callable[[], AbstractContextManager[Any]]
@@ -96,7 +99,10 @@ class FileFormat:
 
     @property
     def is_chunk(self) -> bool:
-        """Whether jobs and `ddfs chunk` write this format, so that users expect its content."""
+        """Whether this is a format in which jobs and `ddfs chunk` store data.
+
+        Users expect to see the decoded content of such a file.
+        """
         return self.index is not None
 
     def matches(self, head: bytes, name: str = "") -> bool:
@@ -113,7 +119,10 @@ def detect(head: bytes, name: str = "") -> FileFormat:
 
 
 def identify(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:
-    """Detect a file's format. Return it with a file object to use instead, at the same position."""
+    """Detect a file's format, and return the format and a file object.
+
+    Continue reading from the returned file object, which is at the original position.
+    """
     head, file = peek(file)
     return detect(head, name), file
 

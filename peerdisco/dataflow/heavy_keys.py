@@ -1,4 +1,6 @@
-"""The most frequent keys of a map task, estimated from a sample of its records. Pure.
+"""The most frequent keys of a map task, estimated from a sample of its records.
+
+Pure: it does no I/O and reads no clock.
 
 All records of a key go to one reduce task, however many partitions there are. The coordinator adds
 up what the maps report (`coordination/state/forecasts.py`).
@@ -28,7 +30,7 @@ REPORTED_MAX = 4
 
 
 class HeavyKeys:
-    """Samples the chunks of records that a task yields. It never fails the task."""
+    """Samples a task's records to find their most frequent keys. It never fails the task."""
 
     def __init__(self) -> None:
         self._steps = iter(STEPS)
@@ -39,7 +41,10 @@ class HeavyKeys:
         self._counts = Counter[str]()
 
     def add(self, records: Sequence[Any], record_bytes: int) -> None:
-        """Sample a chunk of pairs of about this size each, or of Columns."""
+        """Sample a chunk of records, which are either pairs or `Columns` tables.
+
+        `record_bytes` is the approximate size of one pair.
+        """
         if isinstance(records[0], ManyRecords):
             for rows in records:
                 self._add_rows(rows)

@@ -1,4 +1,6 @@
-"""Assigns keys to partitions in the same way in every process and on every machine. Pure.
+"""Assigns keys to partitions in the same way in every process and on every machine.
+
+Pure: it does no I/O and reads no clock.
 
 A reduce function must see equal keys together. Python's `hash` of a string differs between
 processes, so each key is encoded and the CRC-32 of the encoding is used. Keys that compare equal
@@ -106,7 +108,7 @@ class _Encoder:
         return encoded
 
     def _compare(self, key: Any, encoded: bytes) -> None:
-        """Raise BadRecord when a key is equal to one before it, and encoded differently."""
+        """Raise BadRecord if a key equals an earlier key but has a different encoding."""
         try:
             before = self._guessed.setdefault(key, encoded)
         except TypeError:
@@ -190,7 +192,10 @@ def _find_rule(kind: type) -> _Rule:
 
 @dataclass
 class _Generated:
-    """A sample of a generated `__eq__`, whose code name distinguishes it from a handwritten one."""
+    """An example dataclass, used to recognize generated `__eq__` methods.
+
+    The name of a generated method's code distinguishes it from a handwritten method.
+    """
 
 
 def _has_generated_eq(kind: type) -> bool:
@@ -208,7 +213,7 @@ def _is_standard(kind: type) -> bool:
 
 
 def _fields_getter(kind: type, name: str) -> Callable[[Any], Any]:
-    """Return a function that gets the name and the compared fields of a data class's object."""
+    """Return a function that extracts a dataclass object's name and compared fields."""
     names = [field.name for field in fields(kind) if field.compare]
     return lambda key: (name, *[getattr(key, field_name) for field_name in names])
 

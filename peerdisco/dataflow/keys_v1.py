@@ -1,4 +1,6 @@
-"""The partitioning of jobs of wire version 1, which must stay as it is, byte for byte. Pure.
+"""Assigns keys to partitions for jobs of wire version 1.
+
+The key encoding must never change, not even by one byte. Pure: it does no I/O and reads no clock.
 
 During an upgrade, nodes of different versions work on one such job. It separates some equal keys,
 such as one instant in two time zones; `keys.py` fixes that for later wire versions. Delete this
@@ -139,7 +141,10 @@ def _object_bytes(key: object) -> bytes:
 
 
 class _ObjectPickler(pickle.Pickler):
-    """Pickles an object so that equal parts are equal bytes. The result is never loaded."""
+    """Pickles an object so that equal values produce equal bytes.
+
+    The result is never unpickled.
+    """
 
     def persistent_id(self, part: object) -> bytes | None:
         """Return a canonical encoding for objects whose equal values may pickle differently."""

@@ -1,4 +1,7 @@
-"""Handles keys that contain NaN, which has no order and so makes sorting separate equal keys. Pure.
+"""Handles keys that contain NaN.
+
+NaN has no order, so an ordinary sort could leave equal keys apart. Pure: it does no I/O and reads
+no clock.
 
 NaN here means any number or time that does not equal itself. `ordering.py` uses this module.
 """

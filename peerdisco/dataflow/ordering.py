@@ -1,4 +1,6 @@
-"""The reduce side: records in sorted order, or with equal records adjacent. Pure.
+"""The reduce side of a job: sorts records, or brings equal records together.
+
+Pure: it does no I/O and reads no clock.
 
 Distinct records and their counts are sorted as columns, and expanded only afterwards. Input beyond
 the memory limit goes through an external merge sort.
@@ -71,7 +73,7 @@ def sorted_records(
 
 
 def _as_sorting(batches: Iterator[Batch]) -> Iterator[Batch]:
-    """Count the time for gathering or merging each batch as sorting."""
+    """Yield batches, and count the time to produce each one as time spent sorting."""
     while True:
         with Phase.SORTING:
             batch = next(batches, None)
@@ -153,7 +155,10 @@ class _SortBuffer:
 
 
 def _record_bytes(batch: Batch) -> int:
-    """Estimate a record's memory during the sort; for plain values, tighter than `entry_bytes`."""
+    """Estimate the memory that one record needs during a sort.
+
+    For plain values, this estimate is tighter than that of `entry_bytes`.
+    """
     step = max(1, len(batch.keys) // _SAMPLE)
     parts = [*batch.keys[::step], *batch.values[::step]]
     if not PLAIN.issuperset(map(type, parts)):
@@ -173,7 +178,7 @@ def _is_ascending(keys: list[Any]) -> bool:
 
 
 def _merge(runs: Iterable[Iterator[Batch]], key: SortKey) -> Iterator[Batch]:
-    """Merge runs batch by batch, so that no Python code runs for each record.
+    """Merge sorted runs a batch at a time, which avoids running Python code per record.
 
     No record that is still unread comes before the lowest of the last keys of the runs' batches. So
     all up to that key can be sorted and returned.
@@ -236,7 +241,10 @@ def _check_order(before: Any, after: Any) -> None:
 
 
 def _merge_surplus(runs: list[str], files: Files, key: SortKey) -> list[str]:
-    """Merge just enough sorted runs to leave RUNS_MAX, since each merge rewrites its rows."""
+    """Merge sorted runs until at most RUNS_MAX remain.
+
+    As few runs as possible are merged, because each merge rewrites their rows.
+    """
     merged: list[str] = []
     while (surplus := len(merged) + len(runs) - RUNS_MAX) > 0:
         if not runs:
@@ -271,7 +279,9 @@ def _read_run(files: Files, path: str) -> Iterator[Batch]:
 
 
 def gathered_records(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[Any]:
-    """Iterate over an unsorted reduce's records, with frequent records adjacent and ascending.
+    """Iterate over the input of an unsorted reduce, grouping records that repeat often.
+
+    Such records are adjacent, and in ascending order.
 
     A function that sorts them then has little to do, and a list of them holds each distinct record
     once. Records that rarely repeat pass through unchanged. A new run starts whenever the distinct
@@ -298,7 +308,9 @@ def _gathered_runs(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[
 
 
 def _keep_heavy(run: Batch, held: Counts) -> Batch:
-    """Hold back the repetitions of a run's most frequent records in `held`, for the last run.
+    """Move the repetitions of a run's most frequent records into `held`.
+
+    They are emitted later, as part of the last run.
 
     `sorted` copies the shorter of two runs that it merges, so only one of them should be long.
     """

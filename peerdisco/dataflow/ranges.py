@@ -1,4 +1,6 @@
-"""Partitions as ranges of keys: samples keys, computes bounds from them, and labels keys. Pure.
+"""Range partitioning: samples keys, computes range bounds, and assigns keys to ranges.
+
+Pure: it does no I/O and reads no clock.
 
 Bounds ascend, and a key's label is the number of bounds that are not above it. So equal keys have
 one label, and any bounds give a total order: a poor sample costs only balance. The keys of pairs
@@ -44,7 +46,9 @@ class KeyKind(Protocol):
         """Concatenate several sequences of keys. Raises BadRecord."""
 
     def ranked(self, keys: Any) -> tuple[list[int], list[int]]:
-        """Return the positions in key order, and ranks that are equal for equal keys.
+        """Return the positions of the keys in sorted order, and the rank of each key.
+
+        Equal keys have equal ranks.
 
         Keys that cannot be bounds are left out. Raises BadRecord.
         """
@@ -102,7 +106,10 @@ class KeySample:
         return len(self._weights)
 
     def add(self, records: Sequence[Any], weight: int = 1) -> None:
-        """Sample a chunk of records, each of which stands for `weight`. Raises BadRecord."""
+        """Sample the keys of a chunk of records.
+
+        Each record represents `weight` records. Raises BadRecord if a record is invalid.
+        """
         for keys in filter(len, self.kind.keys_of(records)):
             fitting = self._wanted * KEY_BYTES // max(1, self.kind.key_bytes(keys))
             self.keys_max = max(KEYS_MIN, min(self.keys_max, fitting))
@@ -128,7 +135,9 @@ class KeySample:
         return all(abs(drift) <= DRIFT_MAX * half for drift in drifts)
 
     def summary(self, scale: float) -> Sequence[Any]:
-        """Return at most `keys_max` quantiles as (key, weight) records, with weights times `scale`.
+        """Summarize the sample as at most `keys_max` quantiles.
+
+        Each quantile is a (key, weight) record, and the weights are multiplied by `scale`.
 
         Raises BadRecord if the keys cannot be sorted.
         """

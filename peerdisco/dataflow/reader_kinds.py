@@ -1,4 +1,6 @@
-"""Describes the form in which a reader needs its files, and where those files may be split. Pure.
+"""Describes the form in which a reader needs its files, and where they may be split.
+
+Pure: it does no I/O and reads no clock.
 
 A reader declares its kind with `@reads(...)`; a user's own function has none and gets whole files.
 Job packs name the built-in readers by reference, so a node finds the kind on its own copy of a
@@ -58,7 +60,10 @@ class Dialect:
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """The column names that a row reader returns at its end, so an empty table has columns."""
+    """The column names of a table, which a row reader returns after its last row.
+
+    This lets a table without rows keep its columns.
+    """
 
     names: tuple[str, ...]
 

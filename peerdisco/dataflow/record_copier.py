@@ -39,7 +39,7 @@ BUFFER_SAMPLE = 8
 
 
 class RecordCopier:
-    """Copies the parts of one task's records.
+    """Copies the keys and values of one task's records.
 
     Objects that the functions in `observers` refer to, such as sentinels, are never copied.
     """
@@ -51,7 +51,10 @@ class RecordCopier:
         self._misses = self._heavy_records = 0
 
     def key(self, part: Any, memo: Memo) -> Any:
-        """Copy a key, unless the copy would not equal the original and so be grouped separately."""
+        """Copy a key, or return the key itself if a copy would not be equal to it.
+
+        An unequal copy would end up in a different group.
+        """
         kind: Any = type(part)
         if kind is tuple:
             return tuple(self.key(field, memo) for field in part)
@@ -120,7 +123,10 @@ class RecordCopier:
 
 
 class _Graph(dict[int, Any]):
-    """Copies of linked objects by their originals' ids, with a snapshot to detect changes."""
+    """A cache of the copies of linked objects, keyed by the `id` of each original.
+
+    It also keeps a snapshot of the originals, to detect changes.
+    """
 
     def __init__(self, originals: list[Any], memo: Memo) -> None:
         super().__init__(
@@ -138,7 +144,10 @@ class _Graph(dict[int, Any]):
         self._contents = list(self._current_contents())
 
     def reuse(self, memo: Memo) -> bool:
-        """Add the copies to a memo, unless an original has changed."""
+        """Add the cached copies to a `deepcopy` memo, and return True.
+
+        If an original has changed, add nothing and return False.
+        """
         lengths = list(map(len, self._containers))
         if lengths != self._lengths or not all(map(is_, self._current_contents(), self._contents)):
             return False
@@ -180,7 +189,10 @@ def _graph_of(root: Any, memo: Memo) -> _Graph | None:
 
 
 def _named_objects(functions: Iterable[Any]) -> Iterator[Any]:
-    """Yield the objects without `__eq__` that functions refer to, also through other functions."""
+    """Yield the objects that some functions refer to and that compare only by identity.
+
+    References through other functions are followed too.
+    """
     seen = set()
     pending = list(functions)
     while pending:

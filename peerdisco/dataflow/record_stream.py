@@ -1,4 +1,6 @@
-"""The record stream: the format of segments and results, on disk and on the wire. Pure.
+"""The record stream: the format of segments and results, on disk and on the wire.
+
+Pure: it does no I/O and reads no clock.
 
 A stream is a head (magic and version), any number of batches, and an end mark that repeats the
 number of records, so a truncated stream never looks complete. A batch holds columns, not
@@ -78,7 +80,10 @@ _STEP_FIRST, _STEP_MAX = 2048, 1 << 16
 
 
 class Batch(NamedTuple):
-    """Columns of records; `counts` is None when every pair occurs once."""
+    """A batch of records, stored as parallel lists of keys, values and repetition counts.
+
+    `counts` is None if every pair occurs once.
+    """
 
     keys: Sequence[Any]
     values: Sequence[Any]
@@ -184,7 +189,10 @@ class RecordWriter:
         self.records += records
 
     def write_note(self, data: bytes) -> tuple[int, int]:
-        """Append a note, and return the offsets at which its bytes start and end."""
+        """Append a note, which is a frame without records.
+
+        Returns the offsets at which the note's bytes start and end.
+        """
         self.write_framed(*framed(_NOTE, data, 0))
         return self.size - len(data), self.size
 
@@ -227,7 +235,9 @@ def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Fra
 
 
 def item_results(file: BinaryIO, *, trusted: bool) -> list[Any]:
-    """Read the results in a stream of items; one that is unsafe to load becomes a Failure.
+    """Read the per-item results from a record stream.
+
+    A result that is unsafe to load is replaced by a `Failure`.
 
     Raises CorruptRecords.
     """
@@ -299,7 +309,11 @@ def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
 
 
 def dumps_columns(batch: Batch) -> bytes:
-    """Pickle columns; classes of the user's own program travel by value. Raises BadRecord."""
+    """Pickle the columns of a batch.
+
+    Classes from the user's own program are pickled by value. Raises BadRecord if a record cannot be
+    pickled.
+    """
     columns = batch[:]
     is_small = _is_small(columns[0]) and _is_small(columns[1])
     loops = native.loops
@@ -337,7 +351,7 @@ def _is_small(column: Sequence[Any]) -> bool:
 
 
 def _dumps_small(columns: tuple[Any, ...]) -> bytes:
-    """Pickle without the memo, which would take most of the time."""
+    """Pickle small values with pickle's memo disabled, since the memo would dominate the time."""
     buffer = io.BytesIO()
     pickler = pickle.Pickler(buffer, 5)
     pickler.fast = True

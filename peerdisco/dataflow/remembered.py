@@ -1,4 +1,6 @@
-"""Encodes and decodes the values and arguments of memoized results (`spec/remembered.py`). Pure.
+"""Encodes and decodes the values and arguments of memoized results.
+
+See `spec/remembered.py`. Pure: it does no I/O and reads no clock.
 
 Each is pickled like the result of an item, and compressed if it is large enough.
 """
@@ -27,7 +29,9 @@ _CELL_MODULES = ("datetime", "decimal", "uuid", "numpy")
 
 
 class Pickled(NamedTuple):
-    """A pickled value, with the classes needed to load it and its call's counters.
+    """The pickled result of a memoized call.
+
+    It includes the classes that are needed to load the result, and the counters of the call.
 
     `files` has the hashes of the files that the arguments named. They are stored among the classes,
     where 0.5.0 ignores them.
@@ -61,7 +65,11 @@ class Pickled(NamedTuple):
 def read_run(
     file: BinaryIO, *, trusted: bool, placeholders: bool = False
 ) -> Iterator[tuple[Any, Any]]:
-    """Yield (argument, result); several arguments are a tuple. Raises CorruptRecords."""
+    """Yield an (argument, result) pair for each memoized call in a file.
+
+    If a call had several arguments, they form a tuple. Raises CorruptRecords if the file is
+    damaged.
+    """
     for arguments, result in _calls(file, trusted, placeholders):
         yield arguments[0] if len(arguments) == 1 else arguments, result
 

@@ -1,4 +1,6 @@
-"""Lets the built-in readers report their current line and bad rows to the running task. Pure.
+"""Lets the built-in readers report their current line and bad rows to the running task.
+
+Pure: it does no I/O and reads no clock.
 
 Outside a task there is no watcher, and a bad row is an error. See `worker/bad_records.py`.
 """

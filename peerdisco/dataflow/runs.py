@@ -1,4 +1,6 @@
-"""Run-length encoding of equal records while they leave the map function. Pure.
+"""Run-length encodes the equal records that a map function yields.
+
+Pure: it does no I/O and reads no clock.
 
 `("the", 1)` is then partitioned, sorted, compressed and sent once, with a count, instead of
 thousands of times. Counting uses equality, for which 1, 1.0 and True are the same, but a record
@@ -40,7 +42,10 @@ _first, _second = itemgetter(0), itemgetter(1)
 
 
 class RunLengths:
-    """Counts of equal records. `is_worthwhile` becomes False once too few of them repeat."""
+    """Counts how often each distinct record occurs.
+
+    `is_worthwhile` becomes False once too few records repeat.
+    """
 
     def __init__(self) -> None:
         self.is_worthwhile = True
@@ -64,7 +69,9 @@ class RunLengths:
         return True
 
     def drain(self) -> Iterator[Batch]:
-        """Remove and return all counts, as sorted runs if records repeat often.
+        """Remove all counted records, and return them as batches.
+
+        The batches are sorted if records repeat often.
 
         Readers merge sorted runs (`ordering.py`). Sorting other records would cost a third of the
         task's time.
@@ -75,7 +82,10 @@ class RunLengths:
 
 
 def sorted_runs(counts: native.Counts) -> Iterator[Batch]:
-    """Drain a table of counts into batches, sorted by key and value where these have an order."""
+    """Empty a table of record counts into batches.
+
+    The batches are sorted by key and value, if these can be ordered.
+    """
     for keys, values, numbers in counts.drain():
         if values.count(values[0]) < len(values):
             with suppress(TypeError):
@@ -131,7 +141,10 @@ class _Counts:
 
 
 def _signature(column: Sequence[Any]) -> str | None:
-    """Name a column's types if its equal values are indistinguishable; else return None."""
+    """Return a string that describes the types of a column's values.
+
+    Returns None if two values could be equal and yet distinguishable, like `1` and `1.0`.
+    """
     types = set(map(type, column))
     if types == {tuple}:
         inner = list(chain.from_iterable(column))
@@ -151,19 +164,28 @@ _PLAIN_ORDER = (int, bool, float)
 
 
 def _in_order(keys: list[Any], values: list[Any], counts: list[int]) -> Batch:
-    """Make a batch sorted by key, so that later sorts only merge; unsorted if that fails."""
+    """Build a batch that is sorted by key, so that later sorts only need to merge.
+
+    The batch stays unsorted if the keys cannot be compared.
+    """
     with suppress(TypeError):
         keys, values, counts = sorted_columns(keys, values, counts)
     return Batch(keys, values, counts)
 
 
 def _unsorted(keys: list[Any], values: list[Any], counts: list[int]) -> Batch:
-    """Make a batch, without counts if no record repeats: it is then cheaper to write and read."""
+    """Build a batch without sorting it.
+
+    The counts are omitted if no record repeats, which makes the batch cheaper to write and read.
+    """
     return Batch(keys, values, None if counts.count(1) == len(counts) else counts)
 
 
 def bare(records: list[Any]) -> Batch:
-    """Create a batch of plain records instead of pairs. A tuple as `values` marks it as such."""
+    """Create a batch of plain records instead of key-value pairs.
+
+    Such a batch is recognized by its `values`, which is a tuple instead of a list.
+    """
     return Batch(records, (None,) * len(records), None)
 
 

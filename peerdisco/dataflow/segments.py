@@ -1,4 +1,6 @@
-"""The outputs of one task: one record stream per label, spilled when memory runs short. Pure.
+"""Writes the outputs of one task, as one record stream (a *segment*) per partition.
+
+Records spill to disk when memory runs short. Pure: it does no I/O and reads no clock.
 
 A spill is a single file with the batches of all labels one after the other. At the end every
 label's batches are copied, as they are, from the spills into its stream. Streams that stay on the
@@ -32,7 +34,7 @@ _COPY_BYTES = 1 << 20
 
 
 class Segment(msgspec.Struct, frozen=True, gc=False):
-    """One finished record stream: its label, path, size in bytes and number of records.
+    """One finished output of a task: its partition label, path, size and number of records.
 
     With `by_url` the worker has named it by a URL. An `opaque` segment is in the job's own format.
     A segment with a `checksum` begins at `offset` of a file that all of the task's segments share.
@@ -86,11 +88,13 @@ class SegmentWriter:
 
     @property
     def label_count(self) -> int:
-        """A lower bound on the number of labels so far."""
+        """A lower bound on the number of partitions that have received records so far."""
         return max(len(self._held), len(self._extents))
 
     def hold(self, batches: Mapping[int, Iterable[Batch]]) -> None:
-        """Encode batches, by label, and keep them until the next write. Raises BadRecord.
+        """Encode each partition's batches, and keep them in memory until the next write.
+
+        Raises BadRecord if a record cannot be pickled.
 
         Recently allocated objects are encoded and freed much faster than old ones, and their memory
         is reused.
@@ -103,7 +107,10 @@ class SegmentWriter:
                 self.held_bytes += sum(len(frame.data) for frame in frames)
 
     def spill(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> None:
-        """Write the held batches and these to a new spill file. Raises OSError and BadRecord."""
+        """Write the batches in memory, followed by `batches`, to a new spill file.
+
+        Raises OSError and BadRecord.
+        """
         batches = self._after_held(batches)
         path = f"{self._directory}/spill-{self.spills}"
         self.spills += 1
@@ -117,7 +124,10 @@ class SegmentWriter:
                         offset += len(framed)
 
     def finish(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> list[Segment]:
-        """Merge the spills, the held batches and these; return the segments in label order."""
+        """Write the final segments, and return them in the order of their labels.
+
+        Each segment combines the spill files, the batches in memory and `batches`.
+        """
         batches = self._after_held(batches)
         labels = sorted(self._extents.keys() | batches.keys())
         segments: list[Segment] = []
@@ -147,7 +157,10 @@ class SegmentWriter:
         }
 
     def _admit(self, labels: Collection[int]) -> None:
-        """Check the limits on labels before any file is created. Raises OverLimit."""
+        """Raise OverLimit if the partition labels exceed the limits.
+
+        This is checked before any file is created.
+        """
         self._labels.update(labels)
         check_label(max(labels, key=abs, default=0))
         check_outputs(len(self._labels))
@@ -176,7 +189,7 @@ class SegmentWriter:
     def _stream(
         self, label: int, batches: Mapping[int, Iterable[Batch | Framed]]
     ) -> Iterator[tuple[bytes, int]]:
-        """Yield the pieces of a label's record stream, each with its number of records."""
+        """Yield the pieces of one partition's record stream, each with its number of records."""
         yield self.magic, 0
         total = 0
         for extent in self._extents.get(label, ()):

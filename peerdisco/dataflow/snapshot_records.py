@@ -1,4 +1,6 @@
-"""Takes snapshots of the records that a user's function yields. Pure.
+"""Takes snapshots of the records that a user's function yields.
+
+Pure: it does no I/O and reads no clock.
 
 A function may change a list or an object after yielding it, so all mutable parts of a record are
 copied before the function resumes. See also `record_copier.py` and `collect.py`.
@@ -121,7 +123,7 @@ def _take(records: Iterator[Any], count: int, copy: Copier, copy_key: Copier | N
 
 
 def snapshot(record: Any, copy: Copier = copy_part, copy_key: Copier | None = None) -> Any:
-    """Copy a record, so that its function can no longer change it."""
+    """Copy a yielded record, so that later changes by the user's function do not affect it."""
     if type(record) is not tuple:
         if isinstance(record, tuple | list):
             record = tuple(record)
@@ -140,7 +142,10 @@ def deep_copy(value: Any, copy: Copier = copy_part) -> Any:
 
 
 def class_without_equality(key: Any) -> type | None:
-    """Return the class of an object in a key that would not equal its own copy, or None."""
+    """Find an object within a key that would not equal its own copy, and return its class.
+
+    Returns None if there is no such object.
+    """
     if isinstance(key, tuple):
         return next(filter(None, map(class_without_equality, key)), None)
     kind: Any = type(key)
@@ -244,7 +249,10 @@ def _copy_attributes(part: Any, memo: Memo) -> Any:
 
 
 def copy_object(part: Any, memo: Memo) -> Any:
-    """Copy an object with `deepcopy`, else by pickling; return it as it is if both fail."""
+    """Copy an object with `deepcopy`, or by pickling if that fails.
+
+    If both fail, the object itself is returned.
+    """
     known = len(memo)
     with suppress(Exception):  # the code of its class may raise anything
         return deepcopy(part, memo)

@@ -1,4 +1,7 @@
-"""The addition that `sum_reduce`, `sum_combiner` and `SummingCollector` share. Pure."""
+"""The addition that `sum_reduce`, `sum_combiner` and `SummingCollector` share.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

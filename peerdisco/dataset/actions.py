@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 @with_short_tracebacks
 class DatasetActions:
-    """The methods of `Dataset` that run its query as it is, and return or store the rows."""
+    """The methods of `Dataset` that run its query unchanged, and return or store the rows."""
 
     _node: Node
     _table: Node

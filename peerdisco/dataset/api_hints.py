@@ -111,7 +111,10 @@ def refuse_attribute(owner: object, name: str, hints: Mapping[str, str], fallbac
 
 
 def with_argument_hints(method: Callable[P, T]) -> Callable[P, T]:
-    """Decorate a method so that another library's keyword raises a TypeError with a hint."""
+    """Decorate a method to give a hint if it receives a keyword from another library's API.
+
+    The hint is part of the TypeError.
+    """
 
     @wraps(method)
     def checked(*arguments: P.args, **named: P.kwargs) -> T:

@@ -1,4 +1,4 @@
-"""Adds steps to the logical plan of a dataset, and checks what may follow what."""
+"""Adds steps to the logical plan of a dataset, and checks that their order is allowed."""
 
 from __future__ import annotations
 

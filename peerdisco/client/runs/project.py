@@ -66,7 +66,10 @@ def _is_ignored(path: Path, rules: _Rules) -> bool:
 
 
 def _read_outer_rules(folder: Path) -> _Rules:
-    """Return the rules of the Git checkout that contains a folder, apart from the folder's own."""
+    """Return the ignore rules that a folder inherits from the Git checkout around it.
+
+    The folder's own `.gitignore` is not included.
+    """
     rules: _Rules = ()
     for outer in (folder, *folder.parents):
         if outer != folder:

@@ -1,4 +1,4 @@
-"""Converts the outcome of a call through `peerdisco.once` to bytes for the journal, and back."""
+"""Serializes the outcome of a `peerdisco.once` call for a run's journal, and reads it back."""
 
 from __future__ import annotations
 
@@ -57,7 +57,10 @@ class RecordedCall:
         self.arguments_hash = hashlib.sha256(repr(to_texts(constants, attempt)).encode()).digest()
 
     def describe(self) -> Parts:
-        """Return hashes that tell this call from others that are made on the same line."""
+        """Return hashes of this call's function and arguments.
+
+        They distinguish the call from other calls that are made on the same line.
+        """
         numbered = {f"argument {number}": value for number, value in enumerate(self._arguments, 1)}
         parts = {}
         with PICKLING, own_modules_by_value():
@@ -132,7 +135,7 @@ class RecordedCall:
 
 
 class _UnrecordedResult:
-    """Replaces a result that cannot be pickled, and raises PeerdiscoError on any use.
+    """A placeholder for a result that cannot be pickled. Any use raises PeerdiscoError.
 
     A call that is made only for its effect, such as sending an email, therefore still works.
     """
@@ -151,7 +154,10 @@ class _UnrecordedResult:
 
 
 class _WithoutConstructor:
-    """Pickles an exception as its class, and those arguments and attributes that can be pickled."""
+    """A wrapper that pickles an exception so that unpickling does not call its constructor.
+
+    The pickle contains the exception's class, and the arguments and attributes that can be pickled.
+    """
 
     def __init__(self, error: Exception) -> None:
         self._error = error

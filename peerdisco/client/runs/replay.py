@@ -109,7 +109,7 @@ class Replay:
         self._steps.clear()
 
     def has_change_at(self, position: int) -> bool:
-        """Return True if the recorded write operation number `position` is not replayed yet."""
+        """Return True if the recorded write operation at `position` has not been replayed yet."""
         return any(step.request.position == position for step in self._changes.values())
 
     def describe_difference(self, new: Step) -> str:

@@ -163,7 +163,10 @@ def run_program(
 
 
 def _check_times(since: datetime | None, until: datetime | None, timezone: str | None) -> RunInfo:
-    """Return a `RunInfo` with a run's interval, and without its command. Raises BadInput."""
+    """Validate a run's start time, end time and time zone, and return them as a `RunInfo`.
+
+    The result has no command yet. Raises BadInput if a value is invalid.
+    """
     try:
         zone = ZoneInfo(timezone) if timezone else None
     except (ZoneInfoNotFoundError, ValueError, OSError):
@@ -255,7 +258,10 @@ def pack_program(
 
 
 def _describe_sources(options: Mapping[str, Any]) -> tuple[tuple[str, str], ...]:
-    """Return the options that name local files or packages, so that a colleague can repeat them."""
+    """Return the options of a run that name local files or packages, as text.
+
+    They are recorded so that a colleague can start the same run.
+    """
     described = []
     for name in ("file", "project", "packages", "wheels"):
         if value := options.get(name):
@@ -266,14 +272,21 @@ def _describe_sources(options: Mapping[str, Any]) -> tuple[tuple[str, str], ...]
 
 
 def _as_argument(value: object, bundle: Bundle) -> str:
-    """Convert an argument to a string. A path, or the name of a sent file, gets forward slashes."""
+    """Convert a program's argument to a string.
+
+    If the argument is a path, or names a file that is sent with the program, it is written with
+    forward slashes.
+    """
     text = str(value)
     is_path = isinstance(value, Path) or with_slashes(os.path.normpath(text)) in bundle.files
     return with_slashes(text) if is_path else text
 
 
 def _depends_on_modes(bundle: Bundle) -> bool:
-    """Return True if a program may need the modes of its files, which nodes of 0.6.0 ignore."""
+    """Return True if a program may depend on the permission bits of its files.
+
+    Nodes of version 0.6.0 ignore these bits.
+    """
     names = (
         name for name in bundle.modes if not name.endswith(".py") and name not in bundle.command
     )

@@ -1,4 +1,6 @@
-"""Marks an attempt as stopped, so that its program can clean up but cannot change the cluster.
+"""Marks an attempt of a run as stopped.
+
+The attempt's program can then still clean up, but it cannot change the cluster.
 
 The mark is a file, because the program's child processes must see it too, and because the program
 may install its own handler for SIGTERM. Whoever creates the file sends that signal afterwards,
@@ -45,7 +47,7 @@ def refuse_if_stopped(attempt: Attempt) -> None:
 
 
 def mark_stopped_on_sigterm(attempt: Attempt) -> None:
-    """Make every handler that this process installs for SIGTERM mark the attempt first.
+    """Wrap future SIGTERM handlers so that they first mark the attempt as stopped.
 
     The signal may bypass the launcher, as when an administrator sends it. A handler that exits with
     status 0 must not turn half a load into a success.

@@ -1,4 +1,4 @@
-"""Turns the REST requests about tags into steps of a run's journal."""
+"""Records a run's REST requests about tags as steps in the run's journal."""
 
 from __future__ import annotations
 

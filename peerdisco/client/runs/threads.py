@@ -1,4 +1,4 @@
-"""Notices the errors of jobs that have ended a thread of a scheduled program, but not the program.
+"""Detects job errors that end one thread of a scheduled program while the program continues.
 
 Raising a job's error normally excuses the job (`unawaited.py`), because the program either handles
 the error or fails. In a thread, neither has to happen: Python only prints an uncaught exception,
@@ -17,7 +17,10 @@ from peerdisco.client.items.watched_calls import WatchedCalls
 
 
 class _ReadFuture(Future[Any]):
-    """A thread pool's future, which excuses its call once the program has read the outcome."""
+    """A thread pool's future that notices when the program reads its outcome.
+
+    From then on, a failure of the call counts as handled.
+    """
 
     call: WatchedCalls
 
@@ -32,7 +35,7 @@ class _ReadFuture(Future[Any]):
 
 
 def watch_threads() -> None:
-    """Report each job's error that no code of the program has received, from now on."""
+    """Start watching threads for job errors that the program never receives, and report them."""
     print_exception = threading.excepthook
     submit = ThreadPoolExecutor.submit
 
@@ -53,7 +56,7 @@ def watch_threads() -> None:
 
 
 def _watch_future(future: Future[Any], call: WatchedCalls) -> None:
-    """Report the error of a job in a future, until the program asks for the future's outcome."""
+    """Count a job error in a future as unhandled until the program reads the future's outcome."""
 
     def note_outcome(ended: Future[Any]) -> None:
         error = None if ended.cancelled() else Future.exception(ended)
@@ -66,5 +69,9 @@ def _watch_future(future: Future[Any], call: WatchedCalls) -> None:
 
 
 def _is_from_job(error: BaseException) -> bool:
-    """Return True for a JobError, and for a function's own exception that a job has passed on."""
+    """Return True if an exception comes from a failed job.
+
+    It is either a JobError, or an exception from a user's function that has a JobError as its
+    cause.
+    """
     return isinstance(error, JobError) or isinstance(error.__cause__, JobError)

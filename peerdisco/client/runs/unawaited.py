@@ -24,7 +24,10 @@ ERROR_CHARACTERS_MAX = 300
 
 @dataclass
 class _Job:
-    """A job whose outcome the program has not seen, and the failed items that it has excused."""
+    """A job whose outcome the program has not seen yet.
+
+    It also records which of the job's failed items the program has already seen.
+    """
 
     cluster: JobCluster
     allows_failed_items: bool = False
@@ -32,7 +35,10 @@ class _Job:
 
 
 class UnawaitedWork(Work):
-    """The jobs and calls of a scheduled run that have neither succeeded nor been excused.
+    """Tracks the jobs and calls of a scheduled run whose failure could go unnoticed.
+
+    These have neither succeeded nor been excused, which means that the program has seen their
+    failure.
 
     Args:
         markers: The markers that earlier attempts have added to the journal.

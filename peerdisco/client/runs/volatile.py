@@ -48,7 +48,10 @@ class _Time(NamedTuple):
     precision: float
 
     def overlaps(self, start: float, end: float, days: int = 0) -> bool:
-        """Return True if this time, moved by up to `days` whole days, may be in an interval."""
+        """Return True if this time may lie between `start` and `end`.
+
+        The time may first be shifted by up to `days` whole days in either direction.
+        """
         shift = max(-days, min(days, round(((start + end) / 2 - self.seconds) / DAY_S))) * DAY_S
         return start - self.precision < self.seconds + shift < end + EXACT_S
 
@@ -66,7 +69,10 @@ class VolatileValues:
         self._uuids: BoundedDict[str, None] = BoundedDict(UUIDS_MAX)
 
     def watch_uuids(self, is_recorded: Callable[[], bool]) -> None:
-        """Note each UUID that is generated from now on, unless `is_recorded` returns True."""
+        """Start recording the UUIDs that the program generates.
+
+        A UUID is skipped if `is_recorded` returns True when it is generated.
+        """
 
         def watch(generate: Callable[..., uuid.UUID]) -> Callable[..., uuid.UUID]:
             @functools.wraps(generate)
@@ -82,7 +88,7 @@ class VolatileValues:
             setattr(uuid, name, watch(getattr(uuid, name)))
 
     def accept(self, constants: Sequence[Constant]) -> None:
-        """Note values that a restarted program receives from the journal."""
+        """Mark values as stable, because a restarted program receives them from the journal."""
         for _, value in constants:
             self._known_times += (found.seconds for found in self._find_times(value))
             for start in _find_uuid_starts(value):
@@ -91,7 +97,10 @@ class VolatileValues:
                 self._known_texts[hash(value)] = None
 
     def find(self, constants: Sequence[Constant]) -> tuple[Constant, str] | None:
-        """Return the first volatile constant and a phrase for what it is, or None."""
+        """Find the first constant that would differ if the program restarted.
+
+        Returns the constant and a phrase that describes it, or None.
+        """
         for constant in constants:
             if any(start in self._uuids for start in _find_uuid_starts(constant.value)):
                 return constant, "is a random UUID"
@@ -123,7 +132,10 @@ class VolatileValues:
         )
 
     def _find_times(self, value: object) -> list[_Time]:
-        """Return the times that a value may stand for. A time without a zone has several."""
+        """Return every point in time that a value could represent.
+
+        A time without a time zone has several interpretations.
+        """
         with suppress(ValueError, OverflowError, OSError):  # It is no time, or far from today.
             if isinstance(value, dt.datetime):
                 return self._in_zones(value, EXACT_S if value.microsecond else 1)

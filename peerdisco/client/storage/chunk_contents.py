@@ -144,7 +144,11 @@ def parse_chunking(
 def split_contents(
     source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> Contents:
-    """Split an input into items. `file` is the input's text, or the file for its reader."""
+    """Split an input into the indivisible items from which chunks are built.
+
+    `file` contains the input's text. If a reader function is set, `file` is what that reader
+    receives.
+    """
     if chunking.reader is not None:
         file, size = _open_for_reader(source, file, chunking, warnings)
         records = _read_records(chunking.reader, file, size, source, chunking.record_bytes_max)
@@ -268,7 +272,10 @@ def _disco_writer_factory(chunking: Chunking) -> MakeWriter:
 def _open_for_reader(
     source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> tuple[BinaryIO, int]:
-    """Return the file for a reader, decoded if an encoding is set, and its size or 0."""
+    """Prepare an input file for a reader function, and return the file and its size.
+
+    The file is decoded if an encoding is set. The size is 0 if it was not measured.
+    """
     form, file = identify(file)
     converted: Callable[[BinaryIO], BinaryIO] = lambda text: text  # noqa: E731 - replaced below
     if chunking.encoding is not None and form is PLAIN:
@@ -330,7 +337,7 @@ class TextWarnings:
         self._messages[message] = None
 
     def check_split(self, source: UploadSource, chunking: Chunking) -> None:
-        """Warn if a text that has become several chunks of lines is a table or a JSON document."""
+        """Warn if a table or a JSON document was split into chunks as if it were plain lines."""
         if chunking.rows is not None or chunking.reader or chunking.has_rows(source):
             return
         sample = self._samples.get(source.name, b"")
@@ -354,7 +361,10 @@ class TextWarnings:
             yield block
 
     def warn_of_zeros(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
-        """Yield the blocks unchanged, and warn if the first contains zero bytes, as UTF-16 does."""
+        """Yield the blocks unchanged, and warn if the first block contains NUL bytes.
+
+        Such bytes suggest that the text is UTF-16.
+        """
         for number, block in enumerate(blocks):
             if not number and b"\0" in block:
                 self.add(

@@ -1,4 +1,4 @@
-"""Writers for the chunk formats; `chunking.py` drives them.
+"""The classes that write each chunk format. They are used by `chunking.py`.
 
 - `zstd`: compressed text (`dataflow/texts/lines.py`), or a reader's records as a record stream
   (`dataflow/record_stream.py`).
@@ -54,7 +54,10 @@ class Writer(Protocol):
 
 
 class TextChunk:
-    """Writes a chunk of whole lines, compressed or plain. With `is_only`, it has no size limit."""
+    """Writes a chunk of whole lines, either compressed or plain.
+
+    If `is_only` is set, the chunk has no size limit.
+    """
 
     def __init__(
         self, file: BinaryIO, form: Format, beginning: bytes = b"", *, is_only: bool = False

@@ -88,7 +88,10 @@ def store(
 
 
 def former_urls(cluster: Cluster, source: UploadSource, chunking: Chunking) -> list[str]:
-    """Return the URLs that a file's chunks had in the first release, without uploading anything."""
+    """Compute the URLs that peerdisco's first release would have given to a file's chunks.
+
+    Nothing is uploaded.
+    """
     former = replace(chunking, encoding=None, rows=False, for_job=True, former=True)
     [chunks] = _chunk_and_put(cluster, [source], former, _identify_blob)
     return [chunk.blob.url for chunk in chunks]
@@ -161,7 +164,10 @@ _Puts = list[tuple["Future[BlobView]", int]]
 
 
 class _ChunkMaker:
-    """Builds chunks in several threads and queues their uploads. `failure` is the first error."""
+    """Builds chunks in several threads, and queues them for upload.
+
+    If the work fails, `failure` holds the first error.
+    """
 
     def __init__(
         self,
@@ -244,7 +250,7 @@ class _ChunkMaker:
                 return self._send_contents(source, file)
 
     def _append_following(self, source: UploadSource, text: BinaryIO) -> BinaryIO:
-        """Return the text of a stored chunk, followed by that of its `following` chunks."""
+        """Concatenate the text of a stored chunk and of the chunks in `source.following`."""
 
         def blocks() -> Iterator[bytes]:
             while block := text.read(COPY_BYTES):
@@ -268,7 +274,11 @@ class _ChunkMaker:
 
     @contextmanager
     def _open_content(self, source: UploadSource, raw: BinaryIO) -> Iterator[BinaryIO]:
-        """Open the text of an input, or the file for its reader, which may be a whole archive."""
+        """Open the decompressed content of an input.
+
+        Without a reader function, the content is text. A reader function may receive a whole
+        archive.
+        """
         is_read = self._chunking.reader is not None
         form, whole = identify(raw)
         if form is TEXT_CHUNK:
@@ -281,7 +291,10 @@ class _ChunkMaker:
             yield file if is_read else text_of(file, source.name)
 
     def _send(self, items: Iterator[Any], begin: MakeWriter, size: int | None) -> _Puts:
-        """Write items into chunks of `size` bytes, or into one chunk, and queue their uploads."""
+        """Write items into chunks, and queue the chunks for upload.
+
+        Each chunk has about `size` bytes. If `size` is None, all items go into one chunk.
+        """
         puts: _Puts = []
         limits = chunk_sizes(size or 0, is_growing=self._chunking.is_growing)
         for first, limit in zip(items, limits, strict=False):
@@ -320,7 +333,10 @@ class _ChunkMaker:
 
 
 def _start_of_text(source: UploadSource, chunking: Chunking) -> int | None:
-    """Return the offset of a file's text if the file can be split in place, or else None."""
+    """Return the offset at which a file's text starts, after any byte order mark.
+
+    Returns None if the file cannot be split into chunks directly, by byte ranges.
+    """
     if (
         source.path is None
         or chunking.reader is not None

@@ -79,7 +79,11 @@ def download(
 
 
 def _split_if_records(file: StoredFile) -> list[StoredFile]:
-    """Return a file unchanged, or as separate chunks if they hold records instead of lines."""
+    """Return the files to download for one stored file.
+
+    A file of lines is returned unchanged. If its chunks hold records, each chunk becomes a separate
+    file.
+    """
     if file.name is None or file.name.part is None or file.name.part.unit == "lines":
         return [file]
     return [chunk for entry in file.entries for chunk in stored_files([entry])]
@@ -175,7 +179,11 @@ def _check_target(path: Path, folder: Path, *, overwrite: bool) -> None:
 
 
 def _write(cluster: Cluster, pool: Pool, overwrite: bool, item: tuple[StoredFile, Path]) -> bool:
-    """Write one file; return False if it holds records, which are written as they are stored."""
+    """Download one file to its local path.
+
+    Returns False if the file holds records instead of text. Records are written in their stored
+    format.
+    """
     file, path = item
     path.parent.mkdir(parents=True, exist_ok=True)
     unfinished = path.with_name(f".peerdisco-{secrets.token_hex(8)}.part")

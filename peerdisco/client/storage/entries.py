@@ -55,7 +55,9 @@ def as_stored(entry: Iterable[str]) -> list[str]:
 
 
 def without_second_urls(inputs: Iterable[T]) -> Iterator[T]:
-    """Yield inputs, but skip a blob's named URL if it directly follows the blob's plain URL.
+    """Yield the inputs, skipping any URL that is only an alias of the preceding blob.
+
+    Such an alias is the blob's URL with a file name, directly after its plain URL.
 
     Programs flatten the entries of tags, and would read such blobs twice.
     """

@@ -34,7 +34,9 @@ Other files may hold outdated rows.
 
 
 def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]:
-    """Yield the files to push, expanding each table's folder into files with partitioned names.
+    """Yield the files to push, replacing each table's folder with the data files in it.
+
+    The name of each data file includes its partition folders.
 
     Warn about a file that is passed individually and would therefore lose its partition columns.
     """

@@ -25,7 +25,9 @@ class Folder(NamedTuple):
 
 
 def folder_of(tag: TagView, entries: list[list[str]], spelled: Callable[[str], str]) -> Folder:
-    """Return a tag as a folder. `spelled` converts each file name to its form in a path.
+    """Present a tag as a folder of Parquet files.
+
+    `spelled` converts each file name to the form that it has in a path.
 
     The folder is empty unless every entry is a Parquet file with a plain, unique name, because
     omitting an entry would silently lose rows.

@@ -54,7 +54,10 @@ class Part:
 
     @cached_property
     def lacks_newline(self) -> bool:
-        """Whether this is a chunk without a final newline, which the first release could write."""
+        """Whether this part is a text chunk that does not end with a newline.
+
+        Only the first release of peerdisco wrote such chunks.
+        """
         is_text = self._frames is not None and self.size > 0
         return is_text and self.read(self.size - 1, self.size) != b"\n"
 
@@ -71,7 +74,9 @@ class Part:
 
 
 def skip_repeated_header(entry: Sequence[str], opened: Callable[[], IO[bytes]]) -> int:
-    """Read past the CSV header of a later part of a job's output, and return its size.
+    """Skip the CSV header that a job's output repeats in each file after the first.
+
+    Returns the header's size in bytes.
 
     Raises BadInput for Parquet: a reader of the joined parts would silently see only one.
     """

@@ -74,7 +74,10 @@ def _path_of(entry: Sequence[str]) -> str:
 
 @cache
 def _relay_of(_process: int) -> _Relay:
-    """Return this process's relay server. A forked child starts its own, as it has no threads."""
+    """Return the loopback HTTP server through which this process serves blobs.
+
+    A forked child starts its own server, because it does not inherit the server's thread.
+    """
     relay = _Relay()
     threading.Thread(target=relay.serve_forever, name="peerdisco-relay", daemon=True).start()
     return relay

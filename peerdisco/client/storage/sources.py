@@ -124,7 +124,10 @@ def sources_of(files: Iterable[File | NamedFile]) -> list[UploadSource]:
 def rejoin_chunks(
     sources: Iterable[UploadSource], is_wanted: Callable[[UploadSource], bool]
 ) -> list[UploadSource]:
-    """Join consecutive chunks of lines into one input, for the files that `is_wanted` selects."""
+    """Combine the consecutive chunks of each text file into a single input.
+
+    This applies only to the files that `is_wanted` selects.
+    """
     files: list[list[UploadSource]] = []
     for source in sources:
         if files and _continues(files[-1][-1], source) and is_wanted(source):

@@ -53,7 +53,9 @@ class Update:
     def unchunked(
         self, sources: Iterable[UploadSource], former_urls: Callable[[UploadSource], Sequence[str]]
     ) -> list[UploadSource]:
-        """Drop the sources that an earlier release has stored as chunks without file names.
+        """Return the sources, except those that an earlier release has already stored.
+
+        Such a release stored them as chunks without file names.
 
         Those releases chunked tables, files with a byte order mark and unterminated last lines
         differently.
@@ -209,7 +211,10 @@ class _TagContents:
         return new, existing
 
     def twins(self, entries: Iterable[Sequence[str]]) -> dict[str, str]:
-        """Map each file with a chunk that the tag has only under other names to one such name."""
+        """Find the files that have a chunk which the tag already stores under another file name.
+
+        The result maps each such file's name to one of the other names.
+        """
         origins_by_name = ((_name(entry), self._origins.get(entry[0])) for entry in entries)
         return {
             name: min(origins)

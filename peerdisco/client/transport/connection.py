@@ -155,7 +155,10 @@ class Connection(http.client.HTTPConnection):
         return response
 
     def ask_for_relay(self, headers: Mapping[str, str], timeout_s: float, check: Check) -> None:
-        """Before a large upload, ask the node to hand this connection to a transfer process."""
+        """Ask the node to hand this connection to a data transfer process.
+
+        Call this before a large upload.
+        """
         if self._context is not None and (self.sock is None or self._offers_relay):
             response = self.exchange("GET", RELAY_PATH, b"", headers, timeout_s, check)
             response.read()
@@ -163,12 +166,17 @@ class Connection(http.client.HTTPConnection):
                 self.close()
 
     def reset(self) -> None:
-        """Clear the last request's timeout and health check, which would keep the session alive."""
+        """Clear the timeout and the health check of the last request.
+
+        The health check refers to the session, and would prevent its garbage collection.
+        """
         if isinstance(self.sock, WatchedSocket):
             self.sock.watch(CONNECT_TIMEOUT_S)
 
     def _with_token(self, headers: Mapping[str, str]) -> Mapping[str, str]:
-        """Return the headers with this user's token for a local node, unless they contain a token.
+        """Return the request headers, with this user's token added if the node is local.
+
+        A token that is already in the headers takes precedence.
 
         Without TLS, no token is sent to another machine, whichever address the cluster reported.
         """

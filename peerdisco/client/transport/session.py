@@ -95,7 +95,11 @@ class _OtherCluster(ConnectionError):
 
 
 class _StaleConnection(TimeoutError):
-    """A pooled connection timed out. The node may be fine, if this machine has changed networks."""
+    """A request on a pooled connection timed out.
+
+    This does not prove that the node is down: the connection also breaks if this machine changes
+    networks.
+    """
 
 
 class Session:
@@ -323,7 +327,9 @@ class Session:
             self._interrupt.wait(min(backoff.next(), deadline - now))
 
     def _prefer_responsive_node(self, deadline: float) -> None:
-        """Before a client string's first request, move a node that responds quickly to the front.
+        """Move a node that responds quickly to the front of the address list.
+
+        This happens once, before the first request of a session that uses a client string.
 
         Otherwise every program would wait a whole connection timeout for each replaced machine.
         """

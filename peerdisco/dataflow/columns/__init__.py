@@ -24,7 +24,7 @@ ARROW = ("__arrow_c_stream__", "__arrow_c_array__")
 
 
 class ManyRecords:
-    """The base class of Columns, which can be tested for without importing Arrow."""
+    """The base class of `Columns`. It allows `isinstance` checks without importing Arrow."""
 
     __slots__ = ()
     name: str
@@ -70,7 +70,9 @@ class EitherCollector:
 
 
 class ColumnOrder:
-    """Reorders each table's columns like the first table with the same name, keys and columns.
+    """Keeps the column order consistent among tables of the same kind.
+
+    Each table follows the first table that had the same name, keys and set of columns.
 
     The fields of a pair have no names, so their places must mean the same in every row.
 
@@ -104,7 +106,7 @@ def record_count(records: Sequence[Any]) -> int:
 
 @contextmanager
 def arrow_needed() -> Iterator[None]:
-    """Turn an ImportError into one that names the extra to install."""
+    """Reword an ImportError so that it names the optional dependency to install."""
     try:
         yield
     except ImportError as error:

@@ -89,7 +89,10 @@ def _check_range(array: pa.Array, result: Any) -> None:
 
 
 def _check_counts(counts: Any, kind: pa.DataType) -> None:
-    """Raise ValueError unless the numbers are plausible as times in the unit of the target type."""
+    """Raise ValueError if casting these numbers to the time type would give implausible times.
+
+    Each number is interpreted in the unit of the target type.
+    """
     values = counts.drop_null().to_numpy().astype("f8")
     if types.is_date32(kind):
         seconds = values * DAY_S

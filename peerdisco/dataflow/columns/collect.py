@@ -39,7 +39,7 @@ _Shape = tuple[Any, ...]
 
 @dataclass(frozen=True, slots=True)
 class RowTarget:
-    """The labels to which the rows of a table go.
+    """Describes how the rows of a table are assigned to partition labels.
 
     Attributes:
         label: The label of all rows if there are fewer than 2 partitions.
@@ -92,7 +92,10 @@ class TableCollector:
         self.aim(target)
 
     def aim(self, target: RowTarget) -> None:
-        """Set the target for the rows of the following tables. Raises OverLimit."""
+        """Set how the rows of the following tables are partitioned.
+
+        Raises OverLimit if there are too many partitions.
+        """
         check_outputs(target.partitions)
         if self._gathered and target != self._target:
             self._partition_buffer()
@@ -174,11 +177,11 @@ class TableCollector:
             self._announce(_with_table(first, table.slice(0, 0)), written)
 
     def _announce(self, empty: Columns, written: Container[int]) -> None:
-        """Send an empty table to each label that got no rows, so that it knows the columns."""
+        """Send an empty table to each partition without rows, to tell it the columns."""
         self._keep(empty, (label for label in self._target.labels() if label not in written))
 
     def _parts(self, keys: Sequence[str], table: pa.Table) -> Iterator[tuple[int, Any]]:
-        """Split a table by label, keeping the order of its rows."""
+        """Split a table by partition, keeping the order of its rows."""
         count = self._target.partitions
         if count < 2:
             yield self._target.label, table

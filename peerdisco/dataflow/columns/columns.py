@@ -69,7 +69,10 @@ class Columns(ManyRecords):
 
 
 def uncopied(table: Any, keys: Sequence[str], name: str, join: str = "") -> Columns:
-    """Wrap a table in Columns without copying; it must have passed `as_table`, and not change."""
+    """Wrap a table in `Columns` without copying it.
+
+    The table must be a result of `as_table`, and must not be changed afterwards.
+    """
     columns = Columns.__new__(Columns)
     columns._set(table, keys, name, join)  # noqa: SLF001 - its second constructor
     return columns

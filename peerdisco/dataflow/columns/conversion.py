@@ -148,7 +148,10 @@ def _convert_array(array: pa.Array, kind: pa.DataType) -> pa.Array:
 
 
 def _is_its_storage(kind: pa.DataType) -> bool:
-    """Return True if an extension type's values equal its stored values, unlike a pandas period."""
+    """Return True if an Arrow extension type's values are the same as its stored values.
+
+    A pandas period is a counterexample, because it is stored as a number.
+    """
     storage = kind.storage_type
     if kind.extension_name in ("arrow.uuid", "pandas.interval") or kind == JSON:
         return False
@@ -210,7 +213,10 @@ def _build_array(values: Sequence[Any], kind: pa.DataType, has_json: bool) -> pa
 
 
 def _build_flat_array(values: Sequence[Any], value_class: type) -> pa.Array:
-    """Build an array from values of one class. Numbers that fit no Arrow type become strings."""
+    """Build an Arrow array from Python values that all have the same class.
+
+    Numbers that fit no Arrow type become strings.
+    """
     if value_class in _OWN_TYPES:
         return pa.array(values, _OWN_TYPES[value_class])
     try:

@@ -26,13 +26,13 @@ _PARTITION_BY = b"partition_by"
 
 
 def note_of(schema: pa.Schema, partition_by: Sequence[str]) -> bytes:
-    """Encode a table's schema and partition columns as the note for its Parquet footers."""
+    """Encode a table's schema and partition columns, to be stored in its Parquet footers."""
     marked = schema.with_metadata({_PARTITION_BY: json.dumps(list(partition_by))})
     return b64encode(marked.serialize().to_pybytes())
 
 
 def decode_note(note: bytes) -> tuple[Any, tuple[str, ...]]:
-    """Decode a footer's note into the table's schema and the names of its partition columns."""
+    """Decode the schema and the partition column names that `note_of` has encoded."""
     schema = pa.ipc.read_schema(pa.py_buffer(b64decode(note)))
     return schema.remove_metadata(), tuple(json.loads(schema.metadata[_PARTITION_BY]))
 
@@ -70,7 +70,9 @@ def _escape(character: str) -> str:
 
 
 def written_columns(stored: Any, name: str) -> tuple[dict[str, Any], list[str]]:
-    """Return the typed partition values in a part file's path, and the table's column order.
+    """Return the partition values of one file of a table, and the table's column order.
+
+    The values are parsed from the file's path, and converted to the types of their columns.
 
     Both are empty unless peerdisco wrote the file. Raises BadRow for an invalid folder name.
     """
@@ -82,7 +84,10 @@ def written_columns(stored: Any, name: str) -> tuple[dict[str, Any], list[str]]:
 
 
 def folder_values(name: str, schema: pa.Schema, partition_by: Sequence[str]) -> dict[str, Any]:
-    """Return the scalar for each partition column in a part's path. Raises BadRow."""
+    """Parse the value of each partition column from a file's path, as an Arrow scalar.
+
+    Raises BadRow if a folder name is invalid.
+    """
     values = {}
     for folder in partition_folders(name)[-len(partition_by) :]:
         column, _, spelled = folder.partition("=")

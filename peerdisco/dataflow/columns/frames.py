@@ -25,7 +25,9 @@ _EXTENSION = b"ARROW:extension:name"
 
 
 def from_frame(frame: Any) -> pa.Table:
-    """Convert a DataFrame to a table, maybe sharing memory. Raises ValueError for mixed types.
+    """Convert a DataFrame to an Arrow table, which may share memory with the DataFrame.
+
+    Raises ValueError if a column has mixed types.
 
     The index becomes columns, unless it has no name and only numbers the rows or repeats a column.
     """
@@ -64,7 +66,10 @@ def nullable_columns(schema: pa.Schema) -> set[str]:
 
 
 def with_pandas_types(table: pa.Table) -> pa.Table:
-    """Restore a table's periods and intervals, if it was read before Arrow knew these types."""
+    """Restore the pandas period and interval types of a table's columns.
+
+    These types are missing if the table was read before pandas registered them with Arrow.
+    """
     if not _lacks_pandas_types(table.schema):
         return table
     try:
@@ -100,7 +105,10 @@ def _lacks_pandas_types(schema: pa.Schema) -> bool:
 
 
 def batches_of(table: pa.Table) -> list[Any]:
-    """Split a table into batches; an empty table gives one, which keeps its columns."""
+    """Split a table into record batches.
+
+    An empty table becomes one empty batch, so that its columns are preserved.
+    """
     if table.num_rows:
         return list(table.to_batches())
     arrays = [
@@ -176,7 +184,10 @@ def _nullable_dtype(field: pa.Field, missing: int) -> str:
 
 
 def _convert_special(column: Any) -> Any:
-    """Convert a column that Arrow's `to_pandas` would damage; None for any other column."""
+    """Convert a column that Arrow's `to_pandas` would convert incorrectly.
+
+    Returns None for any other column.
+    """
     import pandas as pd
 
     kind = column.type

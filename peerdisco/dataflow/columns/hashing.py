@@ -56,7 +56,11 @@ def partitions_of(table: pa.Table, keys: Sequence[str], partitions: int, salt: i
 
 
 def group_rows(labels: Any, count: int) -> tuple[Any, list[int]]:
-    """Return the row numbers sorted by label, and the end of each label's rows among them."""
+    """Group row numbers by partition label.
+
+    Returns the row numbers sorted by label, and the position in that order at which each label's
+    rows end.
+    """
     if native.loops is None:
         short = labels.astype(np.min_scalar_type(count - 1))  # numpy sorts these by radix
         ends = np.cumsum(np.bincount(labels, minlength=count))

@@ -52,7 +52,10 @@ class _VerbatimScalar(pa.ExtensionScalar):  # type: ignore[misc]  # pyarrow has 
 
 
 class _VerbatimType(_Named):
-    """A view of JSON whose values reach Python as `JsonText`. It is never stored."""
+    """An Arrow type for JSON that converts values to `JsonText` instead of parsing them.
+
+    It is only a temporary view of a column, and is never stored.
+    """
 
     name = "peerdisco.verbatim"
 

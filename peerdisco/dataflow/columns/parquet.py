@@ -1,4 +1,6 @@
-"""Reads a Parquet file in batches, with the columns that its folders add; for `parquet_reader`.
+"""Reads a Parquet file in batches, for `parquet_reader`.
+
+The partition columns in the file's folder names are added to each batch.
 
 Of its file it reads the footer, and the wanted columns of the row groups in its split.
 """
@@ -104,7 +106,10 @@ def read_parquet(
 
 
 def first_row(fd: Any, number: int, count: int) -> int:
-    """Return the number of rows that precede split `number` of `count` in a Parquet file."""
+    """Return the index of the first row in one split of a Parquet file.
+
+    The file is divided into `count` splits, and `number` selects one of them.
+    """
     return row_groups(metadata_of(fd), number, count)[0]
 
 
@@ -123,7 +128,9 @@ def _nested_names(file: Any) -> Iterator[str]:
 
 
 def row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]:
-    """Return the first row and the row groups of split `number` of `count`.
+    """Return the index of the first row, and the row groups, of one split of a Parquet file.
+
+    The file is divided into `count` splits, and `number` selects one of them.
 
     A row group belongs to the split in whose fraction of the rows it starts. Row counts are used
     because some writers record wrong byte offsets.
@@ -141,7 +148,10 @@ def row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]:
 
 
 def _group_reads(metadata: Any, groups: Sequence[int]) -> Iterator[list[int]]:
-    """Yield the row groups to read together; Arrow buffers all of them until the last is done."""
+    """Yield the sets of row groups that should be read in one call.
+
+    Arrow keeps all row groups of a call in memory until it has read the last one.
+    """
     run: list[int] = []
     run_bytes = 0
     for group in groups:

@@ -71,7 +71,10 @@ def _fix_overflows(batches: Iterator[Any], microsecond_batches: Iterator[Any]) -
 
 
 def _times(fine: Any, coarse: Any) -> Iterator[tuple[Any, Any]]:
-    """Yield the integer values, in both units, of each timestamp array that was read twice."""
+    """Yield matching timestamp arrays from two reads of the same data, as integers.
+
+    The data was read once with a fine time unit, and once with a coarse unit.
+    """
     if fine.type == coarse.type:
         return
     if not inner_types(fine.type):

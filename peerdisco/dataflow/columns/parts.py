@@ -1,4 +1,4 @@
-"""Splits the input of a reduce task into parts, each of which has all rows of its keys.
+"""Splits the input of a reduce task into parts, keeping rows with equal keys together.
 
 Parts are much smaller than the memory limit requires, because grouping and joining are about twice
 as fast if the hash tables fit in the CPU cache. Parts are encoded only if they are spilled.
@@ -23,7 +23,10 @@ HELD_SHARE = 3 / 4
 
 
 class PartCollector(TableCollector):
-    """Splits tables of `stored_bytes` in total into at least `needed` parts."""
+    """Splits a reduce task's tables into at least `needed` parts.
+
+    `stored_bytes` is the total stored size of the tables. Large inputs are split into more parts.
+    """
 
     def __init__(
         self, segments: SegmentWriter, memory_bytes_max: int, stored_bytes: int, needed: int
@@ -34,7 +37,10 @@ class PartCollector(TableCollector):
         self._held_bytes = 0
 
     def parts(self) -> Iterator[list[Columns] | Segment]:
-        """Yield each non-empty part as tables or as a segment; one empty part if all are empty."""
+        """Yield each non-empty part, as a list of tables or as a segment on disk.
+
+        If all parts are empty, one empty part is yielded.
+        """
         self._flush()
         if self._segments.spills:
             stored = self._segments.finish(self._encoded())
@@ -51,7 +57,7 @@ class PartCollector(TableCollector):
             self._segments.spill(self._encoded())
 
     def _encoded(self) -> dict[int, Iterator[Framed]]:
-        """Remove and return the held tables, each to be encoded only when it is written."""
+        """Remove the buffered tables, and return iterators that encode them on demand."""
         held = self._held
         self._held = {}
         self._held_bytes = 0

@@ -1,4 +1,4 @@
-"""The column that pandas leaves out of a file: a named index of evenly spaced integers.
+"""Restores a named pandas `RangeIndex`, which pandas does not store as a column in a file.
 
 After `set_index("id")`, ids such as 10, 11, 12 are stored only as a range in the metadata. Readers
 get them as the last column, just as pandas stores any other index.
@@ -22,7 +22,10 @@ class RangeIndex(NamedTuple):
 
 
 def range_index(schema: pa.Schema, count_rows: Callable[[], int]) -> RangeIndex | None:
-    """Return a file's range index, if any; one of the wrong length is stale, and ignored."""
+    """Return the pandas range index in a file's metadata, or None.
+
+    An index whose length differs from the file's number of rows is stale, and is ignored.
+    """
     match (schema.pandas_metadata or {}).get("index_columns"):
         case [{"kind": "range", "name": name, "start": start, "stop": stop, "step": step}]:
             values = range(start, stop, step)
@@ -32,7 +35,7 @@ def range_index(schema: pa.Schema, count_rows: Callable[[], int]) -> RangeIndex 
 
 
 def with_index(batches: Iterable[Any], index: RangeIndex) -> Iterator[Any]:
-    """Append its part of the index to each batch of a file."""
+    """Add a file's range index as a column to each of the file's batches."""
     name, rest = index
     note = {"name": name, "field_name": name, "pandas_type": "int64", "numpy_type": "int64"}
     for batch in batches:

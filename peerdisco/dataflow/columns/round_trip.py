@@ -76,7 +76,11 @@ def _is_unchanged(original: Any, result: Any) -> Any:
 
 
 def _names_same_time(texts: pa.Array, target: Any) -> Any:
-    """Accept every ISO 8601 format, but neither a bare number nor a zone that would be dropped."""
+    """Return a mask of the strings that can be converted to a time without losing meaning.
+
+    Every ISO 8601 format is accepted. A bare number is not, and neither is a time zone that the
+    conversion would drop.
+    """
     is_changed = compute.utf8_is_decimal(texts)
     if types.is_timestamp(target) and target.tz is None:
         is_changed = compute.or_(is_changed, compute.match_substring_regex(texts, _ZONE))

@@ -1,4 +1,6 @@
-"""Tables in a record stream: each frame of the kind TABLE is an Arrow stream of its own.
+"""Encodes and decodes the tables in a record stream.
+
+Each frame of the kind TABLE contains a separate Arrow stream.
 
 So segments are joined by copying bytes, as those of pairs are, and a reader needs no other frame.
 The names of the table and of its key columns are in the metadata of its schema.
@@ -64,7 +66,10 @@ def decode_table(frame: Frame, *, trusted: bool) -> Columns:
 
 @lru_cache(EMPTY_TABLES_MAX)
 def _decode_empty(stored: bytes) -> Columns:
-    """Decode an empty table once, since a reduce may get the same one from every map."""
+    """Decode an empty table, and cache the result.
+
+    A reduce task may receive the same empty table from every map task.
+    """
     return _decode_frame(Frame(TABLE, stored, 0), trusted=True)
 
 

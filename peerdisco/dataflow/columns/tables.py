@@ -85,7 +85,10 @@ def _is_plain(schema: pa.Schema) -> bool:
 
 
 def copy_table(table: pa.Table) -> pa.Table:
-    """Copy a table's memory, which Arrow may share with numpy arrays that a function changes."""
+    """Copy a table's memory, so that later changes to NumPy arrays cannot affect it.
+
+    Arrow may share memory with arrays that the user's function goes on to change.
+    """
     arrays = [
         pa.chunked_array(list(map(_copy, column.chunks)), column.type) for column in table.columns
     ]
@@ -121,7 +124,7 @@ def _to_arrow(data: Any) -> pa.Table:
 
 
 def _remove_encodings(name: str, column: Any) -> Any:
-    """Remove the encodings from a column that may differ between the tables of one job."""
+    """Remove any encoding of a column that could differ between the tables of one job."""
     if pa.types.is_run_end_encoded(column.type):
         parts = [compute.run_end_decode(part) for part in column.chunks]
         column = pa.chunked_array(parts, column.type.value_type)

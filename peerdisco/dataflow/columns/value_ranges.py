@@ -1,4 +1,4 @@
-"""What the statistics in a Parquet footer prove about the values of its columns."""
+"""Derives facts about column values from the statistics in a Parquet footer."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ def empty_columns(metadata: Any) -> set[str]:
 
 
 def columns_with_large_values(metadata: Any) -> set[str]:
-    """Return the paths, such as `home.zip`, of the columns that a wider type might not hold.
+    """Find the columns whose values might not survive a conversion to a wider type.
+
+    Returns their paths, such as `home.zip`.
 
     These contain integers that a double would round, or timestamps beyond the range of
     nanoseconds. List items have the path of their list.

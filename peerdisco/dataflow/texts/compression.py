@@ -127,7 +127,10 @@ def _in_memory(file: BinaryIO) -> BinaryIO:
 
 
 class Zip(zipfile.ZipFile):
-    """Reads members in bounded memory, which `zipfile` does only for the method deflate."""
+    """A zip archive reader that uses bounded memory for every compression method.
+
+    The standard `zipfile` does so only for the deflate method.
+    """
 
     def open(self, name: Any, *arguments: Any, **options: Any) -> IO[bytes]:
         """Open the member with the given `ZipInfo`. Reading it may also raise CorruptRecords."""
@@ -301,7 +304,10 @@ def _lz4() -> Callable[[], _Decompressor]:
 
 
 def _find_only_text(file: BinaryIO) -> zipfile.ZipInfo:
-    """Find the only text file in a zip archive. Raises UnreadableKind for other archives."""
+    """Return the member of a zip archive that contains exactly one text file.
+
+    Raises UnreadableKind for any other archive.
+    """
     try:
         with Zip(file) as archive:
             members = [info for info in archive.infolist() if not _is_metadata(info)]
@@ -364,7 +370,11 @@ def _is_tar(head: bytes) -> bool:
 
 
 def _is_zlib(head: bytes) -> bool:
-    """Recognise zlib data. A text may begin alike, so the rest must decompress and be binary."""
+    """Return True if a file's first bytes are zlib data.
+
+    Text can start with the same bytes as a zlib header, so the rest must also decompress and look
+    binary.
+    """
     if not head.startswith(_ZLIB):
         return False
     stream = zlib.decompressobj()

@@ -1,4 +1,6 @@
-"""Exact CSV, which datasets write: quoted values are strings, and blank rows are records.
+"""Recognizes *exact CSV*, the CSV dialect that datasets write.
+
+In this dialect, quoted values are always strings, and blank rows are records.
 
 In other programs' files, quotes carry no meaning and blank rows are noise, so a reader must
 recognize an exact file. Part files are recognized by their names. Other files have a mark: exactly
@@ -19,14 +21,17 @@ _PLAINEST = (re.compile(r"[A-Za-z_][A-Za-z0-9_]*"), re.compile(r"\S+"), _NAME)
 
 
 def is_marked(text: str) -> bool:
-    """Return True if a CSV text starts with a header that has the mark of exact CSV."""
+    """Return True if a CSV text's header marks the file as exact CSV.
+
+    The mark is one particular column name that is quoted although it needs no quotes.
+    """
     fields = list(fields_of(text))
     plain = [field[1:-1] if _has_needless_quotes(field) else field for field in fields]
     return mark_header(plain) == fields
 
 
 def marked_name(text: str) -> str:
-    """Return the column name that carries the mark of exact CSV, or an empty string."""
+    """Return the quoted column name that marks a file as exact CSV, or an empty string."""
     return next(filter(_has_needless_quotes, fields_of(text)))[1:-1] if is_marked(text) else ""
 
 
@@ -35,7 +40,10 @@ def _has_needless_quotes(field: str) -> bool:
 
 
 def mark_header(header: Sequence[str]) -> list[str] | None:
-    """Return a header's fields with one name quoted as the mark, or None if that is impossible."""
+    """Quote one column name in a header, to mark the file as exact CSV.
+
+    Returns the header's fields, or None if the header cannot be marked.
+    """
     names = {place: name for place, name in enumerate(header) if _NAME.fullmatch(name)}
     kinds = ([place for place, name in names.items() if kind.fullmatch(name)] for kind in _PLAINEST)
     words: Sequence[int] = next(filter(None, kinds), [])

@@ -100,7 +100,10 @@ class Layout:
             yield pending
 
     def beginning(self, block: bytes) -> bytes:
-        """Return the part of the first block that later chunks store for their readers."""
+        """Return the start of a CSV file, including its header, given the file's first block.
+
+        Later chunks store these bytes, so that each chunk can be read on its own.
+        """
         return block[: max(self.header_end, block.rfind(b"\n", 0, BEGINNING_BYTES) + 1)]
 
     def has_header(self) -> tuple[bool, bool]:
@@ -116,7 +119,10 @@ class Layout:
         return bool(names or not numbers), bool(names and not numbers and not self._has_notes)
 
     def begins_widest(self) -> bool:
-        """Return True if the first row has a value in every used column, and so is not a title."""
+        """Return True if the first row fills every column that any row uses.
+
+        Such a row is not a title.
+        """
         filled = [{n for n, field in enumerate(row) if field.strip()} for row in self._rows]
         return all(columns <= filled[0] for columns in filled)
 

@@ -186,7 +186,10 @@ def remove_quoted_parts(line: str) -> str:
 
 
 def _outside_quotes(lines: Sequence[str]) -> list[str]:
-    """Remove the quoted parts from lines; a first field that spans lines joins them into one."""
+    """Return lines with their quoted parts removed.
+
+    If the first field spans several lines, those lines are joined into one.
+    """
     field = _FIELD.match("".join(lines))
     joined = 1 + (len(_LINE_END.findall(field[0])) if field else 0)
     return [remove_quoted_parts(line) for line in ("".join(lines[:joined]), *lines[joined:])]
@@ -327,7 +330,10 @@ class TableParser:
         return bool(fields) and self.is_output
 
     def _remembered(self, again: list[str]) -> Iterator[str]:
-        """Yield the lines to retry from `again`, then new lines, recording the current row."""
+        """Yield the lines in `again`, and then the unread lines of the file.
+
+        The lines of the current row are remembered, so that they can be parsed again.
+        """
         passed = -1
         while (line := again.pop() if again else next(self._text, None)) is not None:
             if passed != self.passed:
@@ -349,7 +355,7 @@ class TableParser:
         self.watcher.set_aside(error, text, count=count, file=file, line=self.line())
 
     def _watched(self, parser: Any) -> Iterator[list[str]]:
-        """Yield the rows of a tab-separated table, and warn once if a quote joins lines."""
+        """Yield the rows of a tab-separated table, warning once if a quoted field spans lines."""
         for number, fields in enumerate(parser, 1):
             if parser.line_num > number:
                 _warn(

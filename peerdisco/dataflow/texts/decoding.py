@@ -132,7 +132,10 @@ def line_decoder(
 
 
 class _Blocks(io.BufferedIOBase):
-    """Returns one block per read, whatever size is requested, which saves several copies."""
+    """A binary file whose every read returns one whole block, regardless of the requested size.
+
+    This avoids copying the data several times.
+    """
 
     def __init__(self, blocks: Iterator[bytes]) -> None:
         self._blocks = blocks

@@ -1,4 +1,6 @@
-"""Writes the hunks of Disco's record stream; `dataflow/disco_stream.py` describes and reads them.
+"""Writes the compressed blocks (*hunks*) of Disco's record format.
+
+`dataflow/disco_stream.py` describes the format, and reads it.
 
 Nothing here unpickles, so a daemon may use it to serve a text to Disco's own client.
 """

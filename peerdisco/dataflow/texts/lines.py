@@ -68,7 +68,7 @@ class LinesWriter:
         self.size += len(lines)
 
     def close(self) -> None:
-        """Write the table; the file stays open."""
+        """Finish the chunk by writing the index of its frames. The file stays open."""
         entries = b"".join(_ENTRY.pack(*entry) for entry in self._table)
         footer = _FOOTER.pack(len(self._table), 0, SEEKABLE)
         head = struct.pack("<II", SKIPPABLE_TABLE, len(entries) + len(footer))
@@ -147,7 +147,10 @@ class LinesFile(RangeFile):
 
     @property
     def beginning(self) -> bytes:
-        """The beginning that LinesWriter was given; empty if the header is repeated in the text."""
+        """The start of the original CSV file, as it was passed to `LinesWriter`.
+
+        It is empty if the header is repeated in the chunk's text.
+        """
         return b"" if self._header else self._frames.beginning
 
     def read_at(self, offset: int, size: int) -> bytes | memoryview:
@@ -212,7 +215,7 @@ class LinesStream(BlockStream):
 
 
 def _read_table(read: ReadAt, end: int) -> tuple[list[int], list[int]]:
-    """Read each frame's stored size and size of text from the table at the chunk's end."""
+    """Read the index at the end of a chunk, which lists each frame's stored size and text size."""
     start = end - _FOOTER.size
     frames, flags, magic = _FOOTER.unpack(read(start, _FOOTER.size))
     if magic != SEEKABLE or flags or not 0 < frames <= FRAMES_MAX:

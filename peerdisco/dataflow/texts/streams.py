@@ -45,7 +45,10 @@ class BlockStream(io.RawIOBase):
 
 
 def beginning_of(file: BinaryIO) -> bytes:
-    """Return the start of the original CSV file for a later chunk, or else empty bytes."""
+    """Return the start of the original CSV file that is stored with a chunk.
+
+    Only the chunks after the first store it. For any other file, the result is empty.
+    """
     beginning: bytes = getattr(getattr(file, "raw", None), "beginning", b"")
     return beginning
 

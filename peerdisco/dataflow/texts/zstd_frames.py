@@ -1,4 +1,6 @@
-"""Reads any zstd file block by block: a block holds at most 128 KiB, however well it compresses.
+"""Reads any zstd file one block at a time, in bounded memory.
+
+A block holds at most 128 KiB of text, however well it compresses.
 
 The library returns all the output of its input at once, and accepts truncated frames. So frames are
 parsed here (RFC 8878, 3.1.1), and their blocks are decompressed one at a time.
@@ -33,7 +35,9 @@ def is_zstd(head: bytes) -> bool:
 
 
 def read_frames(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    """Yield (0, text) for each piece of text, and (magic, content) for each skippable frame.
+    """Yield the contents of a zstd file as (magic number, bytes) pairs.
+
+    The number is 0 for a piece of text. For a skippable frame, it is the frame's magic number.
 
     Content of more than NOTE_BYTES_MAX is left out.
 

@@ -1,4 +1,6 @@
-"""The allow-list of the restricted unpickler: safe constructors for what pickles name.
+"""The allow-list of the restricted unpickler.
+
+It provides a safe constructor for each class or function that a pickle may refer to.
 
 A constructor replaces one class or function. Those for the standard library are here, those for
 other libraries in modules of their own, and `program_values.py` derives those for the reading
@@ -207,7 +209,10 @@ def _holder(kind: Any, attribute: str) -> Constructor:
 
 
 def _attribute(owner: Any, name: str) -> Constructor:
-    """Stand in for `getattr`, by which pickles find time zones and, until 3.11.3, enum members."""
+    """A safe replacement for `getattr` in pickles.
+
+    Pickles use `getattr` to find time zones and, before Python 3.11.3, enum members.
+    """
     if isinstance(owner, EnumType):
         if (member := owner.__members__.get(name)) is not None:
             return Constructor(value=member)
@@ -254,7 +259,7 @@ def _encoded(text: str, encoding: str) -> bytes:
 
 
 def _generic(owner: Any, parameters: Any) -> Any:
-    """Rebuild an alias such as `Box[int]`, which the objects made from it refer to."""
+    """Rebuild a generic alias such as `Box[int]`, which its instances refer to when pickled."""
     if not isinstance(owner, type):
         raise TypeError(f"{owner!r:.100} has no parameters")
     return types.GenericAlias(owner, parameters)

@@ -35,7 +35,10 @@ def exception_in(data: bytes) -> Exception | None:
 
 
 def rebuilt(kind: type[E], arguments: tuple[Any, ...], attributes: dict[str, Any]) -> E:
-    """Build an exception without its constructor. Pickled results name this function."""
+    """Build an exception without calling its constructor.
+
+    Pickled results refer to this function by name.
+    """
     from peerdisco.dataflow.values.program_values import lookup
 
     base = builtin_base(kind)

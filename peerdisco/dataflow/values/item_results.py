@@ -41,7 +41,10 @@ MAP_TRUST_HINT = "open the map with Map(name, trusted=True) if you trust every n
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Failure:
-    """The result of an item that has no value. Its exception's cause has the remote traceback."""
+    """The result of an item that failed.
+
+    The cause of its exception contains the traceback from the node.
+    """
 
     exception: BaseException
 
@@ -50,7 +53,7 @@ class Failure:
 
 
 class ItemError(PeerdiscoError):
-    """Stands for an item's exception or value that cannot be loaded in this program."""
+    """Replaces an item's exception or value if that cannot be loaded in this program."""
 
 
 class RemoteTraceback(Exception):
@@ -125,7 +128,10 @@ def _exception(raised: Raised, loads: Callable[[bytes], Any] | None) -> BaseExce
 
 
 class _Classes:
-    """Resolves the classes of a trusted frame, without changing those that this program has."""
+    """Resolves the classes that trusted pickled results refer to.
+
+    Classes that this program has already loaded are not modified.
+    """
 
     def __init__(self, whole: dict[str, bytes], *, is_old: bool) -> None:
         self._whole = whole
@@ -185,7 +191,10 @@ class _ResultUnpickler(class_ids.RecordUnpickler):
 
 
 class _ClassUnpickler(submodules.Unpickler):
-    """Loads a whole class, but keeps cloudpickle from replacing the methods of known classes."""
+    """Unpickles a class definition without modifying classes that are already loaded.
+
+    By default, cloudpickle would replace their methods.
+    """
 
     def __init__(self, data: bytes, known: Mapping[str, type]) -> None:
         super().__init__(io.BytesIO(data))

@@ -21,7 +21,10 @@ def is_model(kind: type) -> bool:
 
 
 def without_models(values: list[Any]) -> list[Any]:
-    """Return the values of a column with dictionaries for models, and values for Enum members."""
+    """Convert a column's dataclasses, pydantic models and Enum members to plain values.
+
+    A dataclass or a model becomes a dictionary, and an Enum member becomes its value.
+    """
     return list(map(as_plain, values)) if _contain_models(values) else values
 
 

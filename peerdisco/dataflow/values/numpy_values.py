@@ -37,7 +37,10 @@ _UNSET = {"is": "unset"}
 
 
 def _set_type(dtype: Any, state: tuple[Any, ...]) -> None:
-    """Complete a dtype. Arrays may use it already, so it must not grow or gain pointers."""
+    """Apply a pickled state to a NumPy dtype.
+
+    Arrays may already use the dtype, so it must not grow or gain object pointers.
+    """
     described = _described(dtype, state)
     size = described.itemsize if dtype.metadata else dtype.itemsize
     if described.itemsize != size or described.hasobject != dtype.hasobject:
@@ -111,7 +114,10 @@ def _set_array(array: Any, state: tuple[Any, ...]) -> None:
 
 
 def _check_size(dtype: Any, shape: tuple[int, ...], data: Any) -> None:
-    """Require plain bytes of exactly the array's size, and a dtype without pointers."""
+    """Check that an array's data has exactly the right size, and its dtype has no pointers.
+
+    The data must be plain bytes.
+    """
     size = prod(shape) * _complete(dtype).itemsize
     is_bytes = type(data) in (bytes, bytearray)
     if dtype.hasobject or not is_bytes or len(data) != size or min(shape, default=0) < 0:

@@ -1,4 +1,7 @@
-"""Modules that belong to the user's program: the nodes lack them, so what they define is sent."""
+"""Identifies the modules that belong to the user's program.
+
+The nodes do not have these modules, so their definitions are sent with the job.
+"""
 
 from __future__ import annotations
 

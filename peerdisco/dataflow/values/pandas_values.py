@@ -129,7 +129,10 @@ def _copy_state(blank: Any, validated: Any, state: dict[str, Any]) -> None:
 def _as_twin(
     kind: Any, make: Callable[[dict[str, Any]], Any], call: Callable[..., Any] | None = None
 ) -> Constructor:
-    """Return a constructor that copies its attributes from a twin, which `make` builds safely."""
+    """Return a constructor that never applies a pickled state to an object directly.
+
+    Instead, `make` safely builds a second object from the state, and its attributes are copied.
+    """
 
     def fill(blank: Any, state: dict[str, Any]) -> None:
         vars(blank).update(vars(make(state)))

@@ -1,4 +1,4 @@
-"""Placeholders for objects that a pickle describes but that are not built.
+"""Placeholders for pickled objects that are only described instead of being rebuilt.
 
 Commands print records whose classes only the job's program has; a placeholder shows such an
 object's contents. See also `unpickler.py`, which creates them.
@@ -39,7 +39,7 @@ class Placeholder:
         self.fields: dict[Any, Any] = {}
 
     def fill(self, state: Any) -> None:
-        """Add the attributes in a state, as pickle writes it."""
+        """Add the attributes from an object's pickled state."""
         for part in state if type(state) is tuple else (state,):
             if type(part) is dict:
                 self.fields.update(part)

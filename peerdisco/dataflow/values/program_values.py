@@ -1,4 +1,4 @@
-"""Objects of the reading program's own classes, rebuilt field by field.
+"""Safely rebuilds objects whose classes the reading program defines, one field at a time.
 
 Data classes, named tuples and enum members are looked up in the modules that the program has
 loaded, including `__main__`; nothing is imported for a pickle. None of their code runs: no

@@ -13,7 +13,10 @@ from peerdisco.dataflow.values.constructors import Constructor, unknown_zone
 
 
 def _zone(key: str, *offset: Any) -> Any:
-    """Find pytz's object for a zone and an offset; it has one for each offset ever in force."""
+    """Return pytz's time zone object for a zone name and a UTC offset.
+
+    pytz has a separate object for each offset that the zone has ever used.
+    """
     try:
         zone = pytz.timezone(key)
     except KeyError:

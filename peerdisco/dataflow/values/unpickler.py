@@ -38,7 +38,10 @@ _OBJECT = Constructor()
 
 
 class _Definition:
-    """One of `_DEFINITIONS` on the stack; everything up to its call is a class's code."""
+    """A marker on the unpickler's stack for a function in `_DEFINITIONS`.
+
+    Everything in the pickle from here until that function's call defines a class.
+    """
 
     __slots__ = ("name",)
 
@@ -118,7 +121,10 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return constructor
 
     def _register(self, constructor: Constructor) -> Any:
-        """Register a constructor, and return what to push on the stack: its value if it has one."""
+        """Register a constructor, and return the object to push on the unpickler's stack.
+
+        That object is the constructor's value if it has one, and otherwise the constructor.
+        """
         if constructor.value is None:
             self._uncalled += 1
             return constructor
@@ -168,7 +174,10 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         raise UnsafeRecord(f"the records call {name} in a way that may run code: {TRUST_HINT}")
 
     def _member(self, function: Any, arguments: tuple[Any, ...]) -> Any:
-        """Handle an attribute of an unknown class, as enum members were pickled until 3.11.3."""
+        """Return a placeholder for an attribute of an unknown class.
+
+        Before Python 3.11.3, enum members were pickled as such attributes.
+        """
         owner, *names = arguments
         if not self._allows_placeholders():
             raise _refusal(owner.module, owner.name)
@@ -185,7 +194,10 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return id(type(value)) not in self._program_classes
 
     def _check_structure(self, value: Any) -> None:
-        """Refuse the program's objects as data to unpack, which would run their `__iter__`."""
+        """Refuse to unpack an object of one of the program's classes.
+
+        Unpacking would run the object's `__iter__` method.
+        """
         for part in value if type(value) is tuple else (value,):
             if id(type(part)) in self._program_classes:
                 raise pickle.UnpicklingError(f"unexpected {type(part).__qualname__}")
@@ -203,7 +215,10 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return definition
 
     def _define(self, name: str, arguments: Any) -> Any:
-        """End a class definition, and return what stands for the class; None after filling one."""
+        """Handle the call that ends a pickled class definition, and return a stand-in class.
+
+        Returns None if the call only fills in the attributes of a class.
+        """
         self._open_definitions -= 1
         if not self._open_definitions:
             start, self._uncalled = self._before_definition
@@ -235,7 +250,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self.append(value)
 
     def _check_rebuilt(self, value: Any) -> None:
-        """Raise UnsafeRecord if a value from within a definition contains a placeholder."""
+        """Raise UnsafeRecord if a value from a pickled class definition contains a placeholder."""
         if type(value) is Placeholder:
             self._placeholder(value.factory, ())
         if type(value) in _COLLECTIONS:

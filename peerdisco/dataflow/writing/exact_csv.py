@@ -48,7 +48,11 @@ class ExactCsv:
 
     @classmethod
     def of_file(cls, tables: Iterable[Any]) -> ExactCsv:
-        """Create a formatter for a single file, with a marked header if needed and possible."""
+        """Create a formatter for tables that are written to a single file.
+
+        The header marks the file as exact CSV if the values need that and the column names allow
+        it.
+        """
         for table in (tables := iter(tables)):
             if mark_header(_names(table.column_names)) is None:
                 _warn_of_changes(table.column_names, chain([table], tables))
@@ -160,7 +164,7 @@ def _needs_mark(table: Any) -> bool:
 
 
 def _warn_of_changes(names: Sequence[str], tables: Iterable[Any]) -> None:
-    """Warn about each column whose values would be misread from a file without the mark."""
+    """Warn about each column that would be misread because the file is not marked as exact CSV."""
     import pyarrow as pa
 
     empty = set[str]()

@@ -1,4 +1,4 @@
-"""Cells of a CSV file that a spreadsheet would run as formulas.
+"""Detects the cells of a CSV file that a spreadsheet would run as formulas.
 
 Results may hold untrusted text, and a formula can send the rest of its sheet elsewhere.
 """
@@ -17,7 +17,10 @@ _FORMULA = re.compile(
 
 
 class Formulas:
-    """Counts the formulas among cells, or with `as_text` makes them text."""
+    """Counts the cells that a spreadsheet would run as formulas.
+
+    If `as_text` is set, it escapes these cells instead, so that they are shown as text.
+    """
 
     def __init__(self, *, as_text: bool) -> None:
         self._as_text = as_text
@@ -37,7 +40,7 @@ class Formulas:
         return cell
 
     def warning(self) -> str:
-        """The warning about cells that were written as they are; empty if there are none."""
+        """A warning about the formula cells that were not escaped, or an empty string."""
         if not self._count:
             return ""
         return (

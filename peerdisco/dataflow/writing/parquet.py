@@ -123,7 +123,10 @@ class ParquetWriter:
         self._end()
 
     def abandon(self) -> None:
-        """Close the writer after a failure, or Arrow would write when it is garbage-collected."""
+        """Close the writer after a failure.
+
+        Otherwise Arrow would write to the file when the writer is garbage-collected.
+        """
         with suppress(Exception):
             self._end()
 
@@ -161,7 +164,10 @@ def _array(column: str, values: Sequence[Any]) -> Any:
 
 
 def _repeating(table: pa.Table) -> list[str] | bool:
-    """Choose the columns to dictionary-encode; trying it on distinct values doubles the time."""
+    """Choose the columns to dictionary-encode, skipping those with mostly distinct values.
+
+    Trying to encode such columns would double the time that writing takes.
+    """
     if table.num_rows < SAMPLE_ROWS or any(field.type.num_fields for field in table.schema):
         return True
     sample = table.slice(0, SAMPLE_ROWS)

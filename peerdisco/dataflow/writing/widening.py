@@ -39,7 +39,10 @@ def _with_decimals(table: pa.Table, mixed: dict[str, list[Any]]) -> Any:
 
 
 def _by_digits(array: pa.Array, others: list[Any]) -> Any:
-    """Return an array's type, with integers changed to decimals where `others` have decimals."""
+    """Return an array's type, adjusted so that it can be combined with the types in `others`.
+
+    Where another type is a decimal, an integer type becomes a decimal with just enough digits.
+    """
     kind = array.type
     if pa.types.is_integer(kind) and any(map(pa.types.is_decimal, others)):
         ends = [

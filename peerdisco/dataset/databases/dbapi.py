@@ -68,7 +68,10 @@ def _build_table(
 
 
 def _refuse_bytes_as_numbers(name: str, values: Sequence[Any], declared: pa.DataType) -> None:
-    """Refuse ambiguous bytes: MySQL's drivers return the `BIT` value 49 as the bytes of "1"."""
+    """Raise BadQuery if the driver returns bytes for an integer or boolean column.
+
+    Such bytes are ambiguous: MySQL's drivers return the `BIT` value 49 as the bytes of "1".
+    """
     is_number = pa.types.is_integer(declared) or pa.types.is_boolean(declared)
     if is_number and any(isinstance(value, bytes | bytearray) for value in values):
         raise BadQuery(

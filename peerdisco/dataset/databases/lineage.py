@@ -1,4 +1,4 @@
-"""Recognizes a write whose rows were computed from the database table that it changes.
+"""Detects when rows are written to the same database table that they were computed from.
 
 A schedule repeats such an append without asking, so a doubtful case must count as unrelated. A
 table therefore counts as read only if a statement names it plainly after FROM or JOIN.
@@ -26,7 +26,10 @@ _COMMON_TABLE = re.compile(
 
 
 def list_read_tables(address: Address, statement: str) -> list[Listing]:
-    """Return a listing without files for each table that a statement plainly reads."""
+    """Return a `Listing` for each database table that a SQL statement visibly reads.
+
+    These listings contain no files.
+    """
     text = " ".join(_STRING_OR_COMMENT.sub(" ", statement).split())
     common_tables = set(map(_split_name, _COMMON_TABLE.findall(text)))
     paths = set(map(_split_name, _TABLE.findall(text))) - common_tables
@@ -37,7 +40,10 @@ def list_read_tables(address: Address, statement: str) -> list[Listing]:
 
 
 def is_repeatable(rows: Node, target: Target) -> bool:
-    """Return True if a `read_sql` of the target table can exclude rows from a write."""
+    """Return True if the rows to write are filtered by a `read_sql` of the target table.
+
+    Such a write can exclude the rows that the table already has.
+    """
     table = _identify(target.address, target.path)
     return is_filtered_by(rows, table)
 

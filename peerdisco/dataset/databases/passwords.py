@@ -54,7 +54,7 @@ _PUSHING_ONE_VALUE = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF
 
 
 class _Keyword(str):
-    """The keyword of a call's argument, whose value is therefore used as it is."""
+    """The name of a keyword argument. Its value is known to reach the call unchanged."""
 
     __slots__ = ()
 
@@ -86,7 +86,10 @@ def _find_sent_modules() -> set[str]:
 
 
 def _import_own_modules(function: FunctionType) -> bool:
-    """Load the program's modules that a function imports, as its job will. Return True if any."""
+    """Import the user's own modules that a function imports, as the job will do later.
+
+    Returns True if there were any such modules that were not loaded yet.
+    """
     names = [name for name in inner_imports(function) if name not in sys.modules]
     own_names = [name for name in names if not installed_among([name.partition(".")[0]])]
     for name in own_names:
@@ -109,7 +112,10 @@ def _is_password(name: str, value: str | bytes) -> bool:
 
 
 def _is_sent(value: object, sent_modules: Collection[str]) -> bool:
-    """Return False for the code of installed libraries, of which a job contains only the name."""
+    """Return True if a value is sent to the cluster as part of the job.
+
+    The code of installed libraries is not sent, because a job refers to it only by name.
+    """
     if isinstance(value, ModuleType):
         return value.__name__ in sent_modules
     if isinstance(value, FunctionType | type):
@@ -149,7 +155,10 @@ def _as_keywords(arguments: Mapping[Any, object]) -> list[tuple[str, object]]:
 def _list_function_parts(
     function: FunctionType, sent_modules: Collection[str]
 ) -> list[tuple[object, object]]:
-    """Return the variables, arguments and strings of a function, each with its name or ""."""
+    """Return the variables, call arguments and string constants that a function uses.
+
+    Each is a (name, value) pair. The name is empty if the value has none.
+    """
     variables = _collect_variables(function, sent_modules)
     constants = [text for text in _list_constants(function.__code__) if text != function.__doc__]
     definitions = None
@@ -231,7 +240,10 @@ def _find_named_values(
 
 
 def _find_positional_password(call: ast.Call, known: dict[str, object]) -> dict[str, object]:
-    """Return the password that a call passes by position to a known driver, as a keyword."""
+    """Find the password that a call passes as a positional argument to a known driver.
+
+    It is returned as `{"password": value}`. The result is empty for any other call.
+    """
     root, _, member = ast.unparse(call.func).partition(".")
     owner = known.get(root)
     if isinstance(owner, ModuleType):
@@ -247,7 +259,7 @@ def _find_positional_password(call: ast.Call, known: dict[str, object]) -> dict[
 def _assign(
     target: ast.expr, value: object, known: dict[str, object]
 ) -> Iterator[tuple[str, object]]:
-    """Record an assignment in `known`, and yield each name or key with the value that it gets."""
+    """Record an assignment in `known`, and yield a (name, value) pair for each target."""
     match target:
         case ast.Name(id=name):
             known[name] = value
@@ -275,7 +287,7 @@ def _index_definitions(source: str) -> dict[int, list[ast.AST]]:
 
 
 def _evaluate(node: ast.expr | None, known: dict[str, object]) -> object:
-    """Return the value of a simple expression, or None if only a call could tell."""
+    """Return the value of a simple expression, or None if evaluating it would need a call."""
     match node:
         case ast.Constant(value=value):
             return value
@@ -297,7 +309,10 @@ def _evaluate(node: ast.expr | None, known: dict[str, object]) -> object:
 
 
 def _evaluate_items(items: list[ast.expr], known: dict[str, object]) -> tuple[object, ...]:
-    """Return the values of a sequence's items, up to any `*items`, which hides later positions."""
+    """Return the values of a sequence's items, stopping at the first `*items`.
+
+    The positions of the items after it are unknown.
+    """
     placed = takewhile(lambda item: not isinstance(item, ast.Starred), items)
     return tuple(_evaluate(item, known) for item in placed)
 

@@ -47,7 +47,7 @@ class Target:
 
 @dataclass(frozen=True)
 class TableReport:
-    """What the check before a write has found out about the target table.
+    """The facts about the target table that are gathered before a write.
 
     Attributes:
         text_columns: The names of the table's columns that hold text.

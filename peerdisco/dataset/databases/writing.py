@@ -1,4 +1,4 @@
-"""The jobs behind `Dataset.write_sql`, of which only the last changes the database.
+"""The jobs behind `Dataset.write_sql`. Only the last job changes the database.
 
 1. `NAME-check` logs in, and checks the table and the privileges before any work is done.
 2. `NAME-rows` computes the rows and stores them in the cluster.
@@ -160,7 +160,10 @@ class WriteTask:
             put(REPEATED_KEY, b"yes")
 
     def _report_merged_keys(self, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-        """Pass the tables on, and publish the name of the first inferred struct that has nulls."""
+        """Yield the tables unchanged, and report the first inferred struct with a null field.
+
+        The name of that column is published for the client.
+        """
         suspects = self.inferred_structs
         for table in tables:
             for name in suspects:

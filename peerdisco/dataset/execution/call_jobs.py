@@ -1,4 +1,4 @@
-"""The *call job*: a nested job through which a task calls its slow functions on other slots.
+"""The *call job*: a nested job that runs a task's slow function calls on other worker slots.
 
 It is the open job of an Executor, so the coordinator cuts its batches by measured time, the task
 lends it its own slot, and it is purged when its results are read. `remote_calls.py` has its code.
@@ -35,7 +35,9 @@ With less, the batches are so short that their fixed costs show.
 
 
 def count_slots(facts: TaskFacts, chains: int) -> int:
-    """Return how many calls the running task may make at once; 1 if the cluster does not answer.
+    """Return how many function calls the running task may make concurrently.
+
+    The result is 1 if the cluster does not respond.
 
     The unfinished tasks of its stage share the slots evenly. `max_cores` is also divided among the
     task's `chains` of functions, each of which may have a call job.
@@ -62,7 +64,7 @@ def _count_room(cluster: Cluster, need: Resources) -> int:
 
 
 class CallJob:
-    """Sends the running task's rows to at most `slots` processes."""
+    """A nested job that processes the running task's rows in up to `slots` processes."""
 
     def __init__(self, facts: TaskFacts, order: Order, slots: int) -> None:
         functions = facts.functions
@@ -108,7 +110,7 @@ class _Dispatcher(Dispatcher):
 
 
 class _Inheriting(Cluster):
-    """A client whose jobs run under the same conditions as one stage of a query."""
+    """A cluster client whose jobs inherit the resources and options of one stage of a query."""
 
     def __init__(self, cluster: Cluster, query: JobSpec, stage: int) -> None:
         super().__init__(cluster.session)

@@ -155,7 +155,11 @@ class LimitedCalls:
 
 
 def call_each(step: RowFunction, arguments: Iterable[Any], reject: Reject) -> Iterator[Any]:
-    """Call a function as `LimitedCalls` does, but for a task that has applied the limits."""
+    """Call a row function for each argument, without enforcing its call limits.
+
+    This works like `LimitedCalls`, for calls whose originating task has already enforced the
+    limits.
+    """
     callee = Callee(
         step.function, RUNNING.call_host(), remembers=False, lists=step.method == "flat_map"
     )

@@ -69,7 +69,10 @@ class DirectScan(NamedTuple):
 def open_direct_scan(
     step: Read, schema: pa.Schema, files: SourceFiles, ending: ExitStack
 ) -> DirectScan | None:
-    """Open a task's files until `ending` is closed, or return None if Arrow must read them."""
+    """Prepare a task's Parquet files for DuckDB to read directly.
+
+    The files stay open until `ending` is closed. Returns None if Arrow must read them instead.
+    """
     reader: Any = files.entries.reader_of(files.name)
     is_parquet = getattr(reader, "func", None) is parquet_reader and step.decode is decoding.tables
     if not is_parquet or step.guess or step.declared or step.draws:
@@ -140,7 +143,10 @@ def _scan(
 
 
 def _select_rows(groups: Sequence[range]) -> str:
-    """Return a `WHERE` clause for the rows of some row groups, and perhaps of those in between."""
+    """Return a `WHERE` clause that selects the rows of the given row groups.
+
+    To keep the clause short, it may also select rows that lie between these groups.
+    """
     runs = [groups[0]]
     for group in groups[1:]:
         if group.start == runs[-1].stop or len(runs) == RUNS_MAX:

@@ -139,7 +139,11 @@ class Evaluation:
             )
 
     def _claim_count(self, node: Operator) -> bool:
-        """Return True for exactly one of the exchanges that an operator feeds."""
+        """Return True only on the first call for an operator, so that its rows are counted once.
+
+        An operator may feed several exchanges. The result is always False for an operator without
+        inputs.
+        """
         is_first = bool(node.inputs) and node not in self._counted
         self._counted.add(node)
         return is_first
@@ -293,7 +297,10 @@ class Evaluation:
     def _spread_calls(
         self, nodes: Sequence[Operator], *, wants_verdicts: bool = False
     ) -> SpreadCalls | None:
-        """Return the calls of consecutive row functions, or None if they must stay in this task."""
+        """Prepare a chain of row functions so that its calls can run on other worker slots.
+
+        Returns None if the calls must stay in this task.
+        """
         from peerdisco.dataset.execution import spreading  # Clients do not need these.
         from peerdisco.dataset.execution.remote_calls import Chain, Form
 
@@ -323,7 +330,10 @@ class Evaluation:
         return lambda: self._places.place_at(self._row if follows_source else None)
 
     def _is_traced(self, node: Operator) -> bool:
-        """Return True if `_rows` yields `TracedRow` objects, because the rows come from JSON."""
+        """Return True if `_rows` yields `TracedRow` objects for this operator.
+
+        It does so if the rows come from a source that has JSON columns.
+        """
         while node.gives_rows or not node.is_typed:
             if not node.inputs:
                 return False
@@ -463,7 +473,11 @@ class Evaluation:
         return Query(binding.schema, text, streams, any(query.has_scan for query in inputs))
 
     def _without_scan(self, node: Operator, query: Query) -> Query:
-        """If a query has a direct scan, replace it with a stream from a separate statement."""
+        """Return a query that does not read Parquet files directly.
+
+        If `query` has a direct scan, it runs as a separate statement, and the result streams its
+        rows.
+        """
         return self._as_stream(node, query.schema) if query.has_scan else query
 
     def _subquery(self, node: Operator, schema: pa.Schema) -> Query:
@@ -510,7 +524,10 @@ class Evaluation:
         return self._read(node)
 
     def _is_as_stored(self, node: Operator, schema: pa.Schema) -> bool:
-        """Return True for a source whose only consumer takes the columns without conversion."""
+        """Return True if a source's columns can be passed on exactly as they are stored.
+
+        The source must have a single consumer, and must already have the given schema.
+        """
         step = node.step
         is_only_reader = node in self._running and self._readers[node] == 1
         is_unconverted = isinstance(step, Read) and node.is_typed and not step.declared

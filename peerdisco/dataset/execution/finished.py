@@ -58,7 +58,7 @@ class Result(NamedTuple):
 
 
 class _EndedJob(NamedTuple):
-    """Answers questions about a job from its final status, without further requests."""
+    """Stands in for a finished job, using its final status instead of sending requests."""
 
     cluster: Cluster
     final_status: JobView
@@ -70,7 +70,10 @@ class _EndedJob(NamedTuple):
 def build_result(
     job: Job, cluster: Cluster, status: JobView, plan: PhysicalPlan, target: str
 ) -> Result:
-    """Describe the rows of a job, whose final `status` says which types its tasks have found."""
+    """Build the `Result` of a finished job.
+
+    The job's final `status` contains the column types that its tasks have inferred.
+    """
     ended = _EndedJob(cluster, status)
     notes = partial(values_of_job, ended)
     schema_updates = partial(findings_of, ended)

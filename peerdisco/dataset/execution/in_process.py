@@ -56,7 +56,10 @@ _running = ModuleLock()
 
 
 def may_run_here(peer: Peer, options: Mapping[str, Any]) -> bool:
-    """Return True if there is no node yet, and an action's options do not ask for one."""
+    """Return True if an action may run in this process instead of on a node.
+
+    This requires that no node is running yet, and that the action's options do not need one.
+    """
     others = (item for item in options.items() if item not in NEUTRAL_OPTIONS.items())
     if any(name != "owner" for name, _ in others):
         return False
@@ -64,7 +67,10 @@ def may_run_here(peer: Peer, options: Mapping[str, Any]) -> bool:
 
 
 def fits_process(query: Node, plan: PhysicalPlan, cluster: Cluster) -> bool:
-    """Return True if a query calls no function, and reads little data from this machine only."""
+    """Return True if a query is small and simple enough to run in this process.
+
+    It must call no Python function, and read only a little data, all from this machine.
+    """
     nodes = walk(query)
     if any(isinstance(node.step, Function) for node in nodes) or may_multiply_rows(query):
         return False
@@ -95,7 +101,10 @@ def compute_here(
 
 
 def _publish(result: Result, label: Label) -> None:
-    """Copy rows that this process has computed to the embedded node, in a job of the same name."""
+    """Copy rows that this process has computed to the embedded node.
+
+    The copying job takes the name of the job that computed the rows.
+    """
     job = Job(result.job.name, EMBEDDED)
     try:
         job.status()  # An interrupted call may have submitted the job.

@@ -98,7 +98,10 @@ class Bindings:
 
 
 def own_notes(prefix: str) -> tuple[bytes, ...]:
-    """Return the types that this task has published, for a task that runs the whole query."""
+    """Return the inferred types that this task itself has published.
+
+    A task that runs the whole query uses them in place of the types from earlier stages.
+    """
     published: dict[str, bytes] = Task.side_results
     return tuple(sorted({note for key, note in published.items() if key.startswith(prefix)}))
 

@@ -37,7 +37,7 @@ SUBJECT_CHARACTERS_MAX = 60
 
 
 class Label(NamedTuple):
-    """What listings and the job's page show about a query: a short subject, and any SQL."""
+    """The description of a query in job listings and the web UI: a short subject, and any SQL."""
 
     subject: str
     sql: str

@@ -173,7 +173,10 @@ def _measure(read: Node, cluster: Cluster) -> float:
 
 
 def _is_stored(file: File) -> bool:
-    """Return False for inputs such as pipes and web pages, which opening them might use up."""
+    """Return True if an input is a stored file, which can safely be opened more than once.
+
+    Opening a pipe or a web page might consume its content.
+    """
     if isinstance(file.place, Path):
         return not file.place.is_fifo()
     url = file.place[0]

@@ -1,4 +1,6 @@
-"""Pruning within a task: it reads nothing, or only the row groups that a join's keys allow.
+"""Skips the parts of a task's input that cannot match in a join.
+
+The task reads either nothing, or only the row groups that may contain the join's keys.
 
 `plan/pruning.py` chooses the scans. The small side's rows are part of a task's cache key, like all
 contributions, so a pruned output is reused only for the same keys.
@@ -44,7 +46,10 @@ def open_source(program: Program, entries: Entries, name: str, find: FindBounds)
 def find_published_bounds(
     session: Session, limits: Limits, pairs: Sequence[KeyPair]
 ) -> Sequence[Bound] | None:
-    """A `FindBounds` function for a small side that an earlier stage has computed."""
+    """Return the bounds of a join's keys, from a small side that an earlier stage computed.
+
+    This is a `FindBounds` function.
+    """
     if not (total(limits.rows_name) or total(limits.keys_name)):
         return None
     if not (pairs and is_broadcast(limits)):

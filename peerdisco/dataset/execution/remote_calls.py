@@ -1,4 +1,6 @@
-"""The calls of row functions that one task makes for another. `spreading.py` explains when.
+"""Runs row functions in a call job, on behalf of another task.
+
+`spreading.py` explains when this happens.
 
 A process of the call job loads the query's own functions, and runs the code that the asking task
 would run. It reports everything that a row has caused, so that the asking task can replay it.
@@ -31,7 +33,7 @@ OUTCOME_BYTES_MAX = 256 << 20
 
 
 class Form(enum.Enum):
-    """What a chain of functions receives and yields."""
+    """The kind of values that a chain of row functions receives and yields."""
 
     ROWS = "rows"
     TRACED = "rows with their original JSON"
@@ -41,7 +43,11 @@ class Form(enum.Enum):
 
 @dataclass(frozen=True)
 class Chain:
-    """Consecutive row functions. They move together, so any object can pass between them."""
+    """A sequence of consecutive row functions.
+
+    They always run in the same process, so the objects that pass between them need not be
+    picklable.
+    """
 
     steps: Sequence[RowFunction]
     form: Form
@@ -50,7 +56,10 @@ class Chain:
         return FunctionState([step.function for step in self.steps])
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
-        """Build any `per_process` functions now, and call the functions as the result is read."""
+        """Return an iterator that applies the functions to the rows lazily.
+
+        Any `per_process` functions are built immediately.
+        """
         if self.form is Form.CALLS:
             from peerdisco.dataset.execution.calling import call_each  # Importing asyncio is slow.
 
@@ -64,7 +73,7 @@ class Chain:
 
 
 class Order(NamedTuple):
-    """What a call job does with each row.
+    """The instructions that tell a call job which functions to apply to each row.
 
     Attributes:
         operators: The numbers of the chain's operators in the query's `stage`.
@@ -78,7 +87,7 @@ class Order(NamedTuple):
 
 
 class Rejection(NamedTuple):
-    """An error of a function, with the pickled row that it has received.
+    """An error that a function raised, together with the pickled row that caused it.
 
     `is_bad_record` is None unless the order skips bad records.
     """
@@ -89,7 +98,10 @@ class Rejection(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """Everything that one row has caused. `events` has rejections and pickled results, in order."""
+    """The results, errors, counters and timings from processing one row.
+
+    `events` contains the rejections and the pickled results, in order.
+    """
 
     events: list[bytes | Rejection]
     counts: dict[str, int]
@@ -99,7 +111,10 @@ class Outcome(NamedTuple):
 
 
 class NotMovable(BaseException):
-    """The row must be processed by its own task. No function's `except Exception` catches this."""
+    """Signals that a row must be processed by the task that read it, not by a call job.
+
+    It is a BaseException, so that `except Exception` in a user's function does not catch it.
+    """
 
 
 class _Failed(BaseException):
@@ -119,7 +134,10 @@ class Setup:
 
 
 class _Watcher:
-    """Tells the functions whether bad records are skipped, in place of the asking task."""
+    """Stands in for the row watcher of the task that sent the rows.
+
+    It tells the functions whether bad records are skipped.
+    """
 
     unread = 0
 
@@ -134,7 +152,7 @@ class _Watcher:
 
 
 def load_functions(payload: Payload, order: Order) -> None:
-    """Load the functions from the query's pack, as they were before any call."""
+    """Load the user's functions from the query's job pack, in their initial state."""
     assert RUNNING.facts is not None
     own = RUNNING.facts.functions
     if isinstance(own.loader, Definitions):
@@ -144,7 +162,7 @@ def load_functions(payload: Payload, order: Order) -> None:
 
 
 def set_up(options: WorkerOptions, order: Order) -> Setup:
-    """Find the functions that an order names, among those of the query."""
+    """Look up the query's functions that an `Order` refers to, and prepare to call them."""
     process: Any = options.stage(order.stage).process
     steps = {node.number: node.step for node in process.program.operators}
     chain = Chain([steps[number] for number in order.operators], order.form)

@@ -46,7 +46,7 @@ NamedTables = Iterator[tuple[str, pa.Table]]
 
 
 def try_hand_over(program: Program, arriving: NamedTables) -> NamedTables:
-    """Publish the whole input of a stage for the last stage, if that input is small.
+    """Pass a stage's whole input directly to the last stage, if that input is small.
 
     Returns the tables that the task must process itself, which are either all or none.
     """
@@ -98,7 +98,11 @@ class Rounds:
                 self._buffer(node, decode_tables(encoded))
 
     def run(self, evaluation: Callable[..., Evaluation]) -> None:
-        """Compute the query's result, unless the inputs need other types than were guessed."""
+        """Compute the query's result in this task.
+
+        This stops early and requests a rerun if the inputs do not fit the types that were inferred
+        from a sample.
+        """
         self._records.point_at(None)
         for entering, bypassable in self._program.rounds:
             source = next((node.name for node in entering if not node.inputs), "")

@@ -127,7 +127,10 @@ class Sender:
 
 
 def _deal_out(tables: Tables, count: int) -> Iterator[tuple[int, pa.Table]]:
-    """Assign rows to `count` partitions in turn, so that neighbouring slow rows are separated."""
+    """Assign rows to `count` partitions round-robin.
+
+    This separates neighbouring rows, which may all be slow to process.
+    """
     assert Task.unasked is not None
     turn = Task.unasked.taskid  # Otherwise the first partition would get a row from every task.
     for table in tables:
@@ -160,7 +163,10 @@ def as_part(table: pa.Table) -> pa.Table:
 
 
 def _with_item_names(column: pa.ChunkedArray, data_type: pa.DataType) -> pa.ChunkedArray:
-    """Name the items of lists as `data_type` does. DuckDB's names would make the parts differ."""
+    """Rename the item fields of a column's list types to match `data_type`.
+
+    With the names that DuckDB gives them, the output files would have different schemas.
+    """
     if all(chunk.type.equals(data_type, check_metadata=True) for chunk in column.chunks):
         return column
     return pa.chunked_array([chunk.view(data_type) for chunk in column.chunks], data_type)

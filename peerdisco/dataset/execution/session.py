@@ -1,4 +1,4 @@
-"""State that a worker process shares between its dataset tasks."""
+"""State that is shared by all dataset tasks in one worker process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Preserves what the program's signal handlers raise while a query runs in its process.
+"""Preserves exceptions from the program's signal handlers during an in-process query.
 
 DuckDB replaces such an exception with `RuntimeError("Query interrupted")`, and drops the original.
 Ctrl-C, or `sys.exit` in a handler of SIGTERM, would then look like a failed query.

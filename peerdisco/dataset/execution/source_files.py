@@ -33,7 +33,7 @@ class SourceFiles:
         return self._current
 
     def drain(self) -> None:
-        """Read all remaining records, so that the reader reports the types that they need."""
+        """Read all remaining records, so that the reader reports any types to widen."""
         deque(self._current, 0)
         for records in self:
             deque(records, 0)

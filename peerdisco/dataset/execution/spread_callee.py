@@ -1,4 +1,6 @@
-"""Spreads the calls of a function that is async or has call limits. See `spreading.py`.
+"""Runs the calls of an async or call-limited function on other worker slots.
+
+See `spreading.py`.
 
 The task still decides when each call begins, retries it and remembers its result, so every limit
 binds as before. Only the place of the call changes. Calls that overlap already, and mostly wait,
@@ -48,7 +50,10 @@ def allow_spreading(
     plain: Callee,
     limits: CallLimits,
 ) -> Callee:
-    """Return a callee that spreads its calls if they are slow, and if the limits allow that."""
+    """Return a `Callee` that moves slow calls to other worker slots.
+
+    Returns `plain` if the call limits or the step do not allow that.
+    """
     # The coordinator permits such calls only one at a time in each task.
     is_serial = not limits.concurrency and (limits.rate or limits.max_calls)
     if is_serial or limits.concurrency == 1 or not spreading.may_spread(step):
@@ -59,7 +64,7 @@ def allow_spreading(
 
 
 class SpreadCallee(Callee):
-    """Calls a function in this process, or in a call job once that promises to be faster."""
+    """Calls a function in this process, and switches to a call job if that should be faster."""
 
     def __init__(
         self,
@@ -174,7 +179,10 @@ class SpreadCallee(Callee):
         return rows if self.takes_batches else rows[0]
 
     async def _call_elsewhere(self, job: CallJob, batch: Sequence[Call]) -> list[Any]:
-        """Return a list with the call's result, or an empty list if it must be made here."""
+        """Make one call in the call job, and return its result in a list.
+
+        The list is empty if the call must be made in this process instead.
+        """
         try:
             data = enums.dumps(self._argument(batch))
         except Exception:

@@ -72,7 +72,10 @@ _END = object()
 
 
 def may_spread(step: RowFunction) -> bool:
-    """Return True if the user allows a function's calls to move, and the task could move them."""
+    """Return True if a function's calls may run on other worker slots.
+
+    The user must allow it, and the running task must be able to start a call job.
+    """
     return step.may_spread and can_start_call_jobs()
 
 
@@ -96,7 +99,7 @@ def count_slots(facts: TaskFacts, chains: int) -> int:
 
 
 def open_call_job(facts: TaskFacts, order: Order, slots: int, ending: ExitStack) -> CallJob:
-    """Return a call job that ends with the running task at the latest."""
+    """Create a call job, which is stopped no later than when the running task ends."""
     from peerdisco.dataset.execution import call_jobs
 
     job = call_jobs.CallJob(facts, order, slots)
@@ -106,7 +109,11 @@ def open_call_job(facts: TaskFacts, order: Order, slots: int, ending: ExitStack)
 
 
 class TaskTies:
-    """Detects functions that ask about their task, or leave files for later steps in its folder."""
+    """Detects whether row functions depend on the task in which they run.
+
+    They do if they ask for information about the task, or leave files in its folder for later
+    steps.
+    """
 
     def __init__(self, facts: TaskFacts) -> None:
         self._facts = facts
@@ -114,14 +121,17 @@ class TaskTies:
         facts.asked.pop("side_results", None)  # Type inference has asked for them.
 
     def exist(self) -> bool:
-        """Return True if a function has done either of these since this object was created."""
+        """Return True if a function has asked about its task or created a file in its folder.
+
+        Only what has happened since this object was created counts.
+        """
         is_asked = bool(self._facts.asked.keys() - {"input_name"})  # Readers ask at any time.
         return is_asked or not self._files.issuperset(Path().iterdir())
 
 
 @dataclass
 class Pace:
-    """The time that the calls for some rows took, and the pickled size of rows and results.
+    """Measurements of recent calls: their duration, and the pickled size of rows and results.
 
     `state_size` is the size of the functions' state, which is compared again for each row.
     """
@@ -143,7 +153,7 @@ class Pace:
         return bool(self.rows) and self.seconds >= self.rows * ROW_S_MIN + pickled / BYTES_PER_S
 
     def count_rows(self, seconds: float) -> int:
-        """Return how many rows take that long, or as many as may be read ahead."""
+        """Estimate how many rows can be processed in `seconds`, up to the read-ahead limit."""
         by_time = seconds * self.rows / self.seconds if self.seconds else math.inf
         by_size = AHEAD_BYTES_MAX * self.rows / max(1, self.size)
         return math.ceil(min(by_time, by_size, AHEAD_ROWS_MAX))
@@ -151,7 +161,10 @@ class Pace:
 
 @dataclass(slots=True)
 class _Ahead:
-    """A row that was read ahead. It is kept as `data`, unless it cannot be pickled."""
+    """A row that was read before its turn.
+
+    It is stored pickled in `data`, or in `row` if it cannot be pickled.
+    """
 
     place: Place
     data: bytes
@@ -161,7 +174,7 @@ class _Ahead:
 
 @dataclass(frozen=True)
 class Surroundings:
-    """What the calls of a chain need to know of their task.
+    """The information about a task that its chain of row functions needs.
 
     Attributes:
         operators: The numbers of the chain's operators.
@@ -226,12 +239,18 @@ class SpreadCalls:
         yield self._chain.apply(rows, self._reject)
 
     def _note_built_objects(self) -> Iterator[Any]:
-        """Update the recorded state when the functions ask for their next row. Yields nothing."""
+        """Add newly built `per_process` objects to the recorded state of the functions.
+
+        This is an empty generator, so that it runs when the functions ask for their next row.
+        """
         self._state.add_built_objects()
         yield from ()
 
     def _read_while_quick(self, rows: Iterator[Any], began: float) -> Iterator[Iterable[Any]]:
-        """Yield runs of rows, until the rows of a whole window have been slow."""
+        """Yield groups of rows for as long as the functions process them quickly.
+
+        This stops after a time window in which the rows were slow on average.
+        """
         count = unwatched = 0
         now = began
         for row in rows:
@@ -284,7 +303,11 @@ class SpreadCalls:
             yield from self._take_next(pace)
 
     def _use_job(self, job: CallJob, rows: Iterator[Any], pace: Pace, slots: int) -> Iterator[Any]:
-        """Keep a call job busy, until the rows end or it is no longer the best way."""
+        """Send rows to a call job, and yield their results.
+
+        This stops when the rows end, when the calls become fast or must stay in this task, or when
+        a much larger call job becomes possible.
+        """
         recount_at = monotonic() + RECOUNT_S
         unsent = list(self._ahead)
         while self._ahead and self._is_movable:
@@ -362,7 +385,9 @@ class SpreadCalls:
 def receive_events(
     future: Future[Outcome | None], facts: TaskFacts
 ) -> list[tuple[Any, Any]] | None:
-    """Wait for what a row has caused, or warn and return None if its task must process it.
+    """Wait for the results and errors that a call job has produced for one row.
+
+    If this task must process the row itself, issue a warning and return None.
 
     If a process has crashed, or the call job was killed, the task meets any lasting cause itself.
     """
@@ -378,7 +403,7 @@ def receive_events(
 
 
 def _unpack(event: bytes | Rejection) -> tuple[Any, Any]:
-    """Return None and a result, or an error and the row that has caused it."""
+    """Decode one event from a call job as `(None, result)` or `(error, offending row)`."""
     if isinstance(event, bytes):
         return None, _load(event)
     error = unpack_error(event.error)

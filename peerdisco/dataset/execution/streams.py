@@ -1,4 +1,4 @@
-"""Keeps the rows behind a dataset's Arrow stream, since consumers ask for a stream repeatedly.
+"""Caches the rows of a dataset's Arrow stream, since consumers request it repeatedly.
 
 DuckDB, for example, asks once for the schema and once for every scan. The rows are reused until one
 of the query's files or functions changes, so that a long-lived program never sees outdated rows.
@@ -41,7 +41,7 @@ _locks: WeakKeyDictionary[Node, threading.RLock] = WeakKeyDictionary()
 
 
 def reuse_or_collect(query: Node, cluster: Cluster, collect: Callable[[], Rows]) -> Rows:
-    """Return the rows of the query's previous stream if they are current, or else `collect()`."""
+    """Return the cached rows of a query if they are up to date, or else call `collect`."""
     with _locks.setdefault(query, threading.RLock()):
         state = _describe_state(query, cluster)
         kept = _kept.get(query)

@@ -201,7 +201,10 @@ def _check_columns(step: SqlStep, inputs: tuple[pa.Schema, ...]) -> None:
 
 
 def check_time_comparisons(step: SqlStep, engine: Engine, inputs: Sequence[pa.Schema]) -> None:
-    """Raise BadQuery if a step would misjudge times, given the types of its inputs."""
+    """Raise BadQuery if a step would compare times or intervals incorrectly.
+
+    This depends on the column types of the step's inputs.
+    """
     check_interval_columns(*_expressions_and_fields(step, inputs))
     _check_offsets(step, engine, inputs)
 

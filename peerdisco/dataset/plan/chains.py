@@ -1,4 +1,6 @@
-"""*Chains*: the runs of consecutive row functions in a task, whose calls are spread together.
+"""Finds *chains*, which are sequences of consecutive row functions in a task.
+
+The calls of a chain move to other worker slots together.
 
 Each function receives the operators that run in the task, and how many operators read each of them.
 """
@@ -27,7 +29,7 @@ def count_chains(running: Collection[Operator], readers: Mapping[Operator, int])
 def count_wanted_rows(
     chain: Sequence[Operator], running: Collection[Operator], readers: Mapping[Operator, int]
 ) -> float:
-    """Return how many results of a chain are certainly needed, each from a row of its own.
+    """Return how many rows a chain of functions can process without doing needless work.
 
     That is infinity if no `limit` follows, and 0 if any row might be the last that it needs.
     """

@@ -80,7 +80,10 @@ def _aggregate_early(node: Node, step: Aggregate, estimates: Estimates) -> Node 
 
 
 def _merging_sql(step: Aggregate, left: Node, right: Node) -> Iterator[str]:
-    """Yield the SQL that merges the early results of each aggregate that is suitable."""
+    """Yield SQL that combines the partial results of each aggregate computed before a join.
+
+    Aggregates that cannot be computed early are skipped.
+    """
     for result in step.expressions:
         division = split_aggregates((result,))
         if division is None or not division.is_plain or len(result.columns) != 1:

@@ -73,7 +73,7 @@ class Estimate:
         return has_few_gaps and not column.repeats
 
     def is_unique(self, name: str) -> bool:
-        """Return True if a column numbers the rows of its table, with no gaps at all."""
+        """Return True if a column has consecutive integers, one for each row of its table."""
         span = self.columns.get(name.lower(), COMPUTED).span
         return self.rows <= self.table_rows == span
 

@@ -69,7 +69,7 @@ def _kind(step: Join) -> _Kind:
 
 
 def _side_with_own_failure_limit(node: Node, step: Join) -> Node | None:
-    """Return the join input whose failed files are counted separately, or None.
+    """Return the join input whose unreadable files are counted separately, or None.
 
     `max_failed_inputs` applies to that input on its own.
 

@@ -87,7 +87,10 @@ class Node:
 
     @property
     def is_plain_parquet(self) -> bool:
-        """Whether the node is a Parquet scan that can neither find bad records nor widen a type."""
+        """Whether the node is a Parquet scan that needs no type conversion.
+
+        Such a scan cannot produce bad records, and its types cannot be widened later.
+        """
         is_parquet = self.source is not None and self.source.stored is not None
         is_converted = isinstance(self.step, Read) and bool(self.step.declared)
         return is_parquet and not (is_converted or self.is_guessed)

@@ -89,7 +89,10 @@ class Program:
 
 
 def hand_over_name(stage: int) -> str:
-    """Return the name of the data, the decision and the job input for a stage's hand-over."""
+    """Return the name under which a stage passes its input directly to the last stage.
+
+    The data, the run-time decision and the job input all use this name.
+    """
     return f"{HAND_OVER}{stage}"
 
 

@@ -1,4 +1,4 @@
-"""Dynamic pruning: finding the scans that the small side of a join can shorten at run time.
+"""Dynamic pruning: finds the scans that can skip data, based on the small side of a join.
 
     read calendar -> filter month = 3 -> small side -+-> join on day
     read sales -------------------------------------+
@@ -54,7 +54,7 @@ Consumers = Mapping[Node, Sequence[Node]]
 
 
 class _Loss(enum.IntEnum):
-    """Which rows a node may lose without any effect on the query."""
+    """Which of a node's rows can be dropped without changing the query's result."""
 
     NONE = 0
     ALL_OR_NONE = 1
@@ -96,7 +96,10 @@ def _is_prunable(plan: PhysicalPlan, node: Any) -> bool:
 
 
 def _is_optional(node: Node, consumers: Consumers) -> bool:
-    """Return True if an empty scan only leads to an empty small side, which sends nothing."""
+    """Return True if a scan without rows would only leave a join's small side empty.
+
+    An empty small side has nothing to send.
+    """
     while len(consumers[node]) == 1 and not isinstance(node.step, SmallSide):
         (consumer,) = consumers[node]
         if not _allow_loss(consumer, consumer.inputs.index(node), _Loss.ALL_OR_NONE):
@@ -150,7 +153,7 @@ def _change_program(stage: Stage, **changes: Any) -> None:
 
 
 def _mark_files(source: Source, column: str, key: str) -> dict[str, int]:
-    """Return the bit of each file's partition value, keyed by file name."""
+    """Map each file's name to the bit for its partition value in the bitmap of join keys."""
     assert source.stored is not None
     schema = pa.schema([source.stored.field(column)])
 
@@ -188,7 +191,10 @@ def _find_needless_nodes(small: Node, consumers: Consumers) -> Iterator[Node]:
 
 
 def _allow_loss(node: Node, side: int, allowed: _Loss) -> _Loss:
-    """Return which rows an input may lose, given the rows that the node may lose."""
+    """Return which rows of an input can be dropped without changing the query's result.
+
+    `allowed` states which of the node's own rows can be dropped.
+    """
     step = node.step
     whole = min(allowed, _Loss.ALL_OR_NONE)
     match step:
@@ -218,7 +224,10 @@ def _find_key_columns(
 def _trace_column(
     node: Node, name: str, kind: str, consumers: Consumers
 ) -> Iterator[tuple[Node, str]]:
-    """Yield the scans and columns from which a node's column has its values, without a cast."""
+    """Trace a node's column back to the scans that it is copied from without a cast.
+
+    Yields each scan with the column's name in that scan.
+    """
     step = node.step
     if len(consumers[node]) > 1 or _find_kind(node, name) != kind:
         return
@@ -233,7 +242,10 @@ def _trace_column(
 
 
 def _list_input_columns(node: Node, name: str) -> list[tuple[int, str]]:
-    """Return the index and the column of each input that has the value of a node's column."""
+    """Return the input columns that have the same value as one of a node's output columns.
+
+    Each is a pair of the input's index and the column's name.
+    """
     step = node.step
     if isinstance(step, Join):
         if node.inputs[0].schema is None or step.how in ("right", "full"):
@@ -252,7 +264,10 @@ def _list_input_columns(node: Node, name: str) -> list[tuple[int, str]]:
 
 
 def _may_widen(node: Node) -> bool:
-    """Return True if a column may still become a float, for example, and so compare inexactly."""
+    """Return True if a node's column types may still be widened at run time.
+
+    For example, an integer column could become a float column, which compares inexactly.
+    """
     return any(upstream.is_guessed for upstream in walk(node))
 
 

@@ -381,7 +381,10 @@ class Tabulate(Step):
 
 @dataclass(frozen=True)
 class TabulateDocuments(Tabulate):
-    """Like `Tabulate`, but dictionaries and lists become JSON in the lowercase `documents`."""
+    """Like `Tabulate`, but stores the dictionaries and lists of some columns as JSON.
+
+    `documents` contains the lowercase names of these columns.
+    """
 
     documents: tuple[str, ...] = ()
 

@@ -1,4 +1,4 @@
-"""The node at which the plan of a SQL query ends, which remembers the query's text."""
+"""The root node of a SQL query's plan, which remembers the query's text."""
 
 from __future__ import annotations
 

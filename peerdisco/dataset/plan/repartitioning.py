@@ -29,7 +29,7 @@ class Repartition(Step):
 
 @dataclass(frozen=True, kw_only=True)
 class RoundRobin(Exchange):
-    """A shuffle that deals out rows to `tasks` partitions in turn."""
+    """A shuffle that assigns rows to `tasks` partitions round-robin."""
 
     tasks: int
 
@@ -38,7 +38,10 @@ class RoundRobin(Exchange):
 
 
 def has_chosen_tasks(rows: Node) -> bool:
-    """Return True if rows are still in the tasks that `repartition` or `tasks=` has asked for."""
+    """Return True if the user has chosen how these rows are divided among tasks.
+
+    That is the case after `repartition` or `tasks=`, until the next shuffle.
+    """
     reached = {rows}
     for node in reversed(walk(rows)):
         if node not in reached:

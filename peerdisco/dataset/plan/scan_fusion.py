@@ -1,4 +1,6 @@
-"""Which SQL steps can share a statement with a direct scan (see `execution/direct_scans.py`).
+"""Decides which SQL steps can run in the same statement as a direct Parquet scan.
+
+See `execution/direct_scans.py`.
 
 DuckDB pushes the filters of such a statement down towards the scan. That must never make it
 evaluate an expression that can fail on rows which the expression would not otherwise see.

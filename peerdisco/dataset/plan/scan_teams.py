@@ -1,4 +1,6 @@
-"""Teams of scans: one task reads several small tables that are the small sides of joins.
+"""Groups small scans into *teams*, each of which is read by a single task.
+
+Each scan in a team supplies the smaller input of a join.
 
 A star join has many small tables. Starting a task and storing its broadcast costs more than reading
 such a table, so the scans of a stage share their tasks. `spec/file_groups.py` forms these tasks.
@@ -22,7 +24,10 @@ TEAM_SCANS_MAX = 16
 
 
 def form_teams(plan: PhysicalPlan) -> None:
-    """Number the teams in the inputs of each stage, and list their members next to each other."""
+    """Group the small scans of each stage into numbered teams, each read by one task.
+
+    The members of a team are made adjacent in the stage's inputs.
+    """
     consumers = find_consumers(plan.root)
     number = 0
     for stage in plan.stages:
@@ -48,7 +53,7 @@ def form_teams(plan: PhysicalPlan) -> None:
 
 
 def _is_small_side(node: Node, consumers: Mapping[Node, Sequence[Node]]) -> bool:
-    """Return True if a scan is all of one join's small side, and feeds nothing else.
+    """Return True if a scan's only purpose is to supply the whole smaller input of one join.
 
     A task can publish only once for each join, so the branches of a union need their own tasks.
     """

@@ -41,7 +41,10 @@ class _Column(NamedTuple):
 
 
 def add_semi_joins(root: Node) -> Node:
-    """Reduce large join inputs and their aggregations by the filters of the join's other side."""
+    """Add semi joins that shrink the large input of a join before it is joined or aggregated.
+
+    They drop the rows that the filters on the join's other side rule out.
+    """
     consumers = find_consumers(root)
     estimates = Estimates()
     shared: set[Node] = set()

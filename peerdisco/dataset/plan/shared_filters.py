@@ -31,7 +31,7 @@ Consumers = Mapping[Node, Sequence[Node]]
 
 
 def push_shared_filters(root: Node) -> Node:
-    """Filter each shared node by the `or` of its consumers' filters."""
+    """Filter each node that has several consumers, keeping the rows that any of them needs."""
     consumers = find_consumers(root)
     shared: set[Node] = set()
 
@@ -51,7 +51,7 @@ def push_shared_filters(root: Node) -> Node:
 
 
 def _find_common_conditions(node: Node, consumers: Consumers) -> Iterator[Expression]:
-    """Yield a condition for each column of a node that all its consumers filter by."""
+    """Yield a combined condition for each column on which all of a node's consumers filter."""
     if len(consumers[node]) > CONSUMERS_MAX:
         return
     by_consumer = []
@@ -66,7 +66,7 @@ def _find_common_conditions(node: Node, consumers: Consumers) -> Iterator[Expres
 
 
 def _collect_conditions(node: Node, consumers: Consumers) -> dict[str, list[Expression]]:
-    """Return the conditions on single columns that a node and the steps after it apply.
+    """Collect the single-column filter conditions of a node and of the steps after it.
 
     They are keyed by the column's lowercase name in the node's input.
     """

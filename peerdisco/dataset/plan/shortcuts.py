@@ -98,13 +98,17 @@ def as_single_task(plan: PhysicalPlan) -> PhysicalPlan:
 
 
 def _list_own_pruned_scans(stage: Stage) -> list[PrunedScan]:
-    """Omit the scans that a stage runs only after a broadcast, since a round has read them."""
+    """Return the prunable scans that belong to a stage itself.
+
+    Scans that the stage runs only after a broadcast are omitted, because an earlier round has
+    already read them.
+    """
     own = {node.name for node in stage.nodes}
     return [scan for scan in stage.program.pruned if scan[0] in own]
 
 
 def allow_hand_overs(plan: PhysicalPlan) -> None:
-    """Let each of the final SQL stages of a plan hand over its input to the last stage."""
+    """Allow the SQL-only stages at the end of a plan to pass their input to the last stage."""
     stages = plan.stages
     first = len(stages)
     while first > 1 and _is_plain_sql(stages[first - 1]):
@@ -129,7 +133,11 @@ def _is_plain_sql(stage: Stage) -> bool:
 
 
 def _rounds(stages: Sequence[Stage]) -> Iterator[Round]:
-    """Yield one round for the exchanges that end in each stage, and one for each of its sources."""
+    """Yield the rounds in which a single task does the work of several stages.
+
+    Each stage has one round for the exchanges that arrive in it, and one round for each of its
+    sources.
+    """
     for stage in stages:
         program = stage.program
         exchanges = (node for node in program.inputs.values() if isinstance(node.step, Exchange))

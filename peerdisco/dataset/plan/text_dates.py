@@ -78,7 +78,10 @@ class _Samples:
 
 
 def warn_of_text_dates(nodes: Iterable[Node]) -> None:
-    """Warn once for each column whose dates these steps compare with another format."""
+    """Warn if these steps compare date strings that have different formats.
+
+    There is one warning for each affected column.
+    """
     messages: dict[str, str] = {}
     samples = _Samples()
     for node in nodes:
@@ -163,7 +166,10 @@ def _find_mismatch(node: Node, comparison: _Comparison, samples: _Samples) -> st
 
 
 def _format_of(date: str) -> tuple[str, str]:
-    """Return a date with zeros for all digits, and its time zone."""
+    """Return the format of a date string, and its time zone.
+
+    The format is the date with every digit replaced by zero.
+    """
     match = _DATE.fullmatch(date)
     assert match is not None
     return re.sub(r"\d", "0", match["local"]), match["zone"] or ""

@@ -26,7 +26,10 @@ Results = Mapping[str, str | Sql | None]
 
 
 class Numbering(Window):
-    """A window step whose row numbers are only sorted by, so that filters may move past it."""
+    """A window step that computes row numbers which are used only for sorting.
+
+    Gaps in the numbers do not matter, so filters may be pushed past this step.
+    """
 
 
 def plan_filter(node: Node, sql: str | Sql) -> Node:

@@ -23,7 +23,11 @@ def takes_input_order(call: Tree) -> bool:
 
 
 def value_after_outer_join(column: str, call: Tree) -> Tree:
-    """Return the value of an aggregate, given a column that is null if its group has no rows."""
+    """Return an expression for an aggregate's value after an outer join.
+
+    The join leaves `column` null for a group without rows, whereas an aggregate such as `count`
+    must be 0.
+    """
     if function_of(call) in ZERO_WITHOUT_ROWS:
         return template("coalesce($1, 0)", column)
     return reference(column)

@@ -114,7 +114,11 @@ class Catalog:
         return None
 
     def open_source(self, location: str, mentioned: Collection[str]) -> Node:
-        """Return the plan of a source, with its partition columns if one of them is `mentioned`."""
+        """Return the plan that reads a path, a pattern or a URL.
+
+        For a Parquet pattern, the partition columns are included only if the query names one of
+        them, as listed in `mentioned`.
+        """
         location = expand_home(location)
 
         def read_source() -> Dataset:

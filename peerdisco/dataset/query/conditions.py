@@ -87,7 +87,10 @@ def implied_condition(condition: Tree, columns: Columns) -> Tree | None:
 
 
 def _only_compares(condition: Tree) -> bool:
-    """Return False if a condition computes with columns, so that it may rely on a guard."""
+    """Return True if a condition only compares columns, without computing anything from them.
+
+    A computation could fail, so it may rely on an earlier condition to exclude bad rows.
+    """
     computations = [node for node in walk_tree(condition) if node["class"] in ("CAST", "FUNCTION")]
     return not columns_in(computations) and not subqueries_in(condition)
 
@@ -106,7 +109,7 @@ def equated_sides(condition: Tree, left: Columns, right: Columns) -> tuple[Tree,
 
 
 def strict_operands(tree: Tree) -> list[Tree]:
-    """Return parts of an expression, each of which makes the whole expression null if it is."""
+    """Return the parts of an expression that make the whole expression null if they are null."""
     operands = []
     if tree["class"] == "COMPARISON" and "DISTINCT" not in tree["type"]:
         operands = [tree["left"], tree["right"]]

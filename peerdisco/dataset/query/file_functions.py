@@ -225,7 +225,11 @@ class _CsvCall:
         return dataset.rename(renamed) if renamed else dataset
 
     def _read_typed(self, types: Mapping[str, Any], settings: Mapping[str, Any]) -> Dataset:
-        """Read the files. A format can apply only to declared columns, as `read` detects others."""
+        """Read the CSV files with the declared column types.
+
+        A date or time format option can apply only to declared columns, because `read` detects the
+        formats of the other columns.
+        """
         options = {name: kinds for name, kinds in _TIME_FORMATS.items() if name in self._options}
         formats = {kind: self._options[name] for name, kinds in options.items() for kind in kinds}
         formatted = {name: formats.get(str(kind).lower(), kind) for name, kind in types.items()}
@@ -303,7 +307,11 @@ class _CsvCall:
         return types
 
     def _check_equal_headers(self) -> None:
-        """DuckDB assigns new names by position, whereas `read` matches the files by name."""
+        """Raise BadQuery unless all CSV files have the same columns in the same order.
+
+        DuckDB assigns new column names by position, whereas `read` matches the columns of different
+        files by name.
+        """
         cluster = LazyCluster(self._call.peer)
         dialect = {"skip": 0} | self._dialect
         expected = list(map(str.lower, self._stored_names))

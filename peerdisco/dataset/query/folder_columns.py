@@ -26,7 +26,10 @@ def expand_home(location: str) -> str:
 
 
 def list_folder_columns(locations: Sequence[str], peer: Peer) -> list[str]:
-    """Return the columns of the `key=value` folders, if all files are Parquet and have the same."""
+    """Return the partition columns that the `key=value` folders of some files define.
+
+    The result is empty unless all files are Parquet, and all have the same partition columns.
+    """
     files = list_files(LazyCluster(peer), locations)
     layouts = {
         tuple(unquote(folder.partition("=")[0]) for folder in partition_folders(file.name))
@@ -37,7 +40,10 @@ def list_folder_columns(locations: Sequence[str], peer: Peer) -> list[str]:
 
 
 def find_added_columns(node: Node) -> list[str]:
-    """Return the columns that a pattern has only because the query names one of them."""
+    """Return the partition columns that were added to a file pattern's table.
+
+    They are added only if the query names one of them.
+    """
     source = node.source
     if source is None or not any(isinstance(each, TablePattern) for each in source.inputs):
         return []
@@ -63,7 +69,10 @@ def list_bare_names(trees: Sequence[Tree]) -> frozenset[str]:
 
 
 def hide_from_stars(select: Tree, find_columns: Callable[[Tree], Sequence[str]]) -> Tree:
-    """Exclude from each `*` of a SELECT the columns that `find_columns` returns for its tables."""
+    """Exclude some columns from every `*` in a SELECT.
+
+    `find_columns` returns the columns to exclude for each table.
+    """
     parts = list(_walk_joins(select["from_table"]))
     # A column of USING also belongs to the other table.
     merged = [name for part in parts for name in part.get("using_columns", ())]

@@ -1,4 +1,6 @@
-"""Conditions that can fail, and must therefore wait for the joins and filters that guard them.
+"""Delays conditions that can raise an error until other joins and filters have run.
+
+Those joins and filters are *guards*: they may remove the rows that would cause the error.
 
 In `FROM facts JOIN measures USING (attribute) WHERE text::int > 5`, the cast must not fail for the
 rows that the join drops. Yet the filter should reduce the join's input. It is therefore applied
@@ -52,7 +54,10 @@ def is_fragile(part: Any, rows: Relation) -> bool:
 
 
 def can_fail(condition: Tree, rows: Relation) -> bool:
-    """Return True if a condition is fragile, or if a table's extreme values make it overflow."""
+    """Return True if evaluating a condition could raise an error.
+
+    This covers the cases of `is_fragile`, and also overflow on the extreme values of a table.
+    """
     computed = columns_in(list(filter(_can_overflow, _unprotected_nodes(condition))))
     return is_fragile(condition, rows) or any(is_stored(name, rows) for name in computed)
 
@@ -84,7 +89,9 @@ def split_guarded(
 def postpone(
     conditions: Iterable[Tree], rows: Relation, must_wait: Callable[[Tree], object]
 ) -> tuple[list[Tree], list[Tree]]:
-    """Split the conditions of one filter into an early and a late part, both in written order.
+    """Split a filter's conditions into those to apply early and those to apply late.
+
+    Both lists keep the order in which the conditions were written.
 
     The late part has the conditions that must wait, and the later ones that they may guard.
     """
@@ -103,7 +110,7 @@ def postpone(
 
 
 def conditions_within(relation: Relation) -> list[Tree]:
-    """Return the conditions of the filters and joins that end a relation."""
+    """Return the conditions of the consecutive filters and joins at the top of a relation."""
     if not isinstance(relation, Product | DirectedJoin):
         return []
     inner = (tree for child in relation.inputs for tree in conditions_within(child))
@@ -124,13 +131,13 @@ def _hides_fragile(condition: Tree, rows: Relation) -> bool:
 
 
 def _has_tolerant_form(condition: Tree) -> bool:
-    """Return False if TRY does not accept a condition."""
+    """Return True if a condition can be wrapped in DuckDB's TRY."""
     functions = set(map(function_of, walk_tree(condition)))
     return not subqueries_in(condition) and functions.isdisjoint(function_names("volatile"))
 
 
 def _tolerate_errors(condition: Tree, rows: Relation) -> Tree:
-    """Return a condition that is also true for the rows for which the given one fails."""
+    """Rewrite a condition so that it is true for the rows on which it would raise an error."""
     tolerant = template("coalesce(TRY(coalesce($1::BOOLEAN, false)), true)", condition)
     # TRY takes about 40 microseconds for each error, so invalid strings are recognized without it.
     for node in filter(_is_strict_cast, _unprotected_nodes(condition)):

@@ -1,4 +1,6 @@
-"""The operators that observe the order of rows, which determine how the plan numbers rows.
+"""Finds the operators that depend on the order of their input rows.
+
+They determine how the plan numbers its rows.
 
 Numbering all rows of a table takes one task. If the numbers are compared only within groups, as in
 `list(x) ... GROUP BY id`, each group can be numbered separately, and therefore in parallel.
@@ -26,7 +28,7 @@ from peerdisco.dataset.query.trees import column_name
 
 
 class Observers:
-    """The uses of the order columns in a whole query.
+    """Records which operators of a query depend on the columns that define the row order.
 
     Attributes:
         read: The columns that any expression or sort reads, also under another name.
@@ -56,7 +58,10 @@ class Observers:
                 self.groups[name] = self.groups.get(name, own_groups) & own_groups
 
     def _trace(self, name: str, groups: Columns) -> Iterator[tuple[str, Columns]]:
-        """Yield a column and those of which it is a copy, each with its names for `groups`."""
+        """Yield a column, and every column that it is copied from.
+
+        Each comes with the names that the `groups` columns have at that point in the query.
+        """
         yield name, groups
         match self._copiers.get(name):
             case View(sources=sources):
@@ -81,7 +86,10 @@ def _walk(relation: Relation, seen: set[Relation]) -> Iterator[Relation]:
 
 
 def _observed_groups(relation: Relation) -> Columns | None:
-    """Return the columns within whose groups an operator may observe the order of its input."""
+    """Return the columns that define the groups in which row order matters to an operator.
+
+    Returns None if the operator does not depend on the order of its input.
+    """
     match relation:
         case GroupingSets():
             return Columns.intersection(*relation.sets)

@@ -131,7 +131,7 @@ class DatabaseTable:
         return dict(self._connection.execute(_LIST_COLLATIONS, [str(self)]).fetchall())
 
     def find_unique_index(self, key: Sequence[str]) -> dict[str, Equality]:
-        """Return how an index that makes exactly these columns unique compares each of them.
+        """Find a unique index on exactly these columns, and return how it compares each column.
 
         The result is empty if no such index covers all rows.
         """

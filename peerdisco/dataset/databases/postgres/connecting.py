@@ -1,4 +1,4 @@
-"""Connects to PostgreSQL, and tells a refused login from an outage that is worth a retry."""
+"""Connects to PostgreSQL, and distinguishes a refused login from a temporary outage."""
 
 from __future__ import annotations
 
@@ -86,7 +86,10 @@ def _parse_url(url: str) -> dict[str, Any]:
 
 
 def _find_error_outside_password(url: str) -> str:
-    """Return the driver's complaint about a URL from which any password was cut, or ""."""
+    """Return the driver's error message for a URL, or an empty string.
+
+    Any password is removed from the URL first, so that the message cannot contain it.
+    """
     scheme, separator, rest = url.partition("://")
     rest, _, after_password = rest.partition("password=")
     if not separator or "@" in after_password:
@@ -107,7 +110,10 @@ def _count_hosts(options: dict[str, Any]) -> int:
 
 
 def _split_hosts(options: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """Yield the options for each host alone. A single port applies to all hosts."""
+    """Split connection options that list several hosts into one set of options per host.
+
+    If only one port is given, it applies to all hosts.
+    """
     lists = {name: str(options[name]).split(",") for name in _HOST_OPTIONS if name in options}
     for index in range(_count_hosts(options)):
         own = {name: values[index % len(values)] for name, values in lists.items()}

@@ -46,7 +46,10 @@ def format_rows(table: pa.Table, columns: Mapping[str, ColumnType]) -> memoryvie
 
 
 def format_columns(table: pa.Table, columns: Mapping[str, ColumnType]) -> list[pa.Array]:
-    """Return arrays that Arrow prints as the given columns need it. Raises BadQuery."""
+    """Convert a table's columns to arrays whose text suits the PostgreSQL column types.
+
+    Raises BadQuery if a value does not fit its column.
+    """
     arrays = []
     for values, (name, column_type) in zip(table.columns, columns.items(), strict=True):
         try:
@@ -141,7 +144,10 @@ def _check_finite(documents: pa.Array) -> None:
 
 
 def _check_single_precision(doubles: pa.Array, singles: pa.Array) -> None:
-    """Accept the numbers that a `real` either stores exactly or prints unchanged, such as 0.1."""
+    """Raise Misfit if a `real` column would round one of the numbers.
+
+    A number is accepted if a `real` stores it exactly, or prints it unchanged, as with 0.1.
+    """
     is_inexact = compute.not_equal(doubles, singles.cast(pa.float64()))
     is_misprinted = compute.not_equal(doubles, singles.cast(pa.string()).cast(pa.float64()))
     is_rounded = compute.and_(compute.and_(is_inexact, is_misprinted), compute.is_finite(doubles))
@@ -213,7 +219,10 @@ def _format_arrays(values: pa.Array, element: ColumnType) -> pa.Array:
 
 
 def _format_array_strings(texts: pa.Array, element: ColumnType) -> pa.Array:
-    """Convert each element in the strings of arrays, and keep their dimensions and bounds."""
+    """Convert the elements of PostgreSQL array literals to the type `element`.
+
+    The dimensions and bounds of each array are preserved.
+    """
     elements: list[str] = []
 
     def collect(text: str) -> str:

@@ -59,7 +59,10 @@ def claim_write(connection: Connection, table: DatabaseTable, write_id: str) -> 
 
 
 def _end_other_attempts(connection: Connection, identity: str) -> None:
-    """Disconnect earlier attempts of this write, whose frozen node would hold locks forever."""
+    """Disconnect any earlier attempts of this write from the database.
+
+    If an attempt's node has frozen, its connection would hold locks forever.
+    """
     name = f"peerdisco write {blake2b(identity.encode(), digest_size=16).hexdigest()}"
     connection.execute("SELECT set_config('application_name', %s, true)", [name])
     ((role,),) = connection.execute("SELECT current_setting('role')")

@@ -54,7 +54,11 @@ def find_pattern(column_type: ColumnType) -> str | None:
 
 
 def _build_interval_pattern(column_type: ColumnType, fraction: str) -> str:
-    """Match the styles `postgres` and `sql_standard`, without units that the type would drop."""
+    """Build a regular expression for the interval strings that a column can store exactly.
+
+    It matches the styles `postgres` and `sql_standard`, but no units that the column's type would
+    drop.
+    """
     last_field = column_type.shown.split()[-1]
     finest = _INTERVAL_FIELDS.index(last_field if last_field in _INTERVAL_FIELDS else "second")
 

@@ -95,7 +95,10 @@ def write_once(
 
 
 def _lock(connection: Connection, table: DatabaseTable, mode: str) -> None:
-    """Keep the table's definition fixed until the commit. A replacement also excludes writers."""
+    """Lock a table so that its definition cannot change until the commit.
+
+    A write that replaces the table's rows also locks out other writers.
+    """
     if mode == REPLACE:
         connection.execute(f"LOCK TABLE {table} IN SHARE ROW EXCLUSIVE MODE")
     else:
@@ -104,7 +107,10 @@ def _lock(connection: Connection, table: DatabaseTable, mode: str) -> None:
 
 
 def _check_table(table: DatabaseTable, target: Target, schema: pa.Schema) -> dict[str, ColumnType]:
-    """Return the table's columns for the rows, or raise BadQuery if it cannot take the write."""
+    """Check that a table can accept a write, and return the columns that will be written.
+
+    Raises BadQuery if the table cannot accept the write.
+    """
     table.refuse_rules(_COMMANDS[target.mode])
     if target.mode == REPLACE:
         table.refuse_cascades()
@@ -120,7 +126,10 @@ def _check_table(table: DatabaseTable, target: Target, schema: pa.Schema) -> dic
 
 
 def _match_key(target: Target, columns: Collection[str]) -> list[str]:
-    """Return the table's names of the key columns, or no names if the columns are unknown."""
+    """Return the names of the key columns, in the letter case that the table uses.
+
+    The result is empty if the columns are not known yet.
+    """
     by_lowercase = {name.lower(): name for name in columns}
     return [by_lowercase[name.lower()] for name in target.key] if columns else []
 
@@ -146,7 +155,11 @@ def _insert(
 def _require_original_text(
     rows: pa.Table, columns: Mapping[str, ColumnType], inferred_columns: Collection[str]
 ) -> pa.Table:
-    """Return the rows, unless a text column would receive a value that was inferred from CSV."""
+    """Raise BadQuery if a text column would receive a value that was parsed from CSV.
+
+    Such a value may have lost its original text, as `1.10` does. Otherwise the rows are returned
+    unchanged.
+    """
     for name, column_type in zip(rows.column_names, columns.values(), strict=True):
         values = rows[name]
         leaves = (kind for kind in types_within(values.type) if not pa.types.is_nested(kind))

@@ -1,4 +1,7 @@
-"""Sends the rows of a write to the server, either into its table or to where SQL can read them."""
+"""Sends the rows of a write to the server.
+
+They go either directly into the target table, or to a staging area that SQL can read.
+"""
 
 from __future__ import annotations
 

@@ -30,7 +30,10 @@ _NAME_TYPES = "SELECT format_type(unnest(%s::oid[]), -1)"
 
 
 class _HexDumper(Dumper):  # type: ignore[misc, unused-ignore]  # psycopg may not be installed
-    """Formats bytes. The driver's own text depends on `standard_conforming_strings`."""
+    """Formats bytes as hexadecimal text.
+
+    The driver's own format is avoided, because it depends on `standard_conforming_strings`.
+    """
 
     oid = psycopg.adapters.types["bytea"].oid
 
@@ -81,7 +84,10 @@ def _split_at_placeholders(text: str) -> tuple[list[str], list[Any]]:
 def _format_values(
     connection: Connection, values: Mapping[Any, Any]
 ) -> tuple[list[str], list[int]]:
-    """Return each value as a string literal, and its type. Type 0 lets the server choose."""
+    """Return a SQL string literal for each value, and the PostgreSQL type ID of each value.
+
+    The type ID 0 lets the server choose the type.
+    """
     cursor = connection.cursor()
     for binary_type in (bytes, bytearray, memoryview):
         cursor.adapters.register_dumper(binary_type, _HexDumper)

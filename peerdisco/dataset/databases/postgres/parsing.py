@@ -79,7 +79,10 @@ class ColumnParser:
             ) from None
 
     def _warn_of_regrouped_days(self, texts: pa.Array) -> None:
-        """Warn once of an interval whose days and hours a duration would divide differently."""
+        """Warn once if an interval would be written back with different days and hours.
+
+        For example, `36:00:00` keeps its length, but is written back as `1 day 12:00:00`.
+        """
         if compute.any(compute.match_substring_regex(texts, _REGROUPED)).as_py():
             self._watches_days = False
             warn_in_task(
@@ -152,7 +155,10 @@ def _split_array(text: str) -> list[str | None]:
 
 
 def _parse_instant(text: str) -> datetime:
-    """Parse a `timestamptz` whose year is from 1 to 9999 in UTC, but perhaps not in local time."""
+    """Parse a `timestamptz` value.
+
+    Its year must be from 1 to 9999 in UTC, but may be outside that range in local time.
+    """
     year, _, rest = text.removesuffix(" BC").partition("-")
     try:
         # The calendar repeats every 400 years.

@@ -1,4 +1,4 @@
-"""Opens a PostgreSQL transaction, and decides which of its errors are worth a retry."""
+"""Opens a PostgreSQL transaction, and decides which of its errors can be retried."""
 
 from __future__ import annotations
 

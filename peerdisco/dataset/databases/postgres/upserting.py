@@ -110,7 +110,10 @@ def _build_statement(
 
 
 def _check_keys(connection: Connection, key: str, rows: NewRows) -> None:
-    """Refuse duplicate keys, and null keys, which each upsert would insert once more."""
+    """Raise BadQuery if the new rows have duplicate keys or null keys.
+
+    A null key never matches a row, so every upsert would insert its row again.
+    """
     invalid = rows.execute(
         connection,
         f"SELECT ROW({key})::text, count(*), num_nulls({key}) FROM {rows.relation} AS fresh "

@@ -1,4 +1,4 @@
-"""The ORDER BY that an aggregate such as `list` needs to observe the order of its input."""
+"""Adds an ORDER BY to aggregates such as `list`, whose result depends on the row order."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ _MACRO_ADVICE = "use to_json(list(x ORDER BY y))"
 
 
 def order_calls(calls: Mapping[str, Tree], rows: Relation, groups: Columns) -> dict[str, Tree]:
-    """Add an ORDER BY to the calls that would otherwise miss the order of `rows` in a group."""
+    """Add an ORDER BY to each aggregate call that depends on the order of `rows`.
+
+    This is done only if the rows of a group could otherwise arrive out of order.
+    """
     order = row_order(rows)
     if not _is_lost_in_groups(order, groups):
         return dict(calls)
@@ -51,7 +54,7 @@ def order_calls(calls: Mapping[str, Tree], rows: Relation, groups: Columns) -> d
 
 
 def _is_lost_in_groups(order: RowOrder, groups: Columns) -> bool:
-    """Return True unless each group receives its rows in order, or has no order to follow."""
+    """Return True if the rows have an order that grouping them would not preserve."""
     if order.is_kept:
         return order.comes_from(Origin.SORT)
     # The shuffle of the groups themselves keeps the elements of a list in order.
@@ -64,7 +67,7 @@ def _is_lost_in_groups(order: RowOrder, groups: Columns) -> bool:
 
 
 def _observes(call: Tree, rows: Relation, order: RowOrder) -> bool:
-    """Return True if a call must follow the order.
+    """Return True if an aggregate call must receive its rows in the given order.
 
     `any_value` usually picks a value that its whole group shares, so it follows an order only if
     that is a sort or may be the order of its own values. It is never a reason to refuse a query.

@@ -66,7 +66,10 @@ def rename_fields(fields: Sequence[Field], aliases: Sequence[str]) -> list[Field
 
 
 def _open_table(path: Name, alias: str, context: Context) -> tuple[Result, Name]:
-    """Return one mention of a table, and the schemas with which its columns can be qualified."""
+    """Analyze one reference to a table in a FROM clause.
+
+    Returns the analyzed table, and the schema names that may qualify its columns.
+    """
     if len(path) == 1 and path[0].lower() in context.common_tables:
         return context.common_tables[path[0].lower()](alias), ()
     name = context.find_table(path)

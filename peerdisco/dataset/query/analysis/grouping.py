@@ -95,7 +95,10 @@ class Aggregation:
         return self._calls.find_or_add(call, alias)
 
     def _grouping_bits(self, node: Tree) -> Tree:
-        """Translate `GROUPING(a, b)`, which has one bit for each key that a row's set omits."""
+        """Translate `GROUPING(a, b)` to a bit mask.
+
+        The mask has one bit set for each key that is missing from the row's grouping set.
+        """
         if len(self._sets) <= 1:
             return template("0::BIGINT")
         keys = [column_name(self.extract(child)) for child in node["children"]]

@@ -31,7 +31,7 @@ def analyze_query(query: Tree, context: Context) -> Result:
 
 
 def prepare_view(view: ViewDefinition, context: Context) -> Callable[[str], Result]:
-    """Return a function that analyzes one mention of a view or of a temporary table."""
+    """Return a function that analyzes one reference to a view or a temporary table."""
     definition = {
         "query_node": view.query.tree["node"],
         "aliases": view.columns,

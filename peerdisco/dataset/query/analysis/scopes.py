@@ -1,4 +1,4 @@
-"""What the names in a part of a query can refer to."""
+"""The scopes that determine what a name in a query refers to."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Field(NamedTuple):
     schemas: tuple[str, ...] = ()
 
     def is_in(self, schemas: Sequence[str]) -> bool:
-        """Return True if the given names may precede the column's table."""
+        """Return True if the given schema names are valid qualifiers for this column's table."""
         return all(schema.lower() in self.schemas for schema in schemas)
 
 

@@ -64,7 +64,9 @@ class WindowCalls:
 
 
 def _prepare_term(term: Tree, inputs: ComputedColumns) -> Tree:
-    """Make a sort term read an input column if DuckDB would refuse it as volatile in a window.
+    """Rewrite a window's sort term if DuckDB would reject it as volatile.
+
+    The term is computed as an input column instead.
 
     A scalar subquery is volatile because it calls `error` if it has several rows.
     """

@@ -57,7 +57,10 @@ def decorrelate(steps: StepBuilder, outer_rows: Node, relation: Relation) -> Dec
 
 
 def lift_conditions(relation: Relation) -> Decorrelated | None:
-    """Remove the filters that use outer columns, or return None if that is not enough."""
+    """Decorrelate a subquery by moving its filters on outer columns into the join.
+
+    Returns None if the subquery would still refer to outer columns.
+    """
     if not relation.outer:
         return Decorrelated(relation, [])
     _check_not_random(relation)
@@ -102,24 +105,27 @@ class Domain:
         self._values = Scan([], values, {name: name for name in self._columns})
 
     def apply(self, relation: Relation) -> Decorrelated:
-        """Compute a relation for every value of the domain."""
+        """Evaluate a subquery once for each distinct combination of the outer columns' values."""
         return self._rename(self._push(relation))
 
     def aggregate(self, grouping: Grouping) -> Decorrelated:
-        """Compute aggregates without keys for the values of the domain that have input rows."""
+        """Compute a subquery's ungrouped aggregates for each value of the outer columns.
+
+        Values that have no input rows produce no result.
+        """
         _check_not_random(grouping)
         rows = self._push(*grouping.inputs)
         return self._rename(Grouping([rows], self._columns, grouping.calls))
 
     def _rename(self, relation: Relation) -> Decorrelated:
-        """Rename the domain's columns in a relation, for a join with rows that have them too."""
+        """Rename the outer columns in a relation, so that it can be joined to the outer rows."""
         copies = {self._names.allocate(name, "outer"): name for name in self._columns}
         others = {name: name for name in sorted(relation.columns.difference(self._columns))}
         match = template("$1 = $2", self._encode(self._columns), self._encode(list(copies)))
         return Decorrelated(View([relation], others | copies), [match])
 
     def _push(self, relation: Relation) -> Relation:
-        """Return an equivalent of `relation` that has the domain's columns as its own."""
+        """Rewrite a relation so that the outer columns that it refers to become its own columns."""
         if not self._is_used_by(relation):
             return Product([relation, self._values], [])
         _check_not_random(relation)
@@ -205,7 +211,7 @@ class Domain:
         return window | {"partitions": [*map(reference, self._columns), *window["partitions"]]}
 
     def _encode(self, columns: Sequence[str]) -> Tree:
-        """Encode the domain's columns or their copies as one join key, in which nulls match."""
+        """Encode the outer columns, or their copies, as one join key in which nulls match."""
         arguments = []
         for name, original in zip(columns, self._columns, strict=True):
             is_duration = types.is_duration(arrow_type(self._values.node, original))

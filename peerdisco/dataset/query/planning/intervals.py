@@ -54,7 +54,10 @@ def has_durations(stored: pa.DataType) -> bool:
 
 
 def restore_hours(tree: Tree, durations: set[str]) -> Tree:
-    """Make an expression round a table's `durations` as DuckDB does, which reads them as hours."""
+    """Rewrite an expression so that it rounds duration columns as DuckDB would.
+
+    DuckDB reads a table's durations as hours, without whole days.
+    """
 
     def restore(node: Tree) -> Tree | None:
         if node.get("function_name", "").lower() not in _ROUNDING:
@@ -69,7 +72,10 @@ def restore_hours(tree: Tree, durations: set[str]) -> Tree:
 
 
 def keeps_shape(tree: Tree, reshaped: set[str], find_type: FindType) -> bool:
-    """Return True if an interval expression certainly returns whole days and a remainder."""
+    """Return True if storing an interval expression's result cannot change its days and hours.
+
+    That is certain only if the result consists of whole days and a remainder of less than a day.
+    """
     if name := column_name(tree):
         return name not in reshaped
     function = tree.get("function_name", "").lower()
@@ -82,7 +88,11 @@ def keeps_shape(tree: Tree, reshaped: set[str], find_type: FindType) -> bool:
 
 
 def check_interval_uses(tree: Tree, reshaped: set[str], find_type: FindType) -> None:
-    """Raise BadQuery if an expression may look at the days or hours of a reshaped column."""
+    """Raise BadQuery if an expression depends on days or hours that storage may have changed.
+
+    `reshaped` names the interval columns in which, for example, 40 hours may have become 1 day and
+    16 hours.
+    """
     for node in walk_tree(tree) if reshaped else ():
         for operand in _inspected_operands(node):
             names = _reshaped_sources(operand, reshaped, find_type)
@@ -97,7 +107,7 @@ def check_interval_uses(tree: Tree, reshaped: set[str], find_type: FindType) -> 
 
 
 def _reshaped_sources(tree: Tree, reshaped: set[str], find_type: FindType) -> Columns:
-    """Return the reshaped columns whose days and hours may reach the value of an expression."""
+    """Return the columns in `reshaped` whose days and hours can affect an expression's value."""
     sources: set[str] = set()
 
     def visit(node: Tree) -> Tree | None:
@@ -112,7 +122,10 @@ def _reshaped_sources(tree: Tree, reshaped: set[str], find_type: FindType) -> Co
 
 
 def _casts_other_members(node: Tree, find_type: FindType) -> bool:
-    """Return True for a cast that keeps all intervals, such as one that widens a struct."""
+    """Return True if a cast leaves all intervals unchanged.
+
+    An example is a cast that widens the other fields of a struct.
+    """
     if node["class"] != "CAST":
         return False
     try:

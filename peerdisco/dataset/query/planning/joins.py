@@ -46,7 +46,9 @@ def plan_join(
 def _guard_by_keys(
     steps: StepBuilder, left: Node, right: Node, how: str, conditions: Sequence[Tree]
 ) -> tuple[Node, Node, Sequence[Tree]]:
-    """Keep the fragile conditions of a join away from the rows that its other keys do not match.
+    """Keep join conditions that can raise an error from seeing rows that cannot match.
+
+    These are the rows that the join's other keys rule out.
 
     A key is computed before the join, so a semi join drops those rows first where that is allowed.
     """

@@ -1,4 +1,4 @@
-"""Planning of the row numbers that keep the elements of one list apart from other lists."""
+"""Plans the row numbers that record which list each unnested element came from."""
 
 from __future__ import annotations
 

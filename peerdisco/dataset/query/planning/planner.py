@@ -246,7 +246,10 @@ class Planner:
 
 
 def _needed_results(extension: Extension, wanted: Columns) -> dict[str, Tree]:
-    """Return the results that are wanted, and those that change the number of rows."""
+    """Return the computed columns that must be evaluated.
+
+    These are the wanted columns, and any column whose `unnest` changes the number of rows.
+    """
     results = extension.results.items()
     return {name: tree for name, tree in results if name in wanted or unnests(tree)}
 
@@ -271,7 +274,10 @@ def _evaluate_on_one_side(node: Tree, sides: Sequence[OuterRows]) -> Tree | None
 
 
 def _check_order_is_not_lost(node: Node, calls: Iterable[Tree]) -> None:
-    """Refuse an aggregate such as `list(x)` of a sorted dataset, since a shuffle precedes it."""
+    """Raise BadQuery for an order-dependent aggregate, such as `list(x)`, of a sorted dataset.
+
+    The shuffle before the aggregation would lose the order.
+    """
     while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
         (node,) = node.inputs
     for call in filter(takes_input_order, calls if isinstance(node.step, Sort) else ()):

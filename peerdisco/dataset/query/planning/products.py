@@ -54,7 +54,10 @@ def simplify_product(product: Product) -> Product:
 
 
 def _is_inner(relation: Relation, conditions: Sequence[Tree]) -> bool:
-    """Return True for a product, and for a left join whose unmatched rows the conditions drop."""
+    """Return True if a relation can be treated as an inner join.
+
+    This applies to a product, and to a left join whose unmatched rows the conditions drop.
+    """
     if isinstance(relation, DirectedJoin) and relation.how == "left" and not relation.is_lateral:
         padded = relation.inputs[1].columns
         is_inner = any(rejects_nulls(condition, padded) for condition in conditions)
@@ -92,7 +95,10 @@ def _postpone_left_join(inputs: Sequence[Relation], conditions: Sequence[Tree]) 
 
 
 def _must_join(condition: Tree, rows: Relation) -> bool:
-    """Return True if a condition must keep its form, so that a join need not compare all pairs."""
+    """Return True if a condition must be used unchanged as a join condition.
+
+    Without it, the join would have to compare all pairs of rows.
+    """
     is_equality = condition["type"] in (EQUAL, NOT_DISTINCT)
     return _links_tables(condition, rows) and (is_equality or not is_fragile(condition, rows))
 
@@ -107,7 +113,10 @@ def _links_tables(condition: Tree, rows: Relation) -> bool:
 
 
 def _in_written_order(chosen: Sequence[Tree], written: Sequence[Tree]) -> list[Tree]:
-    """Sort conditions as the query has them, followed by the tolerant forms."""
+    """Sort conditions into the order in which the query states them.
+
+    The error-tolerant copies that the planner has added come last.
+    """
     places = {id(condition): place for place, condition in enumerate(written)}
     return sorted(chosen, key=lambda condition: places.get(id(condition), len(written)))
 
@@ -191,13 +200,20 @@ class _Link:
 
 
 def _guards_of(used: Sequence[_Link], links: Sequence[_Link]) -> list[_Link]:
-    """Return the other conditions that the query applies before a used one that is fragile."""
+    """Return the conditions that must run before a join, to keep its conditions from failing.
+
+    These are the conditions outside `used` that the query states before a condition in `used` that
+    can raise an error.
+    """
     last = max((links.index(link) for link in used if link.is_fragile), default=0)
     return [link for link in links[:last] if link not in used]
 
 
 def _guards_within(columns: Columns, used: Sequence[_Link], links: Sequence[_Link]) -> list[_Link]:
-    """Return the guards of a join that can filter its side with these columns."""
+    """Return the conditions from `_guards_of` that can be applied to one side of the join.
+
+    That side has the given `columns`.
+    """
     return [
         link
         for link in _guards_of(used, links)
@@ -207,7 +223,10 @@ def _guards_within(columns: Columns, used: Sequence[_Link], links: Sequence[_Lin
 
 
 def _choose_join(inputs: Sequence[Columns], links: Sequence[_Link]) -> tuple[int, int, list[_Link]]:
-    """Choose the first pair of inputs that has a key, or else any condition, in common.
+    """Choose the next two inputs to join.
+
+    The first pair with a common key is preferred, and then the first pair that any condition
+    connects.
 
     A join on a fragile condition waits for the joins that may guard it.
     """
