@@ -1,4 +1,6 @@
-"""The base exceptions of peerdisco, each with the exit code of a command that it ends. Pure.
+"""The base exceptions of peerdisco.
+
+Each defines the exit code of a command that fails with it. Pure: it does no I/O and reads no clock.
 
 A message says what happened, where, and what to do. Nothing was changed unless the message says so.
 The exit codes are 1 for an error, 2 for bad usage, 3 for a failed job, 4 if no cluster is

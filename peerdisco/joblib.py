@@ -1,4 +1,6 @@
-"""The joblib backend `peerdisco`, on `peerdisco.Executor`. Importing this module registers it.
+"""The joblib backend `peerdisco`, which is built on `peerdisco.Executor`.
+
+Importing this module registers the backend.
 
     import peerdisco.joblib
 
@@ -58,7 +60,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         """How long the calls of the latest batch took."""
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """Resolve `n_jobs`.
+        """Return the number of parallel calls that joblib's `n_jobs` argument stands for.
 
         Negative values count down from the number of calls that the cluster fits.
         """
@@ -110,7 +112,10 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return results
 
     def batch_completed(self, batch_size: int, duration: float) -> None:
-        """Size batches by their working time, because a round trip may exceed the ideal duration.
+        """Report a finished batch to joblib, which uses its duration to size later batches.
+
+        The working time is reported, because the round trip alone may exceed joblib's ideal
+        duration.
 
         A very long round trip does count, which keeps batches of quick calls with large values
         small.
@@ -160,7 +165,10 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
 
 
 def _get_executor(arguments: dict[str, Any]) -> peerdisco.Executor:
-    """Return the spare executor if its arguments match, or else discard it and create a new one."""
+    """Return an executor with these arguments, reusing the spare executor if it matches.
+
+    A spare executor that does not match is discarded.
+    """
     with suppress(IndexError):
         spare, spare_arguments = _spare.pop()
         if arguments.keys().isdisjoint(NOT_COMPARABLE) and arguments == spare_arguments:
@@ -169,7 +177,10 @@ def _get_executor(arguments: dict[str, Any]) -> peerdisco.Executor:
 
 
 def _call(batch: Callable[[], Any]) -> tuple[Any, float]:
-    """Run a batch; return its results and seconds. Unpickling this registers the backend."""
+    """Run a batch of calls, and return the results and the duration in seconds.
+
+    Unpickling this function imports this module, which registers the backend on the worker.
+    """
     began = time.perf_counter()
     return batch(), time.perf_counter() - began
 

@@ -429,7 +429,9 @@ def _header(data: bytes) -> PackHeader:
 
 
 class _CountingReader:
-    """A reader for decoding a header, which reports the end of the data after `ITEMS_MAX` reads.
+    """A reader that limits how many items a pack's header can contain.
+
+    It reports the end of the data after `ITEMS_MAX` reads.
 
     The limit is needed because a few bytes can decode to a gigabyte of objects. Since this reader
     is Python code, other threads can run between its reads.
@@ -477,5 +479,8 @@ def _explain_start(data: bytes) -> str:
 
 
 def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
-    """Wrap a function in `lru_cache`; kept because pickles of earlier releases refer to it."""
+    """Wrap a function in `lru_cache`.
+
+    This function exists only because pickles from earlier releases refer to it.
+    """
     return lru_cache(**parameters)(function)

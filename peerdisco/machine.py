@@ -255,7 +255,7 @@ class Installation(Protocol):
     """
 
     async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
-        """Return the versions of those libraries that are installed, by module name.
+        """Return the version of each of these libraries that is installed, by module name.
 
         The version is "" for a module without package metadata.
         """
@@ -575,7 +575,7 @@ class NoMovers:
 
 
 class PeerPort(Protocol):
-    """The interface for streaming data between nodes that simulated data transfer processes use.
+    """The interface through which simulated data transfer processes stream between nodes.
 
     It is a subset of `Peers`. Real data transfer processes have their own connections.
     """

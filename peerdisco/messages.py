@@ -153,7 +153,7 @@ class Block(Message, frozen=True, array_like=True):
 
 
 class Recipe(Message, frozen=True, array_like=True):
-    """A stage's fingerprint, which hashes everything that determines its outputs but its inputs.
+    """A stage's fingerprint: a hash of everything except the inputs that determines its outputs.
 
     Attributes:
         key: The hash of all parts together.

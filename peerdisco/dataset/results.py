@@ -226,7 +226,10 @@ class Rows(Records):
 
 
 class _Cursor:
-    """Keeps the last indexed table, so that a loop over positions reads each table once."""
+    """Reads rows by position, and caches the table that was accessed last.
+
+    A loop over consecutive positions therefore reads each table only once.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -235,7 +238,10 @@ class _Cursor:
         self._start = 0
 
     def read_row(self, all_tables: Iterator[pa.Table], position: int) -> Any:
-        """Return a row. `all_tables` is consumed only if the reading must start again."""
+        """Return the row at a position.
+
+        `all_tables` is used only if reading has to restart from the first table.
+        """
         with self._lock:
             # If reading fails, the table stays None, so the next call starts again.
             table, self._table = self._table, None

@@ -106,7 +106,10 @@ class Cells(SqlStep):
 
 @dataclass(frozen=True)
 class NumericCells(Cells):
-    """Like `Cells`, with the extra column `number`, which is null for NaN and for other types."""
+    """Like `Cells`, but with an extra column `number` that holds each numeric value.
+
+    That column is null for NaN and for values that are not numbers.
+    """
 
     def _list_terms(self, fields: Sequence[pa.Field]) -> dict[str, Iterable[str]]:
         numbers = (
@@ -155,7 +158,7 @@ def summarize_cells(cells: Any, options: Mapping[str, Any]) -> Summary:
 
 
 def _quantile(fraction: float) -> str:
-    """Return the SQL that interpolates between the two numbers around a position in their order."""
+    """Return the SQL that computes a quantile by interpolating between the two nearest values."""
     position = f"({fraction}::double * (total - 1))"
     below = f"min(number) filter (reached > floor({position}))"
     above = f"min(number) filter (reached > ceil({position}))"

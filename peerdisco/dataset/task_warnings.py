@@ -1,4 +1,4 @@
-"""Warnings about values, from code that can run both in a task and in the user's program."""
+"""Issues warnings from code that can run either in a task or in the user's program."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ class DaemonProcess:
 
     @property
     def http(self) -> str:
-        """The address of the client port, a value for PEERDISCO."""
+        """The address of the daemon's client port, usable as the value of PEERDISCO."""
         return f"{HOST}:{self.http_port}"
 
     @property

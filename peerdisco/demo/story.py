@@ -162,7 +162,10 @@ def _wait_for_running_maps(job: Job) -> JobView:
 
 
 def _wait_for_successor(job: Job, victim: str, killed_at: float) -> tuple[JobView, float]:
-    """Wait until a new coordinator assigns an attempt; return the status and the seconds taken."""
+    """Wait until a new coordinator has assigned a task attempt.
+
+    Returns the job's status, and the number of seconds that this took.
+    """
     deadline = time.monotonic() + FAILOVER_WAIT_S
     while time.monotonic() < deadline:
         view = job.status()

@@ -185,7 +185,10 @@ class HostAgent:
             self._extract(build, file)
 
     def fetch(self, build: str, requirements: list[str], pins: list[str]) -> None:
-        """Install `requirements` into a build from this host's package index, within `pins`."""
+        """Install `requirements` into a build from this host's package index.
+
+        `pins` are the version constraints.
+        """
         folder = self._build(build)
         python = str(folder / "bin/python")
         constraints = folder / "constraints.txt"
@@ -362,7 +365,10 @@ class HostAgent:
         raise StepFailed(f"the node did not start. Its log ends:\n{self._log_tail()}")
 
     def _roll_back(self, setup: Json | None) -> str:
-        """Restore the previous setup after a failed start, and return a sentence on the outcome."""
+        """Restore the previous setup after a failed start.
+
+        Returns a sentence that describes the outcome.
+        """
         if setup is None:
             self._uninstall()
             outcome = "No node runs there."
@@ -474,7 +480,10 @@ class HostAgent:
 
 
 def parse_variables(text: str, file: str) -> dict[str, str]:
-    """Parse lines `NAME=VALUE`. Raises StepFailed if sh and systemd would read one differently."""
+    """Parse lines of the form `NAME=VALUE`.
+
+    Raises StepFailed for a line that sh and systemd would interpret differently.
+    """
     variables = {}
     for number, line in enumerate(map(str.strip, text.split("\n")), 1):
         if line and not line.startswith("#"):
@@ -535,7 +544,10 @@ def _is_public(program: str) -> bool:
 
 
 def _require_access(folder: Path, test: str, option: str) -> None:
-    """Check access by trying it as the service's user, so that groups and ACLs count."""
+    """Check that the service's user has access to a path, by trying it as that user.
+
+    This takes groups and ACLs into account.
+    """
     group = pwd.getpwnam(ACCOUNT).pw_gid
     groups = os.getgrouplist(ACCOUNT, group)
     words = ["test", test, str(folder)]

@@ -164,7 +164,11 @@ def _transitive_dependencies(requirements: Iterable[str]) -> dict[str, metadata.
 
 
 def _pin(requirement: str) -> str:
-    """Pin a bare package name to the version installed here; "" if that is a local build."""
+    """Return a requirement that pins a package to the version installed on this machine.
+
+    Returns an empty string if the requirement already has a version, or the package is missing or
+    is a local build.
+    """
     library = _find_installed(package_name(requirement))
     if library is None or re.search("[<=>]", requirement):
         return ""
@@ -211,7 +215,10 @@ def _files(distribution: metadata.Distribution) -> Iterator[tuple[str, Path]]:
 
 
 def _with_byte_code(files: Files) -> Iterator[tuple[str, Path]]:
-    """Add the byte code that Python has compiled here, which saves each host seconds."""
+    """Add the byte code that Python has compiled on this machine.
+
+    That saves each host several seconds.
+    """
     for name, file in files.items():
         yield name, file
         compiled = f"__pycache__/{file.stem}.{sys.implementation.cache_tag}.pyc"

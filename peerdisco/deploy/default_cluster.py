@@ -52,7 +52,10 @@ def adopt(client: str) -> bool:
 
 
 def forget_if_gone(client: str) -> bool:
-    """Unset the default cluster if it matches `client` and is down. Return True if it was unset."""
+    """Unset the user's default cluster if it is `client`'s cluster and is down.
+
+    Returns True if the default was unset.
+    """
     if not (earlier := saved()) or not _is_same(earlier, client):
         return False
     with closing(Session(parse_target(earlier))) as session, suppress(PeerdiscoError):

@@ -1,4 +1,6 @@
-"""Installs peerdisco on a manually added machine, as the `__main__` of `pack.py`'s archive.
+"""Installs peerdisco on a machine that is added to a cluster by hand.
+
+This module is the `__main__` of the archive that `pack.py` writes.
 
 It installs the archive's build once, as a deployment would, and then runs that build's `peerdisco`.
 Like `agent.py`, it imports only the standard library.
@@ -24,7 +26,7 @@ NEWEST = (3, 15)
 
 
 class _Installer(HostAgent):
-    """Installs builds like a deployment, but keeps no state of a node."""
+    """Installs a build in the same way as a deployment, but does not manage a node."""
 
     def __init__(self, root: Path, archive: zipfile.ZipFile) -> None:
         super().__init__()
@@ -32,7 +34,10 @@ class _Installer(HostAgent):
         self._archive = archive
 
     def install(self, name: str, about: Json) -> str:
-        """Install the build; return why its C module is missing, or an empty string."""
+        """Install the build.
+
+        Returns the reason why its C module is unavailable, or an empty string.
+        """
         if about["fits"] == [PYTHON, sys.platform, platform.machine()]:
             self.create(name)
             self._add(name, "own", "libraries")
@@ -91,7 +96,10 @@ def _choose_python(wanted: str) -> None:
 
 
 def _link(root: Path, program: Path) -> Path:
-    """Link the program into the user's PATH. Only a link to an earlier build is replaced."""
+    """Add a link to the program in the user's PATH.
+
+    An existing file is replaced only if it is a link to an earlier build.
+    """
     link = Path(USER_LINK).expanduser()
     with suppress(OSError):
         if link.is_symlink() and link.readlink().is_relative_to(root):

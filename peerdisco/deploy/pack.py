@@ -1,4 +1,6 @@
-"""Writes this build to standard output, as a zip archive that Python runs; see `installer.py`.
+"""Writes the running peerdisco to standard output, as an executable zip archive.
+
+See `installer.py`.
 
 A node runs this module in a separate process, with a temporary folder as the argument.
 """
@@ -19,7 +21,10 @@ from peerdisco.jobpack import PYTHON
 
 
 def pack(build: Build, file: IO[bytes]) -> None:
-    """Write a build as a zip archive that Python runs; its parts are compressed already."""
+    """Write a build as a zip archive that Python can execute.
+
+    The archive's members are already compressed.
+    """
     has_libraries = build.fits(PYTHON, " ".join(own_platform().split()[:2]))
     about = {
         "id": build.id,

@@ -36,7 +36,9 @@ CONFLICT = 409
 
 
 class Rollout:
-    """Deploys to several hosts. A host reports its own failure; other errors are PeerdiscoError.
+    """Deploys to several hosts.
+
+    A failure on one host is reported by its `TargetHost`. Other failures raise PeerdiscoError.
 
     Args:
         peer: The cluster's address; if empty, the hosts' own cluster, else `default`, else a new
@@ -217,7 +219,10 @@ class Rollout:
             target.done("join", f"is the member {names.get(target.node, target.node)}")
 
     def _why_unsafe(self, targets: Sequence[TargetHost], *, is_strict: bool = True) -> str:
-        """Return why the cluster with `targets` is not yet as safe as it can be, or "" if it is."""
+        """Return the reason to keep waiting for the cluster after deploying to `targets`.
+
+        The result is empty once the cluster is as safe as it can be.
+        """
         assert self.cluster is not None
         members = {member.id: member for member in self.cluster.members()}
         alive = {member.id for member in members.values() if member.state is MemberState.ALIVE}
@@ -258,7 +263,10 @@ class Rollout:
         target.done("remove", "the cluster no longer expects it")
 
     def _why_not_drained(self, target: TargetHost) -> str:
-        """Try to remove a draining node from the layout. Return why it cannot stop yet, or ""."""
+        """Try to remove a draining node from the storage layout.
+
+        Returns the reason why the node cannot be stopped yet, or an empty string.
+        """
         assert self.cluster is not None
         layout = self.cluster.layout()
         members = self.cluster.members()
@@ -296,7 +304,10 @@ class Rollout:
     def _wait(
         self, targets: Sequence[TargetHost], step: str, obstacle: Callable[[], str], polls: int = 1
     ) -> None:
-        """Wait until `obstacle` returns "" `polls` times in a row. Raises HostFailed on timeout."""
+        """Poll until `obstacle` has returned an empty string `polls` times in a row.
+
+        Raises HostFailed on timeout.
+        """
         began = time.monotonic()
         clear_polls = 0
         while True:

@@ -110,7 +110,10 @@ class Ssh:
         return next((value for key, _, value in pairs if key == name), "none")
 
     def _command_line(self, host: Host, *first: str) -> list[str]:
-        """Build ssh's command line; options in `first` win, since ssh takes the first value."""
+        """Build the command line for ssh.
+
+        The options in `first` take precedence, because ssh uses the first value of each option.
+        """
         options = [
             "BatchMode=yes",
             f"ConnectTimeout={CONNECT_TIMEOUT_S}",
@@ -258,7 +261,10 @@ class SshSession:
 
 
 def _remote_command(python: str) -> str:
-    """Build the command that finds a Python on the host. Any login shell can pass it to `sh`."""
+    """Build the command that finds a Python interpreter on the host.
+
+    It is written so that any login shell can pass it to `sh`.
+    """
     names = [f"python{minor}" for minor in dict.fromkeys((PYTHON, *PYTHONS, "3"))]
     # Prefer the system's Python: one on the PATH may belong to a short-lived environment.
     places = '"$n" ' + " ".join(f'{place}/"$n"' for place in PLACES)

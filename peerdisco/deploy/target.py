@@ -136,7 +136,10 @@ class TargetHost:
             self._report_step(step or self._step, DeployState.FAILED, reason)
 
     def connect(self) -> None:
-        """Log in and survey the host. If its key is unknown, only set `unknown_key`."""
+        """Log in to the host, and find out what is installed there.
+
+        If the host's ssh key is unknown, this only sets `unknown_key`.
+        """
         self.begin("connect", "logging in")
         try:
             connection = self._log_in()
@@ -175,7 +178,7 @@ class TargetHost:
         self._report_step("connect", DeployState.UNKNOWN_KEY, detail, key.fingerprint)
 
     def check(self, *, upgrade: bool) -> None:
-        """Fail this host if the request needs `--upgrade` but lacks it, or the reverse."""
+        """Fail this host if `--upgrade` is needed but missing, or is given for a new host."""
         if upgrade and self.setup is None:
             self.fail("no node is deployed there: leave out --upgrade to add one", "install")
         old_packages = self.setup.packages if self.setup else ()
@@ -183,7 +186,11 @@ class TargetHost:
             self.fail("changing the packages needs a new build: add --upgrade", "install")
 
     def choose_build(self, builds: Builds, *, upgrade: bool) -> Build:
-        """Choose the build: this installation, with the requested or the host's own packages."""
+        """Choose the build to install on the host.
+
+        It consists of the running peerdisco and the requested packages, or the packages that the
+        host already has.
+        """
         packages = self._packages()
         if self._request.extras is None and self.setup is not None:
             try:
@@ -342,7 +349,10 @@ class TargetHost:
         self.begin("install", "checking the installation")
 
     def _fetch(self, build: Build, name: str, what: str, *, has_libraries: bool) -> None:
-        """Install packages and missing libraries from the host's index, else from ours."""
+        """Install the extra packages and any missing libraries on the host.
+
+        The host's package index is tried first, and then this machine's.
+        """
         wanted = [*(() if has_libraries else build.requirements), *build.packages]
         self.begin("install", f"fetching {what}")
         try:
@@ -428,7 +438,10 @@ def is_storing(setup: NodeSetup | None) -> bool:
 
 
 def split_option(words: Sequence[str], option: str) -> tuple[str, list[str]]:
-    """Split one option from a command line: return its last value or "", and the other words."""
+    """Remove one option from a command line.
+
+    Returns the option's last value or an empty string, and the remaining words.
+    """
     value = ""
     others = []
     rest = iter(words)

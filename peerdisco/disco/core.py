@@ -1,4 +1,7 @@
-"""`Disco`, a client of the cluster, and `result_iterator`. Pure."""
+"""`Disco`, a client of the cluster, and `result_iterator`.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

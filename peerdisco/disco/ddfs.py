@@ -1,4 +1,7 @@
-"""A Disco-compatible `DDFS` client. In each entry, the URL with the blob's name comes first."""
+"""A Disco-compatible `DDFS` client.
+
+In each tag entry that it returns, the URL that contains the blob's name comes first.
+"""
 
 from __future__ import annotations
 
@@ -141,7 +144,10 @@ class DDFS:
         return DELETED
 
     def _download(self, url: str) -> Any:
-        """GET the path of a URL from Disco's REST API. Private in Disco, but programs call it."""
+        """Send a GET request for a URL's path to Disco's REST API.
+
+        This method is private in Disco, but programs call it.
+        """
         parts = urlsplit(url)
         path = f"{parts.path}?{parts.query}" if parts.query else parts.path
         return self._files.cluster.session.call("GET", path, object)
@@ -262,7 +268,7 @@ def _name(source: Any) -> Any:
 
 
 def _text(file: Any, size: int, url: str) -> list[str]:
-    """Read the text of a `raw://` URL as one record, not as a line."""
+    """Return the whole text of a `raw://` URL as a single record."""
     del size, url
     return [file.read().decode()]
 

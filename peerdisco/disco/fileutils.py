@@ -20,7 +20,9 @@ CHUNK_SIZE = 64 * MB
 
 
 class DiscoOutputStream_v1:  # noqa: N801 - Disco's name
-    """Writes records in Disco's format; a subclass may have an `add` that calls `append`.
+    """Writes records in Disco's format.
+
+    A subclass may override `add`, and call `append` from it.
 
     Arguments other than the stream and `min_hunk_size` are ignored.
     """
@@ -85,7 +87,10 @@ class AtomicFile(BufferedWriter):
             os.replace(self.partial, self.path)
 
     def __del__(self) -> None:
-        """Close without renaming: a file that the program never closed may be incomplete."""
+        """Close the file without renaming it.
+
+        A file that the program never closed may be incomplete.
+        """
         super().close()
 
 
@@ -124,7 +129,10 @@ class DiscoZipFile(ZipFile):
         super().__init__(self._data, "w")
 
     def writepath(self, pathname: str, exclude: Iterable[str] = ()) -> None:
-        """Add a file, or all files of a directory, by their full paths without the first slash."""
+        """Add a file, or all files in a directory, to the archive.
+
+        Each is stored under its full path, without the leading slash.
+        """
         path = Path(pathname)
         for file in sorted(path.rglob("*")) if path.is_dir() else [path]:
             if file.is_file() and file.suffix not in exclude:

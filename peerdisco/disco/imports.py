@@ -35,7 +35,10 @@ class DiscoFinder(MetaPathFinder, Loader):
         return module
 
     def exec_module(self, module: ModuleType) -> None:
-        """Restore the `__spec__` that the import system replaced; the module has already run."""
+        """Restore the module's `__spec__`, which the import system has replaced.
+
+        The module is not executed, because it has already run.
+        """
         module.__spec__ = self._specs.pop(module.__name__)
 
 

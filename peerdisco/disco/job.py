@@ -360,7 +360,10 @@ class Job(client.Job):
             pass
 
     def __getstate__(self) -> dict[str, Any]:
-        """Pickle a job whose methods are its functions, without client state or tokens."""
+        """Return the job's state for pickling, without its client or any tokens.
+
+        A job is pickled if its own methods serve as its map or reduce functions.
+        """
         state = {**super().__getstate__(), "worker": None, "settings": DiscoSettings()}
         return {name: value for name, value in state.items() if name not in ("_extra", "_jobargs")}
 

@@ -57,7 +57,7 @@ class ProcessSetup:
 
     @property
     def adds_folders(self) -> bool:
-        """Whether the job has a PYTHONPATH of its own, on which nodes may have its libraries."""
+        """Whether the job adds folders to PYTHONPATH, in which nodes may find its libraries."""
         default = {"", *(path.strip("/") for path in sys.path)}
         return not default.issuperset(self._environment.get(PATH, "").split(":"))
 
@@ -82,7 +82,10 @@ def prepare(modules: tuple[str, ...], environment: Mapping[str, str] = {}) -> No
 
 
 def named_modules(functions: Iterable[Any]) -> Iterator[str]:
-    """Import and yield the names of the modules that functions use without importing them."""
+    """Yield the names of the modules that functions use without importing them.
+
+    Each of these modules is imported here.
+    """
     for name in dict.fromkeys(name for function in functions for name in unknown_names(function)):
         try:
             import_module(name)

@@ -1,4 +1,7 @@
-"""Out-of-band results: the side results that tasks `put`, and those that programs save in a tag."""
+"""Out-of-band results, which are values that a job stores apart from its output.
+
+Tasks store them with `put`, and programs save them in a tag.
+"""
 
 from __future__ import annotations
 

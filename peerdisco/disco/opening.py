@@ -1,4 +1,4 @@
-"""Opens inputs by URL or by name: the layer below `schemes`, `comm` and the workers' readers."""
+"""Opens inputs by URL or by name, for `schemes`, `comm` and the workers' readers."""
 
 from __future__ import annotations
 

@@ -46,7 +46,10 @@ def build_listing_job(cluster: Cluster, arguments: Mapping[str, Any]) -> dict[st
 
 
 def read_listed_inputs(cluster: Cluster, job: JobView) -> ResultUrls | None:
-    """Read the inputs that a finished job without stages has listed; None for any other job."""
+    """Return the inputs of a finished job that has no map or reduce, as its results.
+
+    Returns None for any other job.
+    """
     if [stage.name for stage in job.stages] != [STAGE]:
         return None
     records = result_iterator(ResultUrls(job.results, cluster))

@@ -28,7 +28,10 @@ REPLACED = {
 
 
 def put(key: str, value: str | bytes) -> None:
-    """Store a side result, which `Job.oob_get(key)` returns as bytes."""
+    """Store a small value apart from the job's output, for `Job.oob_get(key)` to return.
+
+    The value is returned as bytes.
+    """
     put_bytes(key, value.encode() if isinstance(value, str) else value)
 
 
@@ -57,7 +60,7 @@ class DiscoTask:
 
     @property
     def grouping(self) -> str:
-        """How the inputs of the stage are grouped into tasks; see `jobpack`."""
+        """The rule by which the stage's inputs are grouped into tasks, as stated in `jobpack`."""
         groupings = {name: grouping for name, grouping, _ in self.jobpack.jobdict["pipeline"]}
         return str(groupings[self.stage])
 

@@ -130,7 +130,7 @@ class TestRunner(unittest.TextTestRunner):
 
 
 class TestServer(ThreadingHTTPServer):
-    """Responds to each path with what a function returns for it."""
+    """An HTTP server that calls a function with each request's path, and returns its result."""
 
     allow_reuse_address = True
     daemon_threads = True

@@ -106,7 +106,10 @@ def _write_parquet(content: Content, file: BinaryIO) -> None:
 
 
 class _Sink(io.RawIOBase):
-    """A file that sends its bytes in pieces; only `finish`, not `close`, completes the download."""
+    """A file that streams what is written to it as the pieces of a download.
+
+    Only `finish` completes the download, and `close` does not.
+    """
 
     def __init__(self, send: Callable[[ExportPiece], None], form: str) -> None:
         self._send = send

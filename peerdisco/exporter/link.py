@@ -24,7 +24,7 @@ class Link:
         self._incoming = connection.makefile("rb")
 
     def send(self, message: FromExporter) -> None:
-        """Send a message, blocking while the node's client does not read."""
+        """Send a message to the node. This blocks if the downloading client is not reading."""
         frame = encode(message)
         try:
             self._connection.sendall(LENGTH.pack(len(frame)) + frame)

@@ -1,4 +1,6 @@
-"""The frames of the worker protocol, the same in both directions. Pure.
+"""Encodes and parses the frames of Disco's worker protocol.
+
+The format is the same in both directions. Pure: it does no I/O and reads no clock.
 
     <NAME> SP <LENGTH> SP <PAYLOAD> LF
 

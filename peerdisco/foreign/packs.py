@@ -1,4 +1,6 @@
-"""Parses and builds Disco's job packs (versions 1 and 2), which any client can submit. Pure.
+"""Parses and builds Disco's job packs (versions 1 and 2), which any client can submit.
+
+Pure: it does no I/O and reads no clock.
 
     0   d5c0, version (2 bytes), offsets of job dict, environment, home and data (4 bytes each)
     128 the job dict and the environment as JSON, a zip of the worker's directory, anything else

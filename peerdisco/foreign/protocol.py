@@ -1,4 +1,6 @@
-"""Implements the node's side of the worker protocol, turning frames into responses. Pure.
+"""Implements the node's side of the worker protocol, turning frames into responses.
+
+Pure: it does no I/O and reads no clock.
 
 Each request receives one response, in order, except the requests that end the conversation. If an
 INPUT request has no new inputs to report, its response is withheld until `WorkerInputs` grows or is
@@ -65,7 +67,10 @@ class WorkerInputs:
 
 @dataclass(frozen=True, slots=True)
 class ForeignOutput:
-    """An output as a worker reports it; `frame` is the number of the OUTPUT frame."""
+    """An output file that a worker has reported.
+
+    `frame` is the number of the OUTPUT frame that reported it.
+    """
 
     label: int
     location: str
@@ -212,7 +217,10 @@ class Conversation:
         return [id_, "ok", label, self._replicas(id_)]
 
     def _replicas(self, id_: int) -> list[tuple[int, str]]:
-        """List an input's replicas: those that never failed first, then by oldest failure."""
+        """List an input's replicas in the order in which to try them.
+
+        Replicas that have never failed come first, followed by those whose failure is oldest.
+        """
         known = self._inputs.known
         replicas = enumerate(known[id_].urls if id_ < len(known) else ())
         return sorted(replicas, key=lambda replica: self._failed.get((id_, replica[0]), 0))
@@ -265,7 +273,10 @@ _OK = encode_frame("OK", "ok")
 
 
 def _shorten(error: str) -> str:
-    """Cut out the middle of a long error, since a traceback has its reason in the last line."""
+    """Shorten a long error message by removing its middle.
+
+    The end is kept, because a traceback states its cause in the last line.
+    """
     head = error[:ERROR_HEAD_CHARACTERS]
     rest = error[ERROR_HEAD_CHARACTERS:]
     if len(rest) <= ERROR_TAIL_CHARACTERS:

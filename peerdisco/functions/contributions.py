@@ -37,7 +37,10 @@ def contribute(name: str, size: int, data: bytes, records: int = 0, marks: bytes
 
 
 def room() -> int:
-    """Return the number of bytes that the task can still store as side results."""
+    """Return how many more bytes the task can publish apart from its output.
+
+    This space is shared with the values stored by `put`.
+    """
     return SIDE_BYTES_MAX - sum(map(len, _facts().side_results.values()))
 
 

@@ -1,4 +1,4 @@
-"""Lets peerdisco's own functions rerun a stage with facts that its tasks have discovered.
+"""Lets peerdisco's own functions rerun a stage with information that its tasks discovered.
 
 This is internal. `spec/findings.py` explains findings.
 """

@@ -1,4 +1,7 @@
-"""Gives a job's functions access to the running task's metadata and to side results."""
+"""Gives a job's functions access to the running task's metadata and to side results.
+
+A side result is a value that a task stores under a key, apart from its output.
+"""
 
 from __future__ import annotations
 
@@ -95,7 +98,7 @@ def this_input_name() -> str:
 
 
 def put(key: str, value: bytes) -> None:
-    """Store a side result, which the client can read with `Job.oob_get(key)`.
+    """Store a value apart from the task's output, for the client's `Job.oob_get(key)`.
 
     The value is published only if the task succeeds. If several tasks use the same key, the last
     task wins.
@@ -113,7 +116,7 @@ def put(key: str, value: bytes) -> None:
 
 
 def get(key: str) -> bytes | None:
-    """Return the side result that was stored with `put(key, ...)`, or None if there is none.
+    """Return the value that was stored with `put(key, ...)`, or None if there is none.
 
     The running task's own value takes precedence. Otherwise, the value comes from a task that has
     succeeded, which includes all tasks of earlier stages.
@@ -125,7 +128,7 @@ def get(key: str) -> bytes | None:
 
 
 def values_with(prefix: str) -> tuple[bytes, ...]:
-    """Return the side results that earlier stages stored under keys starting with `prefix`.
+    """Return the values that earlier stages stored with `put`, for keys starting with `prefix`.
 
     The values are sorted and distinct. All tasks of one process receive the same tuple object,
     until the earlier stages store different results.

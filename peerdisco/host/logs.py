@@ -149,7 +149,9 @@ def _is_journal(stream: TextIO) -> bool:
 
 
 def _is_not_a_second_close(record: logging.LogRecord) -> bool:
-    """Return False for the harmless error that asyncio logs when it closes a connection twice.
+    """Filter the log: return False for asyncio's harmless error about a second close.
+
+    asyncio logs that error when it closes a connection twice.
 
     CPython closes a transport twice if a protocol closes it when writing resumes
     (python/cpython#156512, fixed in releases since autumn 2026).

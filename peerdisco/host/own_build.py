@@ -1,4 +1,7 @@
-"""Computes the *build* ID. A version identifies a release, and a build ID the exact source code."""
+"""Computes the *build* ID, which identifies the exact source code that is running.
+
+A version number identifies only a release.
+"""
 
 from __future__ import annotations
 

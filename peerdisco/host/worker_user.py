@@ -15,7 +15,9 @@ CAPABILITIES = "CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_KILL, CAP_SETGID and CAP_SETUID
 
 
 def worker_user(name: str, root: Path) -> WorkerUser:
-    """Look up a user by name or ID, and allow other users to enter the data directory `root`.
+    """Look up the user that workers run as, by name or ID.
+
+    This also allows other users to enter the data directory `root`.
 
     Raises ConfigurationError if the user does not exist, could read the node's data or cannot enter
     `root`, or if the node lacks the privileges to run programs as that user.

@@ -304,7 +304,10 @@ class BlockMaker:
         return self._finish()
 
     def _in_instants(self, items: Iterable[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
-        """Yield the items, and invalidate the cached pickles whenever user code may run."""
+        """Yield the items, and mark the cached pickles as possibly outdated between them.
+
+        Producing the next item may run user code, which could modify objects.
+        """
         sharer = self.sharer
         sharer.next_instant()
         for item in items:
@@ -445,7 +448,7 @@ class BlockMaker:
                     self._block_bytes += len(place)
 
     def _store_parcel(self, parcel: Parcel) -> bytes | str:
-        """Return a small parcel's bytes, or store a large parcel as a blob and return its URL."""
+        """Return a small shared object's bytes, or store a large one and return its URL."""
         if parcel.size < BLOB_BYTES_MIN:
             return bytes(parcel.parts[0])
         if parcel.key not in self._stored:

@@ -1,4 +1,4 @@
-"""The pickling logic that moves functions, classes and large values into shared parcels.
+"""Pickles calls, moving functions, classes and large values into shared pickles (parcels).
 
 The pickler calls `Packer._persistent_id` for each object. If the object should become a parcel, it
 is pickled immediately, because the reference must contain the parcel's hash. Parcels therefore nest

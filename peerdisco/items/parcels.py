@@ -197,14 +197,14 @@ def key_of(parts: Iterable[Part]) -> bytes:
 
 
 def with_dependencies(parcels: Iterable[Parcel]) -> Iterator[Parcel]:
-    """Yield the given parcels and all their transitive dependencies, possibly with repeats."""
+    """Yield the given shared pickles and all that they depend on, possibly with repeats."""
     for parcel in parcels:
         yield from with_dependencies(parcel.needs)
         yield parcel
 
 
 def trailer_of(content: Any) -> Trailer:
-    """Decode the metadata trailer at the end of a serialized parcel."""
+    """Decode the metadata at the end of a serialized shared object (a parcel)."""
     end = len(content) - _LENGTH.size
     (length,) = _LENGTH.unpack_from(content, end)
     return decode(bytes(content[end - length : end]), Trailer)

@@ -34,13 +34,23 @@ class Loops(Protocol):
     Counts: type[Counts]
 
     def mix_words(self, hashes: Any, words: Any, /) -> None:
-        """Mix a word into each hash, in place. Both are arrays of uint64."""
+        """Mix each word into the corresponding hash, in place.
+
+        `hashes` and `words` are arrays of uint64.
+        """
 
     def byte_words(self, words: Any, places: Any, data: Any, /) -> None:
-        """Hash each range of `data` between two `places` (int64) into `words` (uint64)."""
+        """Hash consecutive byte ranges of `data`, and write the hashes to `words`.
+
+        `places` is an int64 array of the range boundaries, and `words` is a uint64 array.
+        """
 
     def group_rows(self, order: Any, ends: Any, labels: Any, /) -> None:
-        """Sort row numbers by label into `order`, with each label's end in `ends`; all uint32."""
+        """Group row numbers by partition label.
+
+        The sorted row numbers are written to `order`, and the position at which each label's rows
+        end to `ends`. All arrays are uint32.
+        """
 
     def take(
         self,
@@ -51,7 +61,10 @@ class Loops(Protocol):
         copy_key: Copy = ...,
         /,
     ) -> tuple[list[Any], list[Any], tuple[Any, ...]]:
-        """Copy the next keys and values; also return the first record that is not a pair."""
+        """Take up to `count` records, and return copies of their keys and values.
+
+        The first record that is not a pair is returned too.
+        """
 
     def snapshot(self, record: Any, copy: Copy, immutable: set[type], /) -> Any:
         """Return a deep copy of a record, sharing objects of the `immutable` classes.
@@ -60,15 +73,24 @@ class Loops(Protocol):
         """
 
     def labels(self, keys: Sequence[Any], partitions: int) -> list[int] | None:
-        """Return each key's partition; None unless all are text, bytes, numbers or tuples."""
+        """Return the partition of each key.
+
+        Returns None unless all keys are strings, bytes, numbers or tuples.
+        """
 
     def split(
         self, labels: Sequence[int], columns: tuple[Sequence[Any] | None, ...]
     ) -> dict[int, Columns] | None:
-        """Split the columns by label; None if a label is negative or very large."""
+        """Split parallel columns by the partition label of each row.
+
+        Returns None if a label is negative or very large.
+        """
 
     def sort(self, *columns: list[Any]) -> Columns | None:
-        """Sort the columns by the first; None unless its items all have one simple type."""
+        """Sort parallel columns by the first column.
+
+        Returns None unless all items in that column have the same simple type.
+        """
 
     def unzip(self, pairs: Sequence[Any], /) -> tuple[list[Any], list[Any]] | None:
         """Split a list of 2-tuples into keys and values. Return None for any other input."""
@@ -86,10 +108,13 @@ class Loops(Protocol):
         """Return a column's sort order as 4-byte row numbers, or None if empty or unsupported."""
 
     def pick(self, columns: tuple[list[Any] | None, ...], positions: bytes, /) -> Columns:
-        """Select the rows at the positions from `order`; a column that is None stays None."""
+        """Select the rows at the given positions, which come from `order`.
+
+        A column that is None stays None.
+        """
 
     def ranges(self, bounds: list[Any], keys: Sequence[Any], /) -> list[int] | None:
-        """For each key, count the bounds that are at most that key.
+        """Return the range partition of each key: the number of bounds that do not exceed it.
 
         Returns None unless all keys and bounds have the same simple type.
         """
@@ -101,7 +126,7 @@ class Loops(Protocol):
         """Count the newlines in a text."""
 
     def use_huge_pages(self) -> None:
-        """Ask Linux for transparent huge pages for this process's further objects."""
+        """Ask Linux to use transparent huge pages for objects that this process allocates later."""
 
     def combine(
         self,
@@ -113,7 +138,10 @@ class Loops(Protocol):
         params: Any,
         store: Callable[[int, Any], None],
     ) -> None:
-        """Call a combiner for each record with the buffer of its label; store what it returns."""
+        """Call a combiner for each record, passing the buffer of the record's partition.
+
+        Whatever the combiner returns is passed to `store`.
+        """
 
 
 class Counts(Protocol):
@@ -129,7 +157,10 @@ class Counts(Protocol):
         """
 
     def drain(self) -> list[tuple[list[Any], list[Any], list[int]]]:
-        """Empty the counter, and return keys, values and counts for each combination of types."""
+        """Empty the counter, and return its contents as lists of keys, values and counts.
+
+        There is one such triple for each combination of key and value types.
+        """
 
 
 def _load() -> tuple[Loops | None, str]:

@@ -57,7 +57,7 @@ class Relation:
 
     @cached_property
     def strings(self) -> Strings:
-        """Which columns are strings, including the columns that the relation has dropped."""
+        """Maps column names to whether they are strings, including columns dropped earlier."""
         known = {name: kind for child in self.inputs for name, kind in child.strings.items()}
         return known | self._own_strings(known)
 
@@ -90,7 +90,9 @@ class Scan(Relation):
 
 @dataclass(frozen=True, eq=False)
 class View(Relation):
-    """Some columns of the input under other names. Shared views of an input use the same plan.
+    """A relation that selects and renames columns of its input.
+
+    If several views of one input are marked as shared, that input is planned only once.
 
     `order_columns` are the input columns that the view has only to describe the order of its rows.
     """
@@ -109,7 +111,10 @@ class View(Relation):
 
 @dataclass(frozen=True, eq=False)
 class Product(Relation):
-    """The combinations of input rows that satisfy all conditions: a filter, or inner joins."""
+    """A filter or a group of inner joins.
+
+    Its rows are the combinations of input rows that satisfy all conditions.
+    """
 
     conditions: Sequence[Tree]
 
@@ -165,7 +170,7 @@ class Extension(Relation):
 
 @dataclass(frozen=True, eq=False)
 class Unnesting(Extension):
-    """An extension that turns each input row into one row for each element of its lists.
+    """An operator that turns each input row into one row for each element of its lists.
 
     It provides further columns, which are computed only if they are read.
 
@@ -221,7 +226,10 @@ class Grouping(Relation):
 
 @dataclass(frozen=True, eq=False)
 class GroupingSets(Grouping):
-    """A grouping by several subsets of the keys. `set_column` numbers these sets from 1."""
+    """A grouping by several subsets of the keys, as in GROUPING SETS.
+
+    The column `set_column` contains the number of each row's subset, starting at 1.
+    """
 
     sets: Sequence[Columns]
     set_column: str
@@ -232,7 +240,7 @@ class GroupingSets(Grouping):
 
 
 class Origin(Enum):
-    """What a sort key stands for."""
+    """Where a sort key comes from, such as an ORDER BY or the position in a list."""
 
     SORT = auto()
     """A term of an ORDER BY."""
@@ -267,7 +275,10 @@ AMBIGUOUS = SortKey(f"{HIDDEN}ambiguous order", ASCENDING, Origin.LIST)
 
 
 def drop_ambiguous(keys: Sequence[SortKey]) -> list[SortKey]:
-    """Return the keys by which a plan can sort, and warn if they lack a part of the order."""
+    """Return the sort keys without the marker for an ambiguous order.
+
+    If that marker is present, warn that the order of the rows is undefined.
+    """
     if AMBIGUOUS in keys:
         warn(
             "the order of rows is undefined after a join whose sides are both sorted or unnested, "

@@ -1,4 +1,4 @@
-"""The order that rows have from a sorted subquery or from an unnested list.
+"""Tracks the order that rows inherit from a sorted subquery or an unnested list.
 
 DuckDB streams rows, so LIMIT, DISTINCT ON, `list` and `row_number` observe that order. A plan loses
 it in any shuffle, including the join that stands for a subquery. Such operators then sort their
@@ -62,7 +62,7 @@ class RowOrder(NamedTuple):
 
     @property
     def lost_keys(self) -> Sequence[SortKey]:
-        """The keys by which an operator must sort the rows to observe their order."""
+        """The sort keys that restore the rows' order, or no keys if the order is still intact."""
         return () if self.is_kept else self.keys
 
     def comes_from(self, *origins: Origin) -> bool:
@@ -75,7 +75,7 @@ class RowOrder(NamedTuple):
 
 
 def extend_or_unnest(rows: Relation, results: Mapping[str, Tree], names: Names) -> Relation:
-    """Like `extend`, but provide the positions of unnested elements."""
+    """Add computed columns like `extend`, and record the position of each unnested element."""
     if not any(map(unnests, results.values())):
         return extend(rows, results)
     row_number = names.allocate("list_number")
@@ -85,7 +85,10 @@ def extend_or_unnest(rows: Relation, results: Mapping[str, Tree], names: Names) 
 def concatenate(
     inputs: Sequence[Relation], sources: Mapping[str, Sequence[Tree]], names: Names
 ) -> Concatenation:
-    """Return a UNION ALL that provides the number and the sort keys of each row's input."""
+    """Build a UNION ALL that preserves the row order of its inputs.
+
+    If any input is ordered, extra columns hold the input's number and its sort keys.
+    """
     orders = [row_order(child).keys for child in inputs]
     if not any(orders):
         return Concatenation(inputs, sources)
@@ -104,7 +107,10 @@ def concatenate(
 
 
 def order_windows(rows: Relation, order: RowOrder, calls: Mapping[str, Tree]) -> Windowing:
-    """Add window functions to rows, and restore the order for the functions that observe it."""
+    """Add window functions to a relation.
+
+    If a function depends on the order of the rows and that order was lost, the order is restored.
+    """
     observers = {
         name: call
         for name, call in calls.items()
@@ -121,7 +127,10 @@ def order_windows(rows: Relation, order: RowOrder, calls: Mapping[str, Tree]) ->
 
 
 def sort_result(relation: Relation) -> Relation:
-    """Sort the result of a query if its first table is a sorted subquery whose order was lost."""
+    """Add a final sort if the query has lost the order of a sorted subquery.
+
+    This applies only if that subquery is the query's first table.
+    """
     order = row_order(relation)
     is_lost = order.is_leading and order.lost_keys and AMBIGUOUS not in order.keys
     return Ordering([relation], order.keys) if is_lost else relation
@@ -167,13 +176,19 @@ def _find_order(relation: Relation) -> RowOrder:
 
 
 def _sorts(window: Tree) -> bool:
-    """Return False if a window has no ORDER BY, or one that is constant in each partition."""
+    """Return True if a window's ORDER BY can change the order of rows within a partition.
+
+    It cannot if it is missing, or constant in each partition.
+    """
     has_terms = not columns_in(window["orders"]) <= columns_in(window["partitions"])
     return has_terms or bool(subqueries_in(window["orders"]))
 
 
 def _order_after_sorting_windows(windowing: Windowing) -> RowOrder:
-    """Return the order of the input, unless a window sorts by anything else."""
+    """Return the row order after window functions that sort their input.
+
+    The input's order survives only if every such window sorts by that same order.
+    """
     order = row_order(*windowing.inputs)
     if AMBIGUOUS in order.keys:
         return RowOrder()
@@ -212,7 +227,7 @@ def _rename_keys(keys: Sequence[SortKey], view: View) -> list[SortKey]:
 
 
 def _order_after_join(join: Relation) -> RowOrder:
-    """Return the order of the side that has one.
+    """Return the row order after a join, which is inherited from the side that is ordered.
 
     DuckDB streams the side that it estimates to be larger, so two orders are ambiguous. A constant
     list, such as VALUES, is usually the smaller side, and yields to any other order.

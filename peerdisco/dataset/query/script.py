@@ -29,7 +29,7 @@ _SEARCH_PATH = re.compile(r"(\w+)(\s*,\s*(main|public))?", re.IGNORECASE)
 
 
 class Answer(enum.Enum):
-    """What a script returns."""
+    """The kind of result that a script returns: rows, a list of columns, or a list of tables."""
 
     ROWS = enum.auto()
     COLUMNS = enum.auto()

@@ -48,7 +48,10 @@ class Statement(NamedTuple):
 
 
 class ViewDefinition(NamedTuple):
-    """A view or a temporary table of a script. `columns` are new names for its first columns."""
+    """A view or a temporary table that a script defines.
+
+    `columns` contains new names for its first columns.
+    """
 
     query: Statement
     columns: Sequence[str]
@@ -182,7 +185,10 @@ def _quote_name(name: Name) -> str:
 
 
 def with_sql_durations(schema: pa.Schema) -> pa.Schema:
-    """Give nanosecond durations the type that they have when a step computes with them."""
+    """Return a schema with its nanosecond duration columns changed to microseconds.
+
+    That is the type they have when a SQL step computes with them.
+    """
     return pa.schema(
         field.with_type(pa.duration("us")) if field.type == pa.duration("ns") else field
         for field in schema

@@ -1,4 +1,7 @@
-"""A guess, without binding, of which expressions are strings, since casts of strings can fail."""
+"""Guesses which expressions are strings, without asking DuckDB for their types.
+
+This matters because casting a string can fail.
+"""
 
 from __future__ import annotations
 

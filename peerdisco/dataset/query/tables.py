@@ -48,7 +48,10 @@ _EXTENSIONS = ("csv", "tsv", "txt", "json", "jsonl", "parquet", "xlsx", "gz")
 
 
 class FolderColumns(enum.Enum):
-    """Where the partition columns of a pattern are visible. The first valid choice applies."""
+    """Where a query can see the partition columns of a file pattern.
+
+    The first choice under which the query is valid applies.
+    """
 
     NOWHERE = enum.auto()  # as before 0.7.0, when a name could only mean something else
     BY_NAME = enum.auto()
@@ -75,7 +78,10 @@ def bind_script(script: Script, catalog: Catalog) -> tuple[Tables, list[ResultCo
 
 
 def _warn_of_shadowed_columns(tables: Tables) -> None:
-    """Warn if DuckDB might read a name as a partition column, although it is valid without that."""
+    """Warn if a name could mean a partition column, but resolves to something else here.
+
+    DuckDB might read the name as the partition column.
+    """
     bare_names = list_bare_names([statement.tree for statement in tables.script.statements])
     for columns in tables.folder_columns.values():
         for column in (column for column in columns if column.lower() in bare_names):
@@ -238,7 +244,10 @@ class Tables:
         return lowercase(name) in self.script.views or self._catalog.find_argument(name) is not None
 
     def _is_in_tags(self, name: Name) -> bool:
-        """Return True if neither the name nor its schema is a view or an argument."""
+        """Return True if a table name should be looked up among the tags.
+
+        That is the case if neither the name nor its schema is a view or an argument.
+        """
         return not self._is_defined(name) and self._catalog.find_argument(name[:-1]) is None
 
     def _open_defined(self, written: Name) -> Name:
@@ -303,7 +312,7 @@ def _list_qualifiers(statement: Tree) -> frozenset[str]:
 
 
 def _list_branches(query: Tree) -> list[Tree]:
-    """Return the SELECT nodes whose columns are those of a query."""
+    """Return a query's node, and the nodes of all branches of its set operations."""
     branches = [query]
     for branch in branches:  # The list grows during the loop.
         branches += filter(None, [branch.get("left"), branch.get("right")])
@@ -312,7 +321,7 @@ def _list_branches(query: Tree) -> list[Tree]:
 
 
 def _keep_name(written: Tree, resolved: Tree) -> Tree:
-    """Name a result after its original text, if that has a call such as `read_csv(...)`."""
+    """Name an output column after its original SQL, if that calls a function like `read_csv`."""
     if written["alias"] or written["class"] == "STAR" or written == resolved:
         return resolved
     has_call = any(map(file_format, walk_syntax(written)))

@@ -77,7 +77,10 @@ def _context(source: Sql, tables: Tables, names: Names) -> Context:
 def _check_types(
     steps: StepBuilder, node: Node, columns: Sequence[str], expected: Sequence[ResultColumn]
 ) -> None:
-    """Refuse a plan whose types are not DuckDB's, because its values could differ too."""
+    """Refuse a plan whose result types differ from the types that DuckDB would return.
+
+    The values could then differ too.
+    """
     actual = steps.sql_types(node, list(map(reference, columns)))
     for name, sql_type, wanted in zip(columns, actual, expected, strict=True):
         # The conversions of datasets also apply within lists and structs.

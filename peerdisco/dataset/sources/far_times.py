@@ -36,7 +36,10 @@ class Nanoseconds:
         )
 
     def tables(self, entries: Iterator[pa.RecordBatch]) -> Iterator[pa.Table]:
-        """Yield the source's tables, reporting and skipping any with out-of-range timestamps."""
+        """Yield the source's tables, except those with timestamps beyond the nanosecond range.
+
+        For those, a rerun of the stage is requested.
+        """
         for table in decoding.tables(entries):
             is_first_round = findings(this_input_name()) is None
             far = [name for name in self.columns if is_first_round and self._is_far(table, name)]

@@ -106,7 +106,10 @@ def pin_files(cluster: Cluster, inputs: Sequence[Input]) -> Sequence[Input]:
 def _find(
     cluster: Cluster, inputs: Sequence[Input], **callbacks: Any
 ) -> tuple[Sequence[Input], list[Location]]:
-    """Locate the inputs, and return them with any plain folders expanded, and their places."""
+    """Locate the files of the inputs.
+
+    Returns the inputs, with any plain folder replaced by its files, and the locations of the files.
+    """
     try:
         return inputs, find_inputs(cluster, inputs, **callbacks)
     except BadInput:  # Trying this first saves a second listing of each table.

@@ -44,14 +44,17 @@ FEATHER_1 = b"FEA1"
 
 
 class Content(NamedTuple):
-    """What a file contains, and the format of `read` for it, which is "" if there is none."""
+    """The detected content of a file, and the `format` option with which `read` can read it.
+
+    `format` is empty if `read` does not support the content.
+    """
 
     description: str
     format: str = ""
     remedy: str = ""
 
     def explain(self, name: str) -> str:
-        """Return an error message with the way to read the file `name`."""
+        """Return an error message that explains how to read the file `name`."""
         remedy = self.remedy or f"pass the format {self.format!r}"
         return f"{name} is {self.description}: {remedy}"
 
@@ -95,7 +98,7 @@ def format_from_name(name: str) -> str:
 
 
 def formats_from_names(files: Sequence[File]) -> dict[str, str]:
-    """Map each format among some files to the name of its first file."""
+    """Map each format that the file names indicate to the first file with that format."""
     formats: dict[str, str] = {}
     for file in files:
         formats.setdefault(format_from_name(file.name), file.name)
@@ -105,7 +108,10 @@ def formats_from_names(files: Sequence[File]) -> dict[str, str]:
 
 
 def detect_format(cluster: Cluster, name: str, files: Sequence[File]) -> str:
-    """Return the one format of a source's files, or raise BadInput with advice that fits them."""
+    """Return the format that all files of a source share.
+
+    If there is none, raise BadInput with advice for these files.
+    """
     formats = formats_from_names(files)
     if len(formats) == 1 and "" not in formats:
         return next(iter(formats))
@@ -137,7 +143,7 @@ def detect_format(cluster: Cluster, name: str, files: Sequence[File]) -> str:
 
 
 def describe_content(file: BinaryIO, name: str) -> Content:
-    """Tell from its first bytes what a file contains. This moves the file's position."""
+    """Identify a file's content from its first bytes. This moves the file's position."""
     known, file = identify_binary(file)
     if known:
         return known
@@ -151,7 +157,10 @@ def describe_content(file: BinaryIO, name: str) -> Content:
 
 
 def identify_binary(file: BinaryIO) -> tuple[Content | None, BinaryIO]:
-    """Return what a well-known binary file contains, and a file to read in place of `file`."""
+    """Check whether a file has a well-known binary format.
+
+    Returns the content or None, and a file object from which to continue reading instead of `file`.
+    """
     head, file = peek(file)
     if head.startswith(ZIP) and file.seekable():
         members: list[str] = []
@@ -164,7 +173,10 @@ def identify_binary(file: BinaryIO) -> tuple[Content | None, BinaryIO]:
 
 
 def refuse_binary(file: Any, name: str) -> Any:
-    """Raise BadRow for a well-known binary file. Otherwise return a file to read in its place."""
+    """Raise BadRow if a file has a well-known binary format.
+
+    Otherwise, return a file object from which to continue reading.
+    """
     known, file = identify_binary(file)
     if known:
         raise BadRow(known.explain(name))

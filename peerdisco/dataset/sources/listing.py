@@ -31,7 +31,10 @@ _TAG_NAME = re.compile(r"[\w@:-]+")
 
 @dataclass(eq=False)
 class KnownParts:
-    """The part files that a persisted dataset may replace. Its own writes update them."""
+    """The files of a table that a persisted dataset may replace when it is written back.
+
+    Each write by that dataset updates this set.
+    """
 
     paths: frozenset[str]
 
@@ -62,7 +65,7 @@ class Listing:
         return replace(self, known=self.known or KnownParts(self.paths))
 
     def after_own_writes(self) -> Listing:
-        """Return the listing with the files of the dataset's earlier writes."""
+        """Return the listing, updated with the files that the dataset itself has written since."""
         return replace(self, paths=self.known.paths) if self.known else self
 
 

@@ -1,4 +1,4 @@
-"""Watches JSON lines for numbers that a float cannot hold, on their way to a database.
+"""Detects JSON numbers with too many digits for a float, when writing to a database.
 
 A column that the query only passes on keeps such a number as JSON text. In any other column, the
 number is rounded as usual, and causes a warning.
@@ -25,7 +25,9 @@ from peerdisco.functions.readers import json_lines
 
 @dataclass(frozen=True)
 class LongDecimals:
-    """What to do with the long decimals in each column. The names are lowercase.
+    """Describes how each column treats numbers that have too many digits for a float.
+
+    The column names are lowercase.
 
     Attributes:
         ignored: The columns that are written as floats anyway.
@@ -38,7 +40,7 @@ class LongDecimals:
     def read(
         self, line_reader: Callable[..., Iterator[Any]], fd: BinaryIO, url: str, params: object
     ) -> Iterator[Any]:
-        """Yield what `line_reader` yields, with the digits of the kept columns restored."""
+        """Read with `line_reader`, restoring the exact digits of numbers in the `kept` columns."""
         wanted = getattr(line_reader, "keywords", {}).get("wanted")
         settled = set(self.ignored)
         exact: dict[str, JsonText] = {}
@@ -66,7 +68,7 @@ class LongDecimals:
 
 
 def _find_long_decimals(line: bytes) -> dict[str, JsonText]:
-    """Return the exact JSON of those columns of a line that contain a long decimal."""
+    """Return the exact JSON of each column in a line that has a number too long for a float."""
     with suppress(ValueError, RecursionError):  # The line's reader reports invalid JSON.
         if has_long_decimal(line.decode()):
             row = json.loads(line, parse_float=exact_number)
@@ -90,12 +92,15 @@ def watched_lines(
     line_reader: Callable[..., Iterator[Any]],
     long_decimals: LongDecimals,
 ) -> Iterator[Any]:
-    """Read JSON lines with `line_reader`, and watch their long decimals."""
+    """Read JSON lines with `line_reader`, checking for numbers too long for a float."""
     return long_decimals.read(line_reader, fd, url, params)
 
 
 def with_long_decimals(source: Source, long_decimals: LongDecimals) -> Source:
-    """Return a copy of a JSON source without a declared schema that watches its long decimals."""
+    """Return a copy of a JSON source that checks for numbers too long for a float.
+
+    The source must not have a declared schema.
+    """
     assert source.reader is not None
     is_wrapped = "line_reader" in getattr(source.reader, "keywords", {})
     reader = source.reader if is_wrapped else partial(watched_lines, line_reader=source.reader)

@@ -1,4 +1,4 @@
-"""Validation of the options of `read`, with hints for the spellings of other libraries."""
+"""Validates the options of `read`, with hints for the option names of other libraries."""
 
 from __future__ import annotations
 

@@ -186,7 +186,10 @@ def _expand_home(entry: Input) -> Input:
 
 
 def _is_delta(location: str) -> bool:
-    """Look for a Delta log, except below a remote file, where that would only cost a request."""
+    """Return True if a location is a Delta table.
+
+    A remote location with a known file extension is assumed not to be one, which saves a request.
+    """
     extension = location.rpartition(".")[2].lower()
     is_file = is_foreign(location) and any(extension in known for known in FORMATS.values())
     return not is_file and is_delta_table(location)

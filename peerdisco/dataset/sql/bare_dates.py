@@ -1,4 +1,4 @@
-"""Detection of unquoted dates in SQL, which would evaluate `2026-03-05` to 2018."""
+"""Detects unquoted dates in SQL. DuckDB would evaluate `2026-03-05` as a subtraction."""
 
 from __future__ import annotations
 

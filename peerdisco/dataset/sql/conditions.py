@@ -93,7 +93,7 @@ def disjunction(conditions: Sequence[Expression]) -> Expression:
 
 
 def rename_column(condition: Expression, name: str) -> Expression:
-    """Return a condition on a single column as a condition on the column `name`."""
+    """Rewrite a condition on a single column so that it refers to the column `name` instead."""
     if lowercase_names(condition.columns) == {name.lower()}:
         return condition
     column = parse_tree(quoted(name))
@@ -144,7 +144,9 @@ def _flatten(node: Tree, *operators: str) -> Iterator[Tree]:
 
 
 def may_raise(condition: Expression, schema: pa.Schema) -> bool:
-    """Return True unless the condition is known to raise no error for any row of the schema.
+    """Return True if a condition could raise an error for some row with this schema.
+
+    The result is also True if that is unknown.
 
     A comparison can fail only when SQL casts an operand, and a cast that can fail at all fails for
     the extreme values of its type. Each comparison is therefore tested on those values.

@@ -281,7 +281,10 @@ class Engine:
 
     @contextmanager
     def _planning_cursor(self) -> Iterator[duckdb.DuckDBPyConnection]:
-        """Yield this thread's cursor for short statements, which take less than opening one."""
+        """Yield this thread's reusable cursor for short statements.
+
+        Opening a new cursor would take longer than running such a statement.
+        """
         with self._translating_errors():
             if not hasattr(self._of_thread, "cursor"):
                 self._of_thread.cursor = self._open_cursor()
@@ -314,7 +317,10 @@ class Engine:
 
 
 class _OpaqueStream:
-    """Hides the class of an Arrow reader, so that DuckDB never lets pyarrow evaluate a filter."""
+    """A wrapper that hides the class of an Arrow reader from DuckDB.
+
+    This stops DuckDB from delegating filters to pyarrow.
+    """
 
     def __init__(self, reader: pa.RecordBatchReader) -> None:
         self._reader = reader
@@ -348,7 +354,10 @@ def _reader(
 
 
 def _list_new_nanoseconds(query: Query, sql_types: Iterable[DuckDBPyType]) -> list[int]:
-    """Return the positions of the results with nanosecond timestamps that are not also inputs."""
+    """Return the indexes of the result columns with newly computed nanosecond timestamps.
+
+    Columns that are passed through from an input are not included.
+    """
     inputs = [field for stream in query.streams.values() for field in stream.schema]
     return [
         index
@@ -358,7 +367,9 @@ def _list_new_nanoseconds(query: Query, sql_types: Iterable[DuckDBPyType]) -> li
 
 
 def _warn_of_infinity(batch: pa.RecordBatch, schema: pa.Schema, suspects: list[int]) -> None:
-    """Warn of the suspects that contain infinity, and remove them from the list.
+    """Warn about each column in `suspects` that contains an infinite timestamp.
+
+    Such a column is then removed from the list.
 
     This is no error, because the same value can also be the largest timestamp of pandas.
     """

@@ -146,7 +146,11 @@ class Division:
 
 @dataclass(frozen=True)
 class VarianceDivision(Division):
-    """A division with variances. Its name keeps the job off nodes that cannot merge them."""
+    """A `Division` whose aggregates include variances.
+
+    It is a separate class so that its name in the job pack keeps the job off nodes that cannot
+    merge variances.
+    """
 
 
 def column(name: str) -> Expression:
@@ -495,7 +499,7 @@ def function_names(kind: str) -> frozenset[str]:
 
 @cache
 def _list_special_functions() -> list[tuple[Any, ...]]:
-    """List DuckDB's macros, aggregates and volatile functions. The query takes 50 ms."""
+    """List DuckDB's macros, aggregates and volatile functions. This takes about 50 ms."""
     return planning_engine().rows(
         "SELECT DISTINCT function_name, if(function_type = 'macro', macro_definition, NULL), "
         "function_type = 'aggregate' AS is_aggregate, stability = 'VOLATILE' AS is_volatile "

@@ -1,4 +1,4 @@
-"""Rejection of comparisons with times that would silently select the wrong rows.
+"""Rejects time comparisons that would silently select the wrong rows.
 
 SQL drops the offset of `'2026-03-05 02:30+01:00'` if it converts the string to a type without a
 zone. And the condition of a run's interval is exact only for timestamps.
@@ -46,7 +46,7 @@ def check_offsets(
     fields: Sequence[pa.Field],
     explain: Callable[[Callable[[str], str]], str],
 ) -> None:
-    """Raise BadQuery if the expressions would ignore the offset of a time in a string.
+    """Raise BadQuery if an expression would ignore the UTC offset in a timestamp string.
 
     `explain` returns DuckDB's plan for the step's statement, as changed by the given function.
     """
@@ -81,7 +81,7 @@ def _has_offset(node: Tree) -> bool:
 
 
 def _insert_probes(untyped: Collection[str], is_compared: bool, node: Tree) -> Tree | None:
-    """Replace the strings whose offsets must not be lost."""
+    """Replace each timestamp string whose UTC offset matters with a marker string."""
     if _has_offset(node):
         return parse_tree(literal(_OTHER))
     if node["class"] == "CAST" and _has_offset(node["child"]):
@@ -114,7 +114,7 @@ def check_interval_columns(expressions: Iterable[Expression], fields: Sequence[p
 
 
 def is_unbounded_interval(condition: Expression) -> bool:
-    """Return True if a condition contains that of a run's interval which has no start."""
+    """Return True if a condition filters by a run's interval, and that interval has no start."""
     return any(marker == UNBOUNDED for _, marker in _interval_markers(condition))
 
 

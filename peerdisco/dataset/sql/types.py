@@ -157,7 +157,10 @@ def check_range(name: str, array: Any, sql_type: DuckDBPyType) -> None:
 
 
 def has_infinite_nanoseconds(array: Any) -> bool:
-    """Return True for the nanosecond timestamps that mean infinity to DuckDB, at any depth."""
+    """Return True if an array contains a nanosecond timestamp that DuckDB treats as infinity.
+
+    Nested values are checked too.
+    """
     if inner_types(array.type):
         return any(map(has_infinite_nanoseconds, inner_arrays(array)))
     if not (types.is_timestamp(array.type) and array.type.unit == "ns"):
@@ -175,7 +178,10 @@ def _is_valid(array: Any) -> bool:
 
 
 def _has_wrapped(array: Any, sql_type: DuckDBPyType) -> bool:
-    """Return True if a UHUGEINT of 2^127 or more has arrived as a negative decimal."""
+    """Return True if a UHUGEINT value from DuckDB has overflowed into a negative decimal.
+
+    This happens for values of 2^127 or more.
+    """
     if str(sql_type) == "UHUGEINT":
         return bool(compute.any(compute.less(array, pa.scalar(0, array.type))).as_py())
     if "UHUGEINT" not in str(sql_type) or not inner_types(array.type):
@@ -189,7 +195,11 @@ def _inner_sql_types(sql_type: DuckDBPyType) -> list[DuckDBPyType]:
 
 @lru_cache(TYPES_MAX)
 def _has_narrower_range(data_type: pa.DataType) -> bool:
-    """Return True if a type contains a time, or a nested HUGEINT, which arrives as a decimal."""
+    """Return True if DuckDB can produce values that are out of range for this Arrow type.
+
+    That applies to a type that contains a time, or a nested HUGEINT, which DuckDB returns as a
+    decimal.
+    """
     return types.is_time(data_type) or any(
         inner == pa.decimal128(SQL_DIGITS_MAX) or _has_narrower_range(inner)
         for inner in inner_types(data_type)

@@ -1,4 +1,4 @@
-"""Rejection of SQL that would give wrong results because DuckDB sees a substitute type."""
+"""Rejects SQL that would give wrong results on a column that DuckDB sees as another type."""
 
 from __future__ import annotations
 

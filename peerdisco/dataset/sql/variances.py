@@ -27,7 +27,10 @@ def list_parts(number: int, arguments: str) -> dict[str, str]:
 
 
 def add_overall_means(table: str, keys: Sequence[str], numbers: Sequence[int]) -> str:
-    """Return a subquery that adds its group's overall means to each row of partial results."""
+    """Return a subquery that adds the mean of the whole group to each row of partial results.
+
+    There is one such column for each aggregate call in `numbers`.
+    """
     window = f"OVER (PARTITION BY {', '.join(map(quoted, keys))})" if keys else "OVER ()"
     columns = []
     for number in numbers:
@@ -37,7 +40,10 @@ def add_overall_means(table: str, keys: Sequence[str], numbers: Sequence[int]) -
 
 
 def merge_parts(number: int, function: str) -> str:
-    """Return the aggregate expression that computes `function` from `add_overall_means`."""
+    """Return the SQL that merges partial results into a variance or a standard deviation.
+
+    It reads the columns of the subquery from `add_overall_means`.
+    """
     count, mean, squares, overall = map(quoted, _names(number))
     deviations = f"sum({count} * ({mean} - {overall}) * ({mean} - {overall}))"
     is_level = f"sum({count}) = 1 OR max({mean}) - min({mean}) = 0"

@@ -45,7 +45,7 @@ _NULL, _NAN = np.array([0x7FFD_1500_0000_0000, 0x7FFD_2A00_0000_0000], "u8").vie
 
 
 def mark_nulls(table: pa.Table) -> pa.Table:
-    """Replace the nulls and NaNs in float columns with NaNs that can be told apart."""
+    """Replace the nulls and NaNs in float columns with two distinguishable kinds of NaN."""
     for index, (field, column) in enumerate(zip(table.schema, table.columns, strict=True)):
         if types.is_floating(field.type) and (column.null_count or _has_nan(column)):
             null, nan = (pa.scalar(mark).cast(field.type) for mark in (_NULL, _NAN))
@@ -59,7 +59,11 @@ def _has_mark(values: Any, mark: float) -> Any:
 
 
 def recover_marked_nans(frame: Any, names: Iterable[str]) -> dict[str, pa.Array]:
-    """Convert the named columns that contain real NaNs, of which pandas would make nulls."""
+    """Convert the named float columns to Arrow, keeping real NaNs distinct from nulls.
+
+    Only columns that contain a real NaN are returned. The usual conversion from pandas would turn
+    those into nulls.
+    """
     arrays = {}
     for name in names:
         if str(frame[name].dtype) in ("float32", "float64"):
@@ -106,7 +110,9 @@ FORMATS: dict[str, Callable[[pa.Table], Any]] = {
 
 
 class BatchOriginals:
-    """Converts the results that were computed from a batch, and restores its fragile values.
+    """Converts a batch function's results to Arrow, using the original batch as a reference.
+
+    It restores the values that a round trip through the batch format would change.
 
     Args:
         received: The table in the given format, before any function has changed it.
@@ -172,7 +178,7 @@ class BatchOriginals:
             yield copy_table(self._restore_nulls_and_zones(table))
 
     def recover_frame(self, frame: Any) -> dict[str, Any]:
-        """Return exact Arrow arrays for the columns that converting a data frame would change."""
+        """Return exact Arrow arrays for the columns that the usual conversion would change."""
         if not (self._fragile or self._with_nan) or len(set(frame.columns)) < len(frame.columns):
             return {}
         columns = {name: frame[name] for name in frame.columns if isinstance(name, str)}
@@ -261,7 +267,10 @@ def convert_frame(frame: Any, arrays: Mapping[str, Any]) -> pa.Table:
 
 
 def _with_canonical_json(table: pa.Table) -> pa.Table:
-    """Undo the conversion of JSON to large strings by Polars, which a later function would miss."""
+    """Restore the usual JSON type of columns that Polars has converted to large strings.
+
+    Otherwise a later function would not recognize them as JSON.
+    """
     for index, field in enumerate(table.schema):
         if has_json(field.type):
             canonical = common_column_type(field.name, [field.type])

@@ -1,4 +1,4 @@
-"""Keeps values intact on a detour from `to_pandas` through a data frame to `from_items`.
+"""Preserves exact values when a data frame from `to_pandas` is passed to `from_items`.
 
 pandas has no JSON type, and does not tell NaN from null. A frame with such columns therefore
 carries their originals in its `attrs`, which pandas copies to the frames that are derived from it.
@@ -36,7 +36,10 @@ _frame_numbers = count(1)
 
 
 class _Originals(str):
-    """The value of `ATTRIBUTE`. It is a string, because `attrs` are saved as JSON with a frame."""
+    """Carries a table's original values in a data frame's `attrs`, under `ATTRIBUTE`.
+
+    It is a subclass of `str`, because `attrs` are serialized as JSON when a frame is saved.
+    """
 
     __slots__ = ("batch",)
     batch: BatchOriginals
@@ -49,7 +52,10 @@ class _Originals(str):
 
 
 def to_traced_frame(table: pa.Table) -> Any:
-    """Convert a table to a pandas data frame that remembers the originals of fragile columns."""
+    """Convert a table to a pandas data frame that remembers the table's original values.
+
+    Only the columns that a round trip through pandas could change are remembered.
+    """
     fragile = list_fragile_columns(table)
     frame = to_frame(mark_nulls(table) if fragile else table)
     if not fragile:
@@ -91,7 +97,7 @@ def from_traced_frame(frame: Any, json_columns: Collection[str]) -> pa.Table:
 
 
 def copy_document_columns(frame: Any, table: pa.Table) -> dict[str, list[Any]]:
-    """Copy the Python objects of the frame's columns that have become structs."""
+    """Copy the Python objects from each frame column that contains structs in `table`."""
     return {
         name: deep_copy(frame[name].tolist())
         for name in _list_object_columns(frame)

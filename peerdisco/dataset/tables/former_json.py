@@ -1,4 +1,4 @@
-"""Merges the types of batches in which a function has changed the documents of a JSON column.
+"""Chooses a common type for a JSON column whose values a batch function has changed.
 
 If the documents of one batch are all alike, they become structs. If those of another batch differ,
 a common struct would add null keys to both. The column then stays JSON, as it would in one batch.
@@ -22,7 +22,10 @@ WAS_JSON = b"peerdisco.was_json"
 
 
 def mark_former_json(table: pa.Table, names: Collection[str]) -> pa.Table:
-    """Mark those of the named columns that have become structs or lists, or have no values."""
+    """Mark the columns that were JSON before a function turned them into structs or lists.
+
+    Only the columns in `names` are considered. A column without values is marked too.
+    """
     if not names:
         return table
     for index, name in enumerate(table.column_names):
@@ -33,7 +36,10 @@ def mark_former_json(table: pa.Table, names: Collection[str]) -> pa.Table:
 
 
 def settle_results(schemas: Sequence[pa.Schema]) -> pa.Schema:
-    """Merge the schemas of all tasks, and remove the marks. A column without values stays JSON."""
+    """Merge the schemas of all tasks into the final schema.
+
+    The marks from `mark_former_json` are removed. A marked column without values stays JSON.
+    """
     fields = [
         field.with_type(JSON) if _is_marked(field) and types.is_null(field.type) else field
         for field in unify_results(schemas)
@@ -42,7 +48,10 @@ def settle_results(schemas: Sequence[pa.Schema]) -> pa.Schema:
 
 
 def unify_results(schemas: Sequence[pa.Schema]) -> pa.Schema:
-    """Like `unify_schemas`, but return marked columns to JSON if their types differ."""
+    """Merge schemas like `unify_schemas`, with a fallback for columns that used to be JSON.
+
+    Such a column becomes JSON again if its types differ.
+    """
     fields = [field for schema in schemas for field in schema]
     marked = {field.name for field in fields if _is_marked(field)}
     if not marked:

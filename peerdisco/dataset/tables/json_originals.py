@@ -1,4 +1,4 @@
-"""Keeps JSON values intact on their way through Python functions.
+"""Preserves the exact text of JSON values that pass through Python functions.
 
 A function receives parsed values, in which long decimals are rounded and JSON's null looks like a
 missing value. So the original text travels beside each row, out of the function's sight. A returned
@@ -79,12 +79,18 @@ def list_json_columns(schema: pa.Schema) -> list[str]:
 
 
 def iter_originals(column: pa.ChunkedArray, values: Sequence[Any]) -> Iterator[Original]:
-    """Describe the values of a column, which are also given as Python objects."""
+    """Yield an `Original` for each value of a column.
+
+    `values` contains the same values as Python objects.
+    """
     return map(Original, repeat(column.type), verbatim_values(column), map(repr, values))
 
 
 def is_document(value: object) -> bool:
-    """Return True for an object or array with enough content to be recognized in any column."""
+    """Return True if a value is a non-empty dictionary or list.
+
+    Such a value is distinctive enough to be recognized even if it moves to another column.
+    """
     return type(value) in (dict, list) and bool(value)
 
 
@@ -105,7 +111,10 @@ def compare_with_original(value: Any, original: Original) -> ReturnedJson:
 
 
 def _restore_digits(value: Any, original: str) -> JsonText | None:
-    """Encode a value with the long decimals that it has kept, or return None if it has none."""
+    """Encode a value as JSON, restoring the digits of numbers that were rounded to floats.
+
+    The digits come from `original`. Returns None if there is nothing to restore.
+    """
     if has_long_decimal(original):
         with suppress(TypeError, ValueError):  # The value is no longer JSON.
             restored = encode_json(value, json.loads(original, parse_float=exact_number))
@@ -185,7 +194,7 @@ def _encode_scalar(value: Any) -> str:
 
 
 def encode_document(value: Any) -> Any:
-    """Return a dictionary or list as `JsonText`, so that inference cannot make a struct of it.
+    """Encode a dictionary or list as `JsonText`, so that it is not inferred to be a struct.
 
     Any other value is returned unchanged. So is a value that JSON cannot represent, which is
     reported when it is converted.

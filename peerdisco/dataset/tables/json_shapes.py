@@ -97,7 +97,11 @@ class Shape(msgspec.Struct, omit_defaults=True):
         return common_column_type(name, [self._own_type(name), *_decode_types(self.others)])
 
     def _type_after_function(self, name: str, returned: Returned) -> pa.DataType:
-        """Keep the input's type if no value has changed, or if inference would alter documents."""
+        """Return the type of a column whose JSON values have passed through a function.
+
+        The input's type is kept if no value has changed, or if an inferred type would alter the
+        documents.
+        """
         source_type, *other_types = _decode_types(returned.types)
         if not (returned.is_changed or self.kinds or self.others or other_types):
             return source_type
@@ -165,7 +169,10 @@ class Returned(msgspec.Struct, omit_defaults=True):
 
 
 def _is_uneven(shape: Shape) -> bool:
-    """Return True if one Arrow type would add keys to objects, or make floats of integers."""
+    """Return True if storing the values in one Arrow type would change them.
+
+    That happens if objects would gain keys, or integers would become floats.
+    """
     match sorted(shape.kinds):
         case ["float", "integer"]:
             return True

@@ -1,4 +1,6 @@
-"""Warns if JSON returns from pandas without the originals that it needs. See `data_frames.py`.
+"""Warns if JSON values come back from pandas without their original text.
+
+See `data_frames.py`.
 
 `merge` and `concat` drop a frame's `attrs`, but keep its Python objects. So this process remembers
 the columns that it has handed out with values that only their JSON text can restore.
@@ -26,7 +28,7 @@ _handed_out: BoundedDict[str, set[int]] = BoundedDict(COLUMNS_MAX)
 
 
 def remember_lossy_columns(table: pa.Table, frame: Any) -> None:
-    """Remember the JSON columns of a new frame whose Python values are not enough."""
+    """Record the JSON columns of a new frame that cannot be restored from Python values."""
     for name, column in zip(table.column_names, table.columns, strict=True):
         if column.type == JSON and any(map(_is_lossy, column.cast(pa.string()).to_pylist())):
             known = _handed_out.use(name) or set()
@@ -35,7 +37,10 @@ def remember_lossy_columns(table: pa.Table, frame: Any) -> None:
 
 
 def warn_of_lost_originals(frame: Any, names: Iterable[str]) -> None:
-    """Warn of those of the named columns, which have no originals, that were handed out as JSON."""
+    """Warn about columns that seem to come from JSON, but have lost their original text.
+
+    `names` lists the frame's columns for which no original values are known.
+    """
     for name in names if _handed_out else ():
         # `merge` adds these suffixes to the names that both frames have.
         namesake = _handed_out.get(
@@ -59,5 +64,8 @@ def _is_lossy(text: str | None) -> bool:
 
 
 def _fingerprint(values: Iterable[Any]) -> Iterable[int]:
-    """Identify documents without keeping them alive. Their content guards against a reused ID."""
+    """Return a hash that identifies each JSON document, without keeping a reference to it.
+
+    The hash covers the content as well as the object's ID, because Python reuses IDs.
+    """
     return (hash((id(value), repr(value))) for value in values if is_document(value))

@@ -100,7 +100,10 @@ def column_values(table: pa.Table, name: str) -> list[Any]:
 def convert_in_chunks(
     rows: Iterable[Any], convert: Callable[[list[Any]], pa.Table]
 ) -> Iterator[pa.Table]:
-    """Convert rows to tables in growing chunks, copying rows so that later mutation is harmless."""
+    """Convert rows to tables, in chunks of increasing size.
+
+    The rows are copied, so that later changes to them have no effect.
+    """
     pairs = zip(rows, repeat(None))
     count = 1
     while chunk := take_chunk(pairs, count):

@@ -24,7 +24,11 @@ def has_tensors(values: Sequence[Any]) -> bool:
 
 
 def convert_tensors(name: str, values: Sequence[Any], convert: Callable[[Any], Any]) -> pa.Array:
-    """Convert a column with arrays. `convert` converts a stack of arrays, or a list of values."""
+    """Convert a column that contains NumPy arrays to an Arrow array.
+
+    `convert` is called with each stack of arrays that have the same shape and dtype, and with a
+    list of any other values.
+    """
     positions: dict[object, list[int]] = defaultdict(list)
     for position, value in enumerate(values):
         is_array = type(value) is np.ndarray

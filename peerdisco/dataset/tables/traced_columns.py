@@ -71,7 +71,10 @@ class TracedColumns:
     def _compare_in_place(
         self, name: str, values: list[Any], returned: Mapping[str, Any]
     ) -> tuple[list[Any], bool]:
-        """Compare each value with its original, and tell whether any is certainly unchanged."""
+        """Compare each returned value with the original JSON value that it came from.
+
+        Returns the compared values, and whether at least one is certainly unchanged.
+        """
         originals = self._originals[name]
         by_object = self._index_by_object([name])
         # Of a missing value and JSON's null, the missing value comes last and wins.
@@ -97,7 +100,10 @@ class TracedColumns:
     def _warn_of_untraced_nulls(
         self, name: str, values: list[Any], returned: Mapping[str, Any]
     ) -> None:
-        """Warn if a None may be either JSON's null or a missing value, and its row has moved."""
+        """Warn if a returned None could be either JSON's null or a missing value.
+
+        This is ambiguous if the function has changed rows that cannot be matched to its input.
+        """
         originals = self._originals[name]
         has_null = any(item.printed == "None" and item.verbatim is not None for item in originals)
         if not (has_null and any(value is None for value in values)):
@@ -127,7 +133,11 @@ class TracedColumns:
         return compared
 
     def _index_by_object(self, names: Sequence[str]) -> dict[int, Original]:
-        """Map the IDs of received objects to their originals. Python shares other objects."""
+        """Map the `id` of each object that the function received to its original JSON value.
+
+        Only dictionaries, lists and floats are included, because Python may share other objects
+        between values.
+        """
         return {
             id(value): original
             for name in names
@@ -138,7 +148,11 @@ class TracedColumns:
     def _find_rows_by_key(
         self, returned: Mapping[str, Any], count: int
     ) -> Sequence[int | None] | None:
-        """Return the input row of each returned row that has one, or None without a key."""
+        """Match each returned row to an input row, using a key column.
+
+        Returns an input row index or None for each returned row. Returns None if there is no usable
+        key column.
+        """
         key = find_key_column(self._table)
         if key in returned:
             with suppress(TypeError, ValueError):  # The function has put other things there.
@@ -150,7 +164,7 @@ class TracedColumns:
 
 
 def _is_same(column: pa.ChunkedArray, values: Sequence[Any]) -> bool:
-    """Return True if returned values evidently equal a column's, in the same order."""
+    """Return True if the returned values clearly equal a column's values, in the same order."""
     with suppress(TypeError, ValueError):  # NumPy arrays and pandas.NA have no truth value.
         return len(values) == len(column) and all(
             is_missing(new) if is_missing(old) else old == new

@@ -1,4 +1,7 @@
-"""Carries the original JSON of each row past row functions. See `json_originals.py`."""
+"""Keeps each row's original JSON while row functions process the row.
+
+See `json_originals.py`.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ def trace_rows(table: pa.Table, rows: Iterator[Any]) -> Iterator[TracedRow]:
 def apply_to_traced(
     apply_each: Callable[[Iterable[Any]], Iterable[Iterable[Any]]], traced: Iterable[TracedRow]
 ) -> Iterator[TracedRow]:
-    """Apply a function to plain rows, and pass each row's originals on to its results.
+    """Apply a row function, and attach each input row's original JSON to its results.
 
     `apply_each` yields the results of each row in turn, and may read ahead.
     """
@@ -82,7 +85,9 @@ def compare_row(traced: TracedRow) -> Any:
 
 
 def encode_row(row: Any, documents: Collection[str], input_fields: Iterable[pa.Field]) -> Any:
-    """Encode the dictionaries and lists in the columns `documents`, whose names are lowercase.
+    """Encode the dictionaries and lists in some of a row's columns as JSON.
+
+    `documents` contains the lowercase names of these columns.
 
     A column of `input_fields` that contains maps is left to type inference. A function receives a
     map as a list of pairs, which would be encoded as an array instead of an object.

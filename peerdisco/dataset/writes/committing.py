@@ -97,7 +97,9 @@ def build_snapshot(target: WriteTarget, listings: Sequence[Listing]) -> TableSna
 
 
 def note_own_write(job: Job, request: Request, listings: Sequence[Listing]) -> None:
-    """Let the persisted datasets that a rewrite has read replace the rewrite's files later.
+    """Record a write's new files in the persisted datasets from which it was computed.
+
+    These datasets may then replace those files in a later write.
 
     Otherwise, their next write would conflict with this one. The files of other writes stay
     unknown to those datasets, and are still kept or cause a conflict.

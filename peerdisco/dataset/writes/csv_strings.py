@@ -23,7 +23,7 @@ from peerdisco.dataset.writes.table import Table
 
 
 def keep_csv_strings(rows: Node, table: Table) -> Node:
-    """Disable type inference for CSV columns that are written unchanged to a table's strings."""
+    """Disable type inference for CSV columns that are copied to a table's string columns."""
 
     def select_strings(inferred: Collection[str]) -> list[str]:
         strings = (field.name for field in table.schema if field.type == pa.string())
@@ -63,7 +63,7 @@ def read_as_strings(rows: Node, select: Callable[[Collection[str]], Sequence[str
 
 
 def select_inferred_columns(rows: Node, names: Iterable[str]) -> tuple[str, ...]:
-    """Return those of a query's columns that may contain values which were inferred from CSV."""
+    """Return the columns of a query that may contain values whose type was inferred from CSV."""
     if not is_from_csv(rows):
         return ()
     independent: dict[Node, frozenset[str]] = {}
@@ -73,7 +73,7 @@ def select_inferred_columns(rows: Node, names: Iterable[str]) -> tuple[str, ...]
 
 
 def _find_independent_columns(node: Node, known: Mapping[Node, frozenset[str]]) -> frozenset[str]:
-    """Return the lowercase names of a node's columns that owe nothing to CSV type inference.
+    """Return the lowercase names of a node's columns that do not depend on CSV type inference.
 
     `known` has this result for the node's inputs.
     """

@@ -1,4 +1,4 @@
-"""Protects a table's history from a `replace_where` whose interval has no start.
+"""Keeps a `replace_where` from deleting a table's history if its interval has no start.
 
 Such a condition matches all of the past, although the source may have only recent rows. The write
 may therefore remove only what an earlier try of the same first load has written. Those jobs are
@@ -20,7 +20,10 @@ from peerdisco.spec.written_output import mark_of
 
 
 def first_load_suffix() -> str:
-    """Return the suffix for the job of a first load, which is empty outside a schedule."""
+    """Return the job name suffix that marks a write as part of a schedule's first load.
+
+    The suffix is empty outside a schedule.
+    """
     attempt = current_attempt()
     return f"-first-{mark_of(attempt.schedule)}" if attempt and attempt.schedule else ""
 
@@ -28,7 +31,10 @@ def first_load_suffix() -> str:
 def check_history_is_kept(
     cluster: Cluster, target: WriteTarget, matching: Iterable[PartName]
 ) -> None:
-    """Raise BadQuery unless this schedule's first load has written all parts with matching rows."""
+    """Raise BadQuery if a write would replace rows that the schedule's first load did not write.
+
+    `matching` contains the files that have rows to be replaced.
+    """
     marks = {part.mark for part in matching}
     suffix = first_load_suffix()
     if marks and suffix:

@@ -76,7 +76,10 @@ class WriteJobs:
                 self.cluster.purge(job)
 
     def discard_staged(self, staged: Result) -> None:
-        """Purge the job that computed the rows, unless it has something to report."""
+        """Purge the job that computed the new rows, unless the user may want to inspect it.
+
+        The job is kept if it has bad records or counters, or if `max_failed_inputs` is set.
+        """
         status = staged.job.status()
         if not (status.bad_records or status.counters or self._options.get("max_failed_inputs")):
             self.discard(staged.job.name)

@@ -1,4 +1,4 @@
-"""Keeps the dictionaries that are written to a database's JSON columns as they are.
+"""Writes dictionaries to a database's JSON columns unchanged, instead of as structs.
 
 Type inference would merge them into one struct type, which adds the keys of other rows as nulls,
 and turns integers into floats. So they are encoded as JSON before their type is inferred.
@@ -43,7 +43,7 @@ from peerdisco.dataset.writes.csv_strings import list_computed_columns
 
 
 def keep_documents(rows: Node, json_columns: Collection[str]) -> Node:
-    """Give the JSON type to those of the named columns that a query only passes on."""
+    """Give the JSON type to each of the named columns that the query passes through unchanged."""
 
     def rewrite(node: Node, names: frozenset[str]) -> Node:
         if isinstance(node.step, Read):
@@ -57,7 +57,10 @@ def keep_documents(rows: Node, json_columns: Collection[str]) -> Node:
 def keep_long_decimals(
     rows: Node, exact_columns: Collection[str], float_columns: Collection[str]
 ) -> Node:
-    """Make JSON files keep their digits in `exact_columns`, or warn where a query rounds them."""
+    """Preserve all digits of the JSON numbers that are written to `exact_columns`.
+
+    If the query has to round such numbers, it issues a warning instead.
+    """
     if not exact_columns:
         return rows
     ignored = lowercase_names(float_columns)
@@ -85,7 +88,11 @@ def keep_long_decimals(
 def _rewrite_origins(
     rows: Node, columns: Collection[str], rewrite_origin: Callable[[Node, frozenset[str]], Node]
 ) -> Node:
-    """Rewrite each source or inference from which a query only passes on some of the columns."""
+    """Apply `rewrite_origin` to the nodes in which some of a query's columns originate.
+
+    These are sources and type inference steps. Only columns that the query passes through unchanged
+    are traced.
+    """
     consumers = find_consumers(rows)
 
     def rewrite(node: Node, names: frozenset[str]) -> Node:
@@ -101,7 +108,7 @@ def _rewrite_origins(
 
 
 def list_inferred_structs(rows: Node, schema: pa.Schema, names: Collection[str]) -> tuple[str, ...]:
-    """Return those of the named columns in which inference may have merged dictionaries."""
+    """Return the named columns in which inference may have merged dictionaries into a struct."""
     nodes = walk(rows)
     has_inference = any(
         (isinstance(node.step, Tabulate) and not node.step.is_strict)
@@ -121,7 +128,11 @@ def list_inferred_structs(rows: Node, schema: pa.Schema, names: Collection[str])
 
 
 def _may_have_merged(source: Source) -> bool:
-    """Return False for items with their own types. Stored structs do not tell their origin."""
+    """Return True if a source's structs may be the result of merging different dictionaries.
+
+    This is ruled out only for `from_items` data that has its own types, because stored files do not
+    record where their structs came from.
+    """
     return source.name != "items" or source.with_documents is not None
 
 
@@ -135,7 +146,10 @@ def has_null_members(array: pa.Array) -> bool:
 
 
 def _find_passed_columns(step: Step, names: frozenset[str]) -> frozenset[str]:
-    """Return the input columns that become the columns `names`, and whose types do not matter."""
+    """Return the input columns that a step copies to the columns `names` without using them.
+
+    The types of these columns do not affect the step.
+    """
     match step:
         case Settle() | Limit() | Union() | Drop():
             return names

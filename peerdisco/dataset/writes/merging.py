@@ -197,7 +197,10 @@ class _Merge:
         return tuple(paths), add_partition_step(rows, self._layout.partition_by)
 
     def _count_rows(self, paths: Sequence[str]) -> int | None:
-        """Count the rows of a tag's parts. A folder has no history, so nothing is read there."""
+        """Count the rows in the given files of a tag, for the tag's history.
+
+        Returns None for a folder, which has no history, and if the files are already gone.
+        """
         if self._request.target.is_tag:
             with suppress(BadJob):  # A restarted run may have removed the parts already.
                 return sum(int(footer.num_rows) for footer in self._table.footers(paths))

@@ -1,4 +1,4 @@
-"""Finds out whether a later run of a schedule would double the rows of a write."""
+"""Detects whether a later run of a schedule would duplicate the rows of a write."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from peerdisco.spec.write_target import WriteTarget
 
 
 def is_repeatable(rows: Node, cluster: Cluster, target: WriteTarget) -> bool:
-    """Return True if a scheduled run's append can skip the rows that its target already has."""
+    """Return True if a scheduled append filters its rows by what the target already contains.
+
+    Such an append can be repeated without duplicating rows.
+    """
     if not _is_scheduled():  # Only a schedule needs the answer, which takes a listing.
         return False
     return is_filtered_by(
@@ -29,7 +32,7 @@ def is_repeatable(rows: Node, cluster: Cluster, target: WriteTarget) -> bool:
 
 
 def is_filtered_by(rows: Node, table: str) -> bool:
-    """Return True if the current rows of a table can exclude other rows from a query's result.
+    """Return True if a query uses a table's current rows to filter out rows of its result.
 
     A query that only looks up values in the table, such as its highest ID, excludes nothing.
     """
@@ -56,7 +59,7 @@ def note_filters(rows: Node, listings: Sequence[Listing]) -> Sequence[Listing]:
 
 
 def keeps_all_rows(rows: Node, target: WriteTarget) -> bool:
-    """Return True if a scheduled run replaces a table by `read(target).union(new_rows)`.
+    """Return True if a scheduled run replaces a table with `read(target).union(new_rows)`.
 
     The listings of `rows` must already be pinned.
     """

@@ -67,7 +67,10 @@ class Table:
         return [path for path, part in self.parts.items() if not part.keeps_columns]
 
     def footers(self, paths: Iterable[str]) -> Iterator[Any]:
-        """Yield the Parquet footers of files, in growing batches since callers often stop early."""
+        """Yield the Parquet footers of some files.
+
+        They are read in batches of increasing size, because callers often stop early.
+        """
         files = [self.files[path] for path in paths]
         start = 0
         while batch := files[start : start + min(start + 1, FOOTERS_AT_ONCE)]:

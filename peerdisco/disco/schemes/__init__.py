@@ -1,4 +1,7 @@
-"""Opens URLs of any scheme: `disco.schemes.scheme_http` and its siblings are this module, too."""
+"""Opens URLs of any scheme.
+
+Disco's submodules, such as `disco.schemes.scheme_http`, are all aliases of this module.
+"""
 
 from __future__ import annotations
 

@@ -91,7 +91,10 @@ def up_to_stage(arguments: Mapping[str, Any], number: int) -> dict[str, Any]:
 
 
 def _without_own_folders(environment: Mapping[str, str], files: Iterable[str]) -> dict[str, str]:
-    """Drop the local folders that are empty in a task, so that a moved program hits the cache."""
+    """Remove the folders from a job's PYTHONPATH that will be empty in its tasks.
+
+    These are local paths, so keeping them would cause cache misses after the program is moved.
+    """
     here = {path.strip("/") for path in sys.path}
     unused = {path for path in here if not any(name.startswith(path) for name in files)}
     paths = [path for path in environment.get(PATH, "").split(":") if path not in unused]

@@ -40,7 +40,7 @@ def described_stream(stream: Any, size: int, url: str) -> tuple[Any, int, str]:
 
 
 def describing(streams: Sequence[Stream], reader: Stream | None = None) -> Sequence[Stream]:
-    """Prepend `described_stream` to a chain if its first reader is the program's own.
+    """Prepend `described_stream` to a chain of streams if its first reader is user-defined.
 
     Built-in readers do not need it, and are faster without it.
     """

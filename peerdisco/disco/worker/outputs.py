@@ -1,4 +1,4 @@
-"""Outputs of a task, for workers that write by themselves."""
+"""Task outputs, for Disco workers that write their records directly."""
 
 from __future__ import annotations
 
@@ -31,5 +31,5 @@ class Output(BaseOutput):
         return self
 
     def append(self, record: Any) -> None:
-        """Write a record; one that is not a pair becomes a key without a value."""
+        """Write a record. A record that is not a pair becomes a key without a value."""
         self.add(*(record if isinstance(record, tuple) and len(record) == 2 else (record, None)))

@@ -1,4 +1,7 @@
-"""Runs a job whose worker overrides node-side methods, as a pipeline that calls them."""
+"""Supports Disco workers that override methods which run on the nodes, such as `run`.
+
+Such a job runs as a pipeline whose stages call these methods.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Readers and streams, whose lines are bytes, as Disco's are under Python 3."""
+"""Disco's readers and streams. They yield lines as bytes, as Disco does under Python 3."""
 
 from __future__ import annotations
 
@@ -53,7 +53,10 @@ def chain_reader(
 
 
 def entries(stream: BinaryIO, url: str = "", *, trusted: bool) -> Iterator[Any]:
-    """Iterate over a file's records or lines; `trusted` is as for `peerdisco.result_iterator`."""
+    """Iterate over a file's records or lines.
+
+    See `peerdisco.result_iterator` for the meaning of `trusted`.
+    """
     if isinstance(stream, io.TextIOBase):  # a `raw://` URL is opened as text
         return iter(stream)
     form, file = identify_content(stream, url)

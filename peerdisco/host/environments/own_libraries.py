@@ -1,4 +1,7 @@
-"""Copies the libraries that workers need from the node's installation, instead of an index."""
+"""Copies the libraries that workers need from the node's own installation.
+
+They therefore need not be downloaded from a package index.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +56,10 @@ def copy_missing(libraries: Mapping[str, Files], site: Path) -> None:
 
 
 def _make_readable(root: Path) -> None:
-    """Let all users read a file or tree, whatever the node's umask is, for `--worker-user`."""
+    """Make a file or tree readable by all users, regardless of the node's umask.
+
+    Workers that run as `--worker-user` need this.
+    """
     for path in (root, *root.rglob("*")):
         with suppress(OSError):
             path.chmod(0o755 if path.is_dir() else 0o644)

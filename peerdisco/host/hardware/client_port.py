@@ -1,4 +1,4 @@
-"""Lets a joining node open its client port to the same network as the node that invited it.
+"""Lets a joining node serve clients on the same network as the node that invited it.
 
 A port that is open on all interfaces is passed on as `--http 0.0.0.0:8989`. A single address, such
 as a VPN's, cannot be passed on, because the joining machine has another. That port is passed on as

@@ -110,7 +110,9 @@ class ProcessTree:
         self.movers_bytes = 0
 
     def measure(self, movers: Collection[int] = ()) -> tuple[float, int]:
-        """Return the descendants' total CPU seconds, which never decrease, and resident bytes.
+        """Return the total CPU seconds and resident bytes of this process's descendants.
+
+        The CPU time never decreases.
 
         The data transfer processes, whose IDs are in `movers`, are counted in `movers_cpu_s` and
         `movers_bytes` instead.

@@ -180,7 +180,9 @@ def find_source_host(target: str) -> str | None:
 
 
 def interface_hosts() -> list[str]:
-    """Return the IPv4 addresses of all active interfaces, or their IPv6 addresses if there is none.
+    """Return the IPv4 addresses of all active interfaces.
+
+    If there are none, return their IPv6 addresses instead.
 
     Each address is found by connecting a socket to a multicast group, which works without a route.
     """

@@ -1,4 +1,6 @@
-"""Movers are data transfer processes. They copy and hash large files in place of the event loop.
+"""Data transfer processes, called *movers*, which copy and hash large files.
+
+They take this work off the daemon's event loop.
 
 For example, node A fetches a large blob from node B like this:
 

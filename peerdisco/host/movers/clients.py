@@ -1,4 +1,4 @@
-"""Transfers the body of one HTTP message over a client connection that the daemon has lent.
+"""Transfers the body of one HTTP message over a client connection borrowed from the daemon.
 
 The daemon authorizes the request and handles the HTTP protocol. It continues at the exact byte at
 which the mover stops, so the mover must count every byte. The mover must also leave the socket in

@@ -1,4 +1,4 @@
-"""Opens and pools the blocking connections between the movers of two nodes.
+"""Opens and pools the blocking connections between two nodes' data transfer processes.
 
 A mover connects to the peer port like any node, and requests `/mover`. The daemon there
 authenticates it with TLS, and passes the socket to one of its own movers. A TLS session cannot move
@@ -62,7 +62,10 @@ class Connections:
         self.close_idle()
 
     def close_idle(self) -> None:
-        """Close the connections that were idle for `IDLE_S`, and the oldest above `IDLE_MAX`."""
+        """Close the connections that have been idle for `IDLE_S`.
+
+        If more than `IDLE_MAX` idle connections remain, the oldest are closed too.
+        """
         with self._lock:
             for connection, (_, since) in list(self._idle.items()):
                 if len(self._idle) <= IDLE_MAX and time.monotonic() - since < IDLE_S:

@@ -1,4 +1,6 @@
-"""Defines the protocol between a daemon and its movers. This module is pure.
+"""Defines the protocol between a daemon and its data transfer processes (movers).
+
+This module is pure.
 
 A mover's control socket carries one `Setup` message, followed by one-byte commands, some of which
 have file descriptors attached. Each `Order` has a socket of its own, on which the mover sends

@@ -1,4 +1,6 @@
-"""The main program of a mover process: `python -m peerdisco.host.movers.mover DESCRIPTOR`.
+"""The main program of a data transfer process (mover).
+
+It is started as `python -m peerdisco.host.movers.mover DESCRIPTOR`.
 
 A mover runs one thread for each order and for each connection that it serves. It makes no
 decisions, and neither creates nor syncs data files. It exits when the daemon closes the control

@@ -1,4 +1,7 @@
-"""The daemon's pool of mover processes. It grows with the load, and stops idle or hung movers."""
+"""The daemon's pool of data transfer processes (movers).
+
+The pool grows with the load, and stops processes that are idle or hung.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Terminates a client's TLS connection in a mover, and forwards the plaintext to the daemon.
+"""Terminates a client's TLS connection in a data transfer process.
+
+The plaintext is forwarded to the daemon.
 
 `node/api/storage/relays.py` has the daemon's side, and explains how a client requests a relay.
 """

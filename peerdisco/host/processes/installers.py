@@ -1,4 +1,7 @@
-"""Packs this build for another machine. That takes seconds, so `deploy/pack.py` runs as a child."""
+"""Packages the running peerdisco for installation on another machine.
+
+This takes seconds, so `deploy/pack.py` does the work in a child process.
+"""
 
 from __future__ import annotations
 

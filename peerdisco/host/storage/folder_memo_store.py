@@ -1,4 +1,7 @@
-"""Stores memoized results as local files, because an embedded node's tags end with its program."""
+"""Stores memoized results as local files, for programs that use an embedded node.
+
+The tags of such a node disappear when its program ends.
+"""
 
 from __future__ import annotations
 

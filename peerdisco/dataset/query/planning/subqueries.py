@@ -84,7 +84,7 @@ class OuterRows:
         return self.node
 
     def evaluate(self, tree: Tree, required: Sequence[Tree] = ()) -> Tree:
-        """Join the subqueries of an expression, and return an expression that reads the results.
+        """Join in the subqueries of an expression, and rewrite it to read their results.
 
         Rows may be dropped if one of the `required` subqueries is null for them.
         """
@@ -103,7 +103,10 @@ class OuterRows:
         return evaluated
 
     def _filter_by_join(self, condition: Tree) -> bool:
-        """Apply a condition as a semi or anti join, or return False if that does not suit it."""
+        """Try to apply an EXISTS, IN or ANY condition as a semi join or an anti join.
+
+        Returns False if the condition cannot be applied that way.
+        """
         is_negated = False
         while condition["type"] == "OPERATOR_NOT":
             is_negated = not is_negated
@@ -160,7 +163,11 @@ class OuterRows:
         return self._join_aggregates(relation, calls, template("$1 > 0", *calls))
 
     def _any(self, node: Tree) -> Tree:
-        """Evaluate IN or ANY: true if any comparison is true, or else null if any is null."""
+        """Evaluate an IN or ANY subquery with SQL's three-valued logic.
+
+        The result is true if any comparison is true. Otherwise it is null if any comparison is
+        null, and false if none is.
+        """
         relation, outputs = node["subquery_plan"]
         operands = self._add_operands(node)
         tests = _compare(node, operands, outputs)
@@ -177,7 +184,7 @@ class OuterRows:
         return self._join_aggregates(relation, calls, template(_THREE_VALUED, *calls))
 
     def _value_in(self, relation: Relation, test: Tree) -> Tree:
-        """Evaluate an uncorrelated IN or ANY of one column without comparing all pairs."""
+        """Evaluate a single-column, uncorrelated IN or ANY without comparing all pairs of rows."""
         output = test["right"]
         calls = self._name_calls(template("count(*)"), template("count($1)", output))
         is_unknown = template("$1 > $2 OR ($1 > 0 AND $3 IS NULL)", *calls, test["left"])
@@ -205,7 +212,10 @@ class OuterRows:
     def _join_aggregates(
         self, rows: Relation, calls: Mapping[str, Tree], value: Tree, *, is_required: bool = False
     ) -> Tree:
-        """Give each outer row the aggregates of its subquery, and return `value` for that row."""
+        """Join the aggregates of a subquery to each outer row.
+
+        Returns the expression `value`, rewritten to read the joined columns.
+        """
         whole = Grouping([rows], [], calls)
         if not whole.outer:
             single_row = self._plan(whole, whole.columns)
@@ -250,7 +260,7 @@ def _can_inline(tree: Tree) -> bool:
 
 
 def _simplify_exists(relation: Relation) -> Relation:
-    """Remove the last operators of a subquery if they cannot change whether it has rows."""
+    """Remove the final operators of an EXISTS subquery that cannot affect whether it has rows."""
     is_idle = (
         isinstance(relation, Deduplication)
         or (isinstance(relation, Extension) and not any(map(unnests, relation.expressions)))

@@ -1,4 +1,4 @@
-"""Planning of `unnest` together with the positions of the elements.
+"""Plans `unnest`, including the columns that hold each element's position in its list.
 
 DuckDB unnests all lists of one SELECT side by side, so a position is just a further list.
 """
@@ -47,7 +47,10 @@ def plan_unnesting(
     results: Mapping[str, Tree],
     wanted: Columns,
 ) -> Node:
-    """Compute `results`, and those of the columns `position` and `ordinality` that are wanted."""
+    """Add the steps that unnest lists and compute the `results` columns.
+
+    The columns `position` and `ordinality` are computed too, if they are wanted.
+    """
     indexes = [name for name in (unnesting.position, unnesting.ordinality) if name in wanted]
     if not indexes:
         return steps.extend(node, results)
@@ -82,7 +85,10 @@ def _find_lists(results: Mapping[str, Tree]) -> list[Tree] | None:
 def _draw_lists(
     steps: StepBuilder, node: Node, results: Mapping[str, Tree]
 ) -> tuple[Node, Mapping[str, Tree]]:
-    """Compute random lists in a step of their own, since their lengths are needed too."""
+    """Compute random lists in a separate step before they are unnested.
+
+    Each list is used twice, for its elements and its length, so it must be evaluated only once.
+    """
     drawn = {}
 
     def draw(tree: Tree) -> Tree | None:

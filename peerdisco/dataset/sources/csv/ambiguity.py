@@ -79,7 +79,7 @@ _NAME_IT = "Name its type in schema="
 
 
 class AmbiguityChecker:
-    """Checks the CSV blocks that a task reads, and warns about ambiguities the sample missed."""
+    """Checks a task's CSV blocks for ambiguous values that the type sample did not contain."""
 
     def __init__(
         self, file: str, delimiter: str, warn: Callable[[str], None], *, is_mark_declared: bool

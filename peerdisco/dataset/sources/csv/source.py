@@ -189,7 +189,7 @@ def _common_dialect(samples: Sequence[Sample]) -> tuple[str, int]:
 
 
 def _warn_of_different_columns(samples: Sequence[Sample]) -> None:
-    """Warn if the files of a folder have different columns, as unrelated tables would."""
+    """Warn if the files in a folder have different columns, and so may be unrelated tables."""
     files = {lowercase_names(sample.texts.column_names): sample.file for sample in samples[::-1]}
     if len(files) > 1:
         (first, first_file), (second, second_file) = islice(files.items(), 2)
@@ -240,7 +240,10 @@ def _group_by_column(
 def _read_sample(
     encoding: str | None, options: Mapping[str, Any], count: int, content: Any, file: File
 ) -> Sample | None:
-    """Read the header and first rows of one of `count` CSV files, or return None if it is empty."""
+    """Read the header and the first rows of a CSV file, or return None if it is empty.
+
+    `count` is the number of files that are sampled.
+    """
     name = origin_of(file.name)[0]
     size = max(START_BYTES_MAX, SAMPLE_BYTES // count)
     text, is_cut = _read_start(refuse_binary(content, name), name, encoding, size)

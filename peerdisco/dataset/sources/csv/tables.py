@@ -95,7 +95,11 @@ class TableReader:
         ]
 
     def read(self, blocks: Iterator[Block], *, is_exact: bool = False) -> Iterator[pa.RecordBatch]:
-        """Yield the typed rows. Exact CSV is not checked for ambiguous values. Raises BadRow."""
+        """Convert blocks of strings to typed record batches.
+
+        If `is_exact` is set, the file is exact CSV, as datasets write it, and is not checked for
+        ambiguous values. Raises BadRow for an invalid row.
+        """
         inference = TypeInference()
         guess = self._guess
         checker = AmbiguityChecker(

@@ -110,7 +110,10 @@ class BlockParser(TableParser):
         return fields if self.is_output else [field.strip() for field in fields]
 
     def blocks(self, header: Header, wanted: Sequence[str]) -> Iterator[Block]:
-        """Yield the remaining rows in blocks, with the `wanted` columns (at least one)."""
+        """Yield the remaining rows in blocks that contain the `wanted` columns.
+
+        `wanted` must name at least one column.
+        """
         ahead = islice(self._text, self._lines.count - self.passed)
         self._lines.put_back("".join(ahead).encode())
         while data := self._lines.take():

@@ -186,7 +186,10 @@ class Guess:
 
     @property
     def has_usual_points(self) -> bool:
-        """Whether to assume a decimal point. A semicolon delimiter suggests a decimal comma."""
+        """Whether to assume that numbers use a decimal point instead of a decimal comma.
+
+        A semicolon as the delimiter suggests a decimal comma.
+        """
         return self.mark == POINT or (self.delimiter not in DOUBTFUL_DELIMITERS and not self.mark)
 
 

@@ -1,4 +1,4 @@
-"""Refuses to read the Parquet files of a Delta table directly if its log says otherwise.
+"""Refuses to read a Delta table's Parquet files directly if that would give wrong rows.
 
 A file that a pattern or a folder has found within a table must be one of the table's current files,
 and the log must not change its rows or column names. That is true of a table that only receives
@@ -43,7 +43,9 @@ _RANDOM_PREFIX = re.compile(r"[0-9A-Za-z]{2}")
 
 @dataclass(frozen=True)
 class CheckedSource(Source):
-    """A Parquet source that checks its files for each action, which lists them again.
+    """A Parquet source that checks its files against any Delta log before each action.
+
+    The check is repeated because each action lists the files again.
 
     Attributes:
         given: The inputs that were passed to `read`. It is empty once the files are fixed.
@@ -63,7 +65,10 @@ class CheckedSource(Source):
 
 
 def check_direct_read(source: Source, files: Sequence[File]) -> Source:
-    """Raise BadInput if Parquet files bypass a Delta log, now and before each later action."""
+    """Raise BadInput if reading these Parquet files would contradict a Delta table's log.
+
+    The returned source repeats this check before each later action.
+    """
     places = [file.place for file in files]
     _check_found_files(source.inputs, places)
     given = set(_locations(source.inputs))
@@ -101,7 +106,10 @@ def _recorded_problem(given: Sequence[Input], names: Sequence[str], probed: Sequ
 
 
 def _find_problem(given: Sequence[Input], names: Sequence[str], probed: Sequence[str]) -> str:
-    """Explain the first conflict with the log of a table of the `probed` files, or return ""."""
+    """Return a message for the first conflict between the files and a Delta log, or "".
+
+    Only the tables that contain one of the `probed` files are checked.
+    """
     folders = {name.rpartition("/")[0] for name in probed}
     roots = _find_tables(given, {root for folder in folders for root in _possible_roots(folder)})
     paths = defaultdict(list)
@@ -121,7 +129,7 @@ def _find_problem(given: Sequence[Input], names: Sequence[str], probed: Sequence
 
 
 def _possible_roots(folder: str) -> Iterator[str]:
-    """Yield the folders whose table may keep its data files in this folder."""
+    """Yield the folders that could be the root of a Delta table with data files in `folder`."""
     yield folder
     parent, _, name = folder.rpartition("/")
     if not parent.strip("/") or parent.endswith(":/"):
@@ -133,7 +141,7 @@ def _possible_roots(folder: str) -> Iterator[str]:
 
 
 def _find_tables(given: Sequence[Input], candidates: Collection[str]) -> set[str]:
-    """Return the folders that contain a log.
+    """Return the folders that contain a Delta log.
 
     Where an input was found by a recursive listing, the same listing shows all logs. Any other
     pattern has cost a request for each of its folders already.
@@ -171,7 +179,9 @@ def _list_tables(top: str) -> Iterator[str]:
 
 
 def _has_remote_log(folder: str) -> bool | None:
-    """Return whether a folder has a log, or None if the object store fails or refuses to say.
+    """Return whether a remote folder contains a Delta log.
+
+    Returns None if the object store fails or denies the request.
 
     This uses any listings that fsspec has kept from expanding the inputs.
     """

@@ -90,7 +90,7 @@ def _local_path(location: str) -> str:
 
 
 def list_unknown_features(reader_version: int, features: Iterable[str] | None) -> list[str]:
-    """Return what a table's protocol requires of its readers, but peerdisco does not support."""
+    """Return the reader features that a Delta table requires and peerdisco does not support."""
     unknown = sorted(set(features or ()) - READER_FEATURES)
     if reader_version > READER_VERSION_MAX:
         unknown.append(f"reader version {reader_version}")

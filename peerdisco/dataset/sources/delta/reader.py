@@ -33,7 +33,10 @@ _FIELD_ID = b"PARQUET:field_id"
 
 @dataclass(frozen=True)
 class DataFile:
-    """What the log adds to a Parquet file: partition values, and the result of `pack_deletions`."""
+    """The information that a Delta log has about one Parquet file.
+
+    It consists of the partition values, and the deleted rows as `pack_deletions` encodes them.
+    """
 
     partition: Mapping[str, Any]
     deletions: bytes = b""
@@ -78,7 +81,9 @@ def delta_file_reader(
     split: tuple[int, int] = (0, 1),
     skip_unless: Sequence[Bound] = (),
 ) -> Iterator[pa.RecordBatch]:
-    """Yield the current rows of a file with the table's columns; see `parquet_reader`.
+    """Yield the rows of a Delta data file that are not deleted, with the table's columns.
+
+    See `parquet_reader` for the options.
 
     `files` is None if the table has neither partitions nor deletions.
     """
@@ -112,7 +117,10 @@ def delta_file_reader(
 
 
 def _count_rows_before(fd: BinaryIO, url: str, options: Mapping[str, Any]) -> int:
-    """Count the current rows before a split, so that a sample does not depend on the splits."""
+    """Count the rows that precede a split of a file, not including deleted rows.
+
+    With this offset, a sample does not depend on how the file is split.
+    """
     count = first_row(fd, *options.get("split", (0, 1)))
     file = options["files"] and options["files"][url]
     return int(file.kept_rows(count).sum()) if file and file.deletions else count

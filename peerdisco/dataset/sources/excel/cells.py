@@ -1,4 +1,4 @@
-"""The cells of a sheet, as strings that the CSV modules parse back to the same values.
+"""Converts the cells of a sheet to strings that the CSV modules parse to the same values.
 
 A workbook stores dates, times and codes such as `00123` as plain numbers. Only a cell's number
 format tells them apart.
@@ -65,7 +65,10 @@ class Cell(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A row that is not empty, with its number from 1, and its cells by their position from 0."""
+    """A non-empty row of a sheet.
+
+    Rows are numbered from 1. The cells are keyed by their column position, starting at 0.
+    """
 
     number: int
     cells: dict[int, Cell]
@@ -79,7 +82,10 @@ class _Format(NamedTuple):
 
 
 def convert_number(value: float, number_format: str, *, is_1904: bool) -> Cell:
-    """Convert a stored number to the date, time, code or number that its format makes of it."""
+    """Interpret a stored number according to the number format of its cell.
+
+    The result is a date, a time, a duration, a zero-padded code or a plain number.
+    """
     shown = _classify(number_format)
     if shown.is_duration and abs(value) <= DAYS_MAX:
         return Cell(Kind.DURATION, str(timedelta(milliseconds=round(value * _DAY_MS))))

@@ -1,4 +1,4 @@
-"""Location of the table in a workbook: its sheet, its header and its columns."""
+"""Locates the table in a workbook: its sheet, its header and its columns."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Sheet:
         self.positions = range(0)
 
     def preview(self) -> str:
-        """Return the first rows as a spreadsheet would save them as CSV, but one row per line."""
+        """Return the first rows of the sheet as CSV text, with exactly one line for each row."""
         rows = self._peek(SAMPLE_ROWS)
         width = max((max(row.cells) + 1 for row in rows), default=0)
         text = io.StringIO()

@@ -105,7 +105,10 @@ def _read_sample(
 def _sample_sheet(
     sheet: Sheet, name: str, count: int, declared: Collection[str], options: Mapping[str, Any]
 ) -> Sample | None:
-    """Read the header and first rows of one of `count` sheets, or return None if it is empty."""
+    """Read the header and the first rows of a sheet, or return None if it is empty.
+
+    `count` is the number of sheets that are sampled.
+    """
     warnings: list[str] = []
     _, skip = detect_dialect(name, sheet.preview(), {**options, "delimiter": ","}, warnings)
     header = sheet.read_header(skip, options.get("header", True))
@@ -152,7 +155,10 @@ def _sample_sheet(
 
 
 def _warn_of_sparse_header(name: str, columns: Sequence[str]) -> list[str]:
-    """Return a warning if most columns are nameless, as they are below an undetected title."""
+    """Return a warning if most columns have no name.
+
+    This suggests that a title row was mistaken for the header.
+    """
     if 2 * len(set(columns).intersection(number_columns(len(columns)))) <= len(columns):
         return []
     warning = (

@@ -66,7 +66,10 @@ def spell_cell(
 
 
 def spell_clearly(mark: str, number: str) -> str:
-    """Spell a number so that it fits only the format `mark`, and no point separates thousands."""
+    """Format a number with the decimal separator `mark`, so that it cannot be misread.
+
+    A zero is appended if the separator could be mistaken for a thousands separator.
+    """
     number += "0" if _LIKE_THOUSANDS.fullmatch(number) else ""
     return number.replace(".", ",") if mark == COMMA else number
 
@@ -85,7 +88,7 @@ def _choose_number_speller(column: Column) -> Callable[[str], str]:
 
 
 class _Blocks:
-    """Converts the rows of a sheet to blocks of strings, and warns of what the strings lose."""
+    """Converts the rows of a sheet to blocks of strings, and warns if information is lost."""
 
     def __init__(
         self, file: str, sheet: Sheet, reader: TableReader, null_values: NullValues | None
@@ -134,7 +137,10 @@ class _Blocks:
         return Block(pa.table(texts), [row.number for row in rows], bad, stored_as_text)
 
     def _check(self, row: Row) -> str:
-        """Warn of a row's doubtful cells, and return the reason if the row cannot be read."""
+        """Check a row, and return the reason why it cannot be read, or an empty string.
+
+        Cells that are left out or may have a wrong value cause a warning.
+        """
         for position, cell in row.cells.items():
             if position not in self._known:
                 if cell.text.strip():
@@ -174,7 +180,7 @@ class _Blocks:
 
 
 def list_kinds(cells: Sequence[Cell | None], strings: Sequence[str | None]) -> set[Kind]:
-    """Return the kinds of the cells whose strings are values, and not markers such as "NA"."""
+    """Return the kinds of the cells that contain real values, ignoring markers such as "NA"."""
     return {
         cell.kind
         for cell, text in zip(cells, strings, strict=True)

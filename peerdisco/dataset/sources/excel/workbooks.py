@@ -49,12 +49,18 @@ class Workbook(Protocol):
     has_data_model: bool
 
     def rows(self, sheet: str, merges: list[Merge]) -> Iterator[Row]:
-        """Yield a sheet's rows. By the end, `merges` has received its merged cells."""
+        """Yield the rows of a sheet.
+
+        When the iteration ends, the sheet's merged cells have been added to `merges`.
+        """
 
 
 @contextmanager
 def report_damage(name: str) -> Iterator[None]:
-    """Convert the errors of the libraries, which have no common base class, to BadRow."""
+    """Convert the errors of the Excel libraries to BadRow.
+
+    These errors have no common base class.
+    """
     try:
         yield
     except (BadRow, ImportError, MemoryError):

@@ -110,7 +110,10 @@ class Program:
                 print(text.strip() if kind in ("**<MSG", "**<ERR") else message)
 
     def _failure(self, reason: str) -> DiscoError:
-        """Stop the map program and return its error, or `reason` if it reported none."""
+        """Stop the external map program, and return an exception for its failure.
+
+        The message is the error that the program reported, or else `reason`.
+        """
         assert self._process is not None
         with suppress(BrokenPipeError):
             _stdin(self._process).close()
@@ -137,7 +140,10 @@ def _stdout(process: Popen[bytes]) -> IO[bytes]:
 
 
 def _encode_params(params: Any) -> bytes:
-    """Encode `ext_params`: a string as is, and a mapping as lines of length-prefixed strings."""
+    """Encode `ext_params` for an external program.
+
+    A string is passed unchanged, and a mapping becomes lines of length-prefixed strings.
+    """
     if not isinstance(params, Mapping):
         return str_to_bytes(params)
     items = [[str_to_bytes(part) for part in item] for item in params.items()]
@@ -146,7 +152,10 @@ def _encode_params(params: Any) -> bytes:
 
 
 def _encode_record(entry: Any) -> bytes:
-    """Encode an entry; one that is not a pair becomes a value without a key."""
+    """Encode an entry for an external program.
+
+    An entry that is not a pair becomes a value without a key.
+    """
     pair = entry if isinstance(entry, tuple) and len(entry) == 2 else (b"", entry)
     parts = [field if isinstance(field, bytes) else str(field).encode() for field in pair]
     return b"".join(NUMBER.pack(len(part)) + part for part in parts)

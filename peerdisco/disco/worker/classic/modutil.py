@@ -27,7 +27,9 @@ def find_modules(
     recurse: bool = True,
     exclude: Iterable[str] = (),
 ) -> list[ModuleSpec]:
-    """Find the modules that functions use, with the files of local ones if `send_modules`.
+    """Find the modules that functions use.
+
+    If `send_modules` is set, each local module is returned together with its file.
 
     Raises ModUtilImportError.
     """

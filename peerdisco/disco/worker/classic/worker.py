@@ -1,4 +1,4 @@
-"""The worker of a map and a reduce, and the names that Disco injected into such functions."""
+"""The worker for MapReduce jobs, and the names that Disco injected into their functions."""
 
 from __future__ import annotations
 
