@@ -328,7 +328,9 @@ def check_new(spec: JobSpec) -> None:
         raise BadPack(problem)
     counts = [split.count for _, _, split in spec.splits]
     if min(counts, default=1) < 1 or sum(counts) > SPLITS_MAX:
-        raise BadPack(f"a job's files can have 1 to {SPLITS_MAX} splits: raise split_size")
+        raise BadPack(
+            f"a job's input files can be divided into 1 to {SPLITS_MAX} splits: raise split_size"
+        )
     try:
         limits.check_stages([stage.name for stage in spec.stages])
         limits.check_partitions(spec.partitions)
@@ -353,7 +355,10 @@ def _check_items(spec: JobSpec) -> None:
     is_one_map = [stage.grouping for stage in spec.stages] == [Grouping.SPLIT]
     has_more = spec.inputs or spec.temporary or spec.output or spec.by_ranges
     if not is_one_map or has_more or spec.auto_partitions or not supports(spec.wire, Feature.ITEMS):
-        raise BadPack("a job over items has one stage, and no other inputs or outputs")
+        raise BadPack(
+            "a job from peerdisco.map or an Executor must have one stage, and no other inputs or "
+            "outputs"
+        )
     if len(spec.function) > FUNCTION_CHARACTERS_MAX:
         raise BadPack(f"the name of a function has at most {FUNCTION_CHARACTERS_MAX} characters")
 
@@ -364,13 +369,14 @@ def check_blocks(blocks: Sequence[Block]) -> None:
         raise BadPack(f"a job's items can have at most {INPUTS_MAX} blocks: use several jobs")
     for block in blocks:
         if not 0 < block.count <= BLOCK_ITEMS_MAX or not 0 <= block.taken <= block.count:
-            raise BadPack(f"a block must have 1 to {BLOCK_ITEMS_MAX} items")
+            raise BadPack(f"a block of a job's items must have 1 to {BLOCK_ITEMS_MAX} items")
         if bool(block.url) == bool(block.data) or len(block.data) > BLOCK_LOGGED_BYTES_MAX:
             raise BadPack(
-                f"a block needs either a URL or at most {BLOCK_LOGGED_BYTES_MAX} bytes of data"
+                f"a block of items needs either a URL or at most {BLOCK_LOGGED_BYTES_MAX} bytes "
+                "of data"
             )
         if not all(map(_BLOB_URL.fullmatch, block.urls)):
-            raise BadPack("the URLs of a block must refer to blobs")
+            raise BadPack("the URLs of a block of items must refer to blobs")
 
 
 def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:

@@ -307,7 +307,8 @@ class EnvironmentsConfig:
     def __post_init__(self) -> None:
         if self.builds_max < 1:
             raise ValueError(
-                "environments.builds_max must be 1 or more; --no-environments turns them off"
+                "environments.builds_max must be 1 or more; to disable job environments, use "
+                "--no-environments"
             )
 
 
@@ -400,7 +401,7 @@ class Deployer(Protocol):
 
 async def no_installer() -> AsyncGenerator[bytes, None]:
     """Always raise OSError, on a machine that cannot package peerdisco for other machines."""
-    raise OSError("this node cannot pack its build")
+    raise OSError("this node cannot create an installer")
     yield b""  # makes this function a generator
 
 
@@ -567,11 +568,11 @@ class NoMovers:
 
     def serve(self, peer: str, descriptor: int) -> None:
         del peer, descriptor
-        raise OSError("this node has no mover processes")
+        raise OSError("this node has no data transfer processes")
 
     def relay(self, client: int, daemon: int) -> None:
         del client, daemon
-        raise OSError("this node has no mover processes")
+        raise OSError("this node has no data transfer processes")
 
 
 class PeerPort(Protocol):

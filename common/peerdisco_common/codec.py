@@ -50,7 +50,7 @@ def load(data: bytes | IO[bytes]) -> object:
 
 
 def _refuse_reference(*_: object) -> NoReturn:
-    raise ValueError("references to other values are not supported")
+    raise ValueError("the encoded message refers to other values, which is not supported")
 
 
 _REFERENCES = dict.fromkeys((25, 29), _refuse_reference)

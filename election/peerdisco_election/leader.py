@@ -138,7 +138,7 @@ class Leader:
                 break
             accepted.append((EntryKind.COMMAND, command))
         if not accepted:
-            raise Dropped("too many uncommitted bytes")
+            raise Dropped("too many uncommitted bytes in the Raft log")
         self._propose(accepted)
 
     def change(self, voters: Sequence[str], learners: Sequence[str], now: float) -> None:  # noqa: ARG002

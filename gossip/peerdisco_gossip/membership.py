@@ -283,7 +283,9 @@ class Membership:
         """
         member_list = decode_member_list(request)
         if member_list.sender != sender:
-            raise BadMessage(f"{sender} sent the member list of {member_list.sender}")
+            raise BadMessage(
+                f"node {sender} sent the member list of another node, {member_list.sender}"
+            )
         response, effects = self._core.answer_push_pull(member_list, self._loop.time())
         self._perform(effects)
         self._report_duplicate()
@@ -439,7 +441,9 @@ class Membership:
                     self._perform(effects)
                     if response.sender == self._core.merger.me.id:
                         self._report_duplicate()
-                        raise ConnectionRefusedError("this is the node's own address")
+                        raise ConnectionRefusedError(
+                            "the address to contact is this node's own address"
+                        )
         except (OSError, BadMessage) as error:
             self._stats["push_pull_failures"] += 1
             return error

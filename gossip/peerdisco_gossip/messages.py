@@ -54,7 +54,7 @@ _UPDATES_CACHED_MAX = 2048
 def _check_host(host: str) -> None:
     # For a host name the socket would query DNS, blocking the loop.
     if "%" in host:
-        raise ValueError("a peer's address must not have a scope")
+        raise ValueError("a peer's IPv6 address must not have a scope ID")
     ipaddress.ip_address(host)
 
 

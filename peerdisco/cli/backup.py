@@ -37,7 +37,7 @@ def _read_tokens(
         words = line.strip().split(None, 1)
         if words and not words[0].startswith("#"):
             if len(words) < 2:
-                raise click.BadParameter(f"line {number} must have a pattern and a token.")
+                raise click.BadParameter(f"line {number} must have a tag pattern and a token.")
             tokens.setdefault(*words)
     return tokens
 
@@ -249,7 +249,8 @@ def prune(backups: Backups, ids: tuple[str, ...], output: Printer, **options: An
     pruned = backups.prune(ids, cluster=options.pop("whose"), **options)
     verb = "would remove" if options["dry_run"] else "removed"
     blobs = (
-        "a backup is running, or was killed a short time ago: blobs stay until the next prune"
+        "a backup is running, or was killed a short time ago: unused blobs stay until the next "
+        "prune"
         if pruned.postponed
         else f"{verb} {plural(pruned.blobs, 'blob')}, {size(pruned.bytes)}"
     )

@@ -66,7 +66,7 @@ def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: P
         if stage.error:
             click.echo(f"cannot read {stage.tag}: {stage.error}", err=True)
     if listing.incomplete:
-        raise Unavailable("not all nodes respond, so stages may be missing; try again")
+        raise Unavailable("not all nodes respond, so some cached stages may be missing; try again")
 
 
 def _purposes(stages: Sequence[CachedStage]) -> Iterator[str]:
@@ -127,7 +127,7 @@ def drop(
         name, stage=stage, task=task, input=text, owner=owner, everything=everything
     )
     if name and not dropped.stages:
-        raise NotFound(404, f"nothing like that is stored of {name!r}; see `peerdisco cache list`")
+        raise NotFound(404, f"nothing like that is cached for {name!r}; see `peerdisco cache list`")
     entries = f"{many(dropped.entries)} {'entry' if dropped.entries == 1 else 'entries'}"
     output.value(
         dropped, f"dropped {entries} of {plural(dropped.stages, 'stage')}, {size(dropped.bytes)}"
@@ -152,5 +152,7 @@ def _resolve_newest(cluster: Cluster, name: str, owner: str | None) -> str:
             if owner in (None, job.owner):
                 return job.name
     raise NotFound(
-        404, f"no job is named {name!r}, so its tasks are unknown; run it again, or drop its stage"
+        404,
+        f"no job is named {name!r}, so single tasks cannot be selected; run the job again, or "
+        "drop the whole stage from the cache",
     )

@@ -81,7 +81,10 @@ def command_lines(
     groups: list[list[str]] = [[]]
     for word in words:
         if word in (f"{ARGUMENTS}+", f"{FILES}+"):
-            raise BadInput(f"{word} of GNU parallel is not supported; {ARGUMENTS} combines all")
+            raise BadInput(
+                f"{word} of GNU parallel is not supported; use {ARGUMENTS}, which runs every "
+                "combination of the arguments"
+            )
         if word in (ARGUMENTS, FILES):
             groups.append([])
         groups[-1].append(word)
@@ -99,7 +102,7 @@ def command_lines(
             raise BadInput("no arguments: add `::: ARGUMENT...`, or pipe them in, one on each line")
         sources = [_read("-", null=null)]
     if not sources:
-        raise BadInput(f"name a file of arguments after {FILES}")
+        raise BadInput(f"expected a file of arguments after {FILES}")
     pieces = _parse(command, len(sources))
     has_number = any(not isinstance(piece, str) and piece.match[0] == "{#}" for piece in pieces)
     return (
@@ -149,8 +152,9 @@ class _Replacement(NamedTuple):
             if not _PLAIN.fullmatch(value):
                 construct = next(opener for opener in self.within if opener not in _QUOTABLE)
                 raise BadInput(
-                    f"the argument {value!r:.100} cannot be quoted where {self.match[0]} follows "
-                    f"{construct}: begin the command with `x={self.match[0]};` and use $x there"
+                    f"the argument {value!r:.100} cannot be quoted safely, because "
+                    f"{self.match[0]} comes after {construct} in the command: begin the command "
+                    f"with `x={self.match[0]};` and use $x there"
                 )
         return " ".join(values)
 
@@ -167,8 +171,8 @@ def _parse(command: str, sources: int) -> list[str | _Replacement]:
         if token := _REPLACEMENT.match(command, position):
             if abs(int(token["source"] or 0)) > sources:
                 raise BadInput(
-                    f"{token[0]} names a source of arguments, but there are only {sources}; if it "
-                    "is meant as text, put the command into a script"
+                    f"{token[0]} names a source of arguments, but there are only {sources} "
+                    "sources; if you mean it as literal text, put the command into a script"
                 )
             pieces += [command[start:position], _Replacement(token, tuple(within))]
             start = position = token.end()
@@ -193,8 +197,8 @@ def _line(pieces: Sequence[str | _Replacement], number: int, arguments: Sequence
     line = os.fsencode("".join(texts))
     if len(line) > LINE_BYTES_MAX:
         raise BadInput(
-            f"command {number} has {len(line):,} bytes, and a shell takes {LINE_BYTES_MAX:,}: "
-            "put the data in a file, and pass the file's name"
+            f"command {number} has {len(line):,} bytes, and a shell accepts at most "
+            f"{LINE_BYTES_MAX:,}: put the data in a file, and pass the file's name"
         )
     return line
 

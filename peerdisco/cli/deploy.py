@@ -176,7 +176,7 @@ def deploy(words: Sequence[str], peer: str | None, output: Printer, **flags: Any
         _forget_default(targets, output)
     if failed:
         raise PeerdiscoError(
-            f"not done on {', '.join(failed)}; fix the cause, then repeat the command"
+            f"the deployment failed on {', '.join(failed)}; fix the cause, then repeat the command"
         )
 
 
@@ -220,12 +220,14 @@ def _hosts_and_options(words: Sequence[str]) -> tuple[list[Host], tuple[str, ...
     hosts = list(dict.fromkeys(map(parse_host, words[:count])))
     options = tuple(words[count:])
     if not 0 < len(hosts) <= HOSTS_MAX:
-        raise click.UsageError(f"name 1 to {HOSTS_MAX} hosts; a host cannot begin with a dash")
+        raise click.UsageError(f"name 1 to {HOSTS_MAX} hosts; a host name cannot begin with a dash")
     for name in (word.partition("=")[0] for word in options):
         if name in OWN_OPTIONS:
             raise click.UsageError(f"leave out {name}: deploy sets it from PEERDISCO or --offer")
         if name in FOR_ONE_HOST and len(hosts) > 1:
-            raise click.UsageError(f"{name} differs for each node: deploy one host at a time")
+            raise click.UsageError(
+                f"the option {name} differs for each node: deploy one host at a time"
+            )
     node = click.get_current_context().find_root().command
     context = click.Context(node, info_name="peerdisco")
     if rest := node.make_parser(context).parse_args(list(options))[1]:
@@ -260,7 +262,10 @@ def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
                 "wheel of your own, also name its folder in PIP_FIND_LINKS"
             )
         if package_name(line) == "peerdisco":
-            raise click.UsageError(f"leave out {option} {line}: use --extras for its extras")
+            raise click.UsageError(
+                f"leave out {option} {line}: use --extras to choose peerdisco's optional "
+                "dependencies"
+            )
     return lines
 
 

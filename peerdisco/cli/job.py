@@ -194,8 +194,8 @@ def _resolve_resume(cluster: Cluster, given: str, name: str, owner: str | None) 
     ours = plain_name(name), owner or default_owner()
     if given == "@" and (plain_name(full_name), old.owner) != ours:
         raise BadJob(
-            f"the newest job is {which}, and this one has another name or owner. Give --resume "
-            "the full name of the job that you mean"
+            f"the newest job is {which}, but the job that you are submitting has another name or "
+            "owner. Give --resume the full name of the job that you mean"
         )
     click.echo(f"peerdisco: resuming {which}", err=True)
     return full_name
@@ -580,7 +580,9 @@ def purge(
         purge_selected(selection, cluster, output, dry_run=dry_run, yes=yes)
         return
     if not names:
-        raise click.UsageError("specify names, a pattern, --older-than, --state or --owner")
+        raise click.UsageError(
+            "to choose jobs, specify names, a pattern, --older-than, --state or --owner"
+        )
     for name in names:
         full_name = resolve_existing(name)
         if dry_run:

@@ -139,7 +139,10 @@ def _without_needed(jobs: list[JobSummary], cluster: Cluster) -> list[JobSummary
         show("checking which jobs are still needed")
         needed = cluster.needed_jobs([job.name for job in jobs])
     for name, reason in needed.items():
-        click.echo(escape_line(f"Keeping {name}: {reason}. Its name alone purges it."), err=True)
+        click.echo(
+            escape_line(f"Keeping {name}: {reason}. To purge it anyway, pass only its name."),
+            err=True,
+        )
     return [job for job in jobs if job.name not in needed]
 
 

@@ -131,8 +131,8 @@ def _full_name(_context: click.Context, _option: click.Parameter, name: str | No
     """Require a full job name, because successful maps are purged and `@` may mean another."""
     if name is not None and name.find("@") < 1:
         raise click.BadParameter(
-            f"{name!r} could be a map of other commands: give the full name, which the map has "
-            "printed when it failed. `peerdisco job list` shows it too"
+            f"{name!r} is ambiguous and could refer to a different job: give the full name, which "
+            "was printed when the job failed. `peerdisco job list` also shows it"
         )
     return name
 
@@ -262,7 +262,9 @@ def map_command(
     show = sys.stderr.isatty() if progress is None else progress
     if attach is not None:
         if words or arg_files or dry_run or detach or settings["resume"] is not None:
-            raise click.UsageError("--attach runs nothing new: leave out the command")
+            raise click.UsageError(
+                "--attach follows an existing job and runs nothing new: leave out the command"
+            )
         cluster = find(peer)
         attached = mapping.Map[Outcome](
             resolve_job(cluster, attach),
@@ -319,8 +321,8 @@ def _choose_directory(workdir: str | None) -> str:
         return os.path.abspath(workdir or ".")
     if workdir is None or not workdir.startswith("/"):
         raise click.UsageError(
-            "the nodes cannot enter a folder of this Windows machine. Pass --scratch, or --workdir "
-            "with an absolute path on the nodes"
+            "the nodes cannot use a folder of this Windows machine as their working directory. "
+            "Pass --scratch, or --workdir with an absolute path on the nodes"
         )
     return workdir
 
@@ -420,8 +422,8 @@ def _outcome(value: Any, name: str) -> Outcome:
     """Convert an item's result. Raises BadInput for an error that all commands would share."""
     if isinstance(value, NotADirectoryError):
         raise BadInput(
-            f"{value}: name a directory that all nodes have with --workdir, or pass --scratch for "
-            "a temporary one"
+            f"{value}: use --workdir to name a directory that all nodes have, or pass --scratch "
+            "for a temporary one"
         )
     if isinstance(value, BaseException):  # the command did not start, or its worker died
         return Outcome(

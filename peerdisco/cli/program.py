@@ -78,7 +78,9 @@ def load_pack(program: str) -> bytes | None:
     if program == "-":
         data = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
         if not is_disco_pack(data):
-            raise BadJob("standard input has no job pack: name a PROGRAM, or pass a pack of Disco")
+            raise BadJob(
+                "standard input has no job pack: name a PROGRAM, or pipe in a Disco job pack"
+            )
         return data
     path = Path(program)
     if path.suffix == ".py" or not path.is_file():

@@ -121,7 +121,7 @@ def run_command(
     own = {key: flags.pop(key) for key in ("since", "until", "timezone", "check_restart")}
     if attach is not None and any(own.values()):
         raise click.UsageError(
-            "an interval and --check-restart apply to a new run, not to --attach"
+            "the interval options and --check-restart apply to a new run, not to --attach"
         )
     if attach is not None and program is None and not detach:
         run = Run(resolve_job(cluster, attach), cluster)

@@ -168,7 +168,7 @@ def _check_output(
 ) -> None:
     if target is not None:
         if form == "table":
-            raise click.UsageError("a target needs the format csv, json or parquet")
+            raise click.UsageError("with --output, a target needs the format csv, json or parquet")
     elif writing or form == "parquet":
         flag = next(iter(writing), "format parquet").replace("_", "-")
         raise click.UsageError(f"--{flag} needs a target: add --output")

@@ -141,7 +141,7 @@ def run(
     for stage, _, grouping in (text.partition("=") for text in stages):
         if stage in pipeline or not (stage and grouping):
             raise click.UsageError(
-                f"invalid --stage {stage!r}: give each a name of its own, as in map=split"
+                f"invalid --stage {stage!r}: give each stage a name of its own, as in map=split"
             )
         pipeline[stage] = _grouping(grouping)
     job = Job(name, cluster).run_worker(program, input=list(inputs), stages=pipeline, files=files)

@@ -316,8 +316,8 @@ class Cluster:
             if page.incomplete:
                 if (pause := next(pauses, None)) is None:
                     raise Unavailable(
-                        "cannot list all jobs, since not all nodes respond: try again, or get "
-                        "those that are known from job_pages(), as all_jobs() did before 0.3.0"
+                        "cannot list all jobs, since not all nodes respond: try again, or get a "
+                        "partial list from job_pages(), as all_jobs() did before 0.3.0"
                     )
                 time.sleep(pause)  # noqa: TID251 - a client, not a node
                 continue
@@ -514,8 +514,8 @@ class Cluster:
         path = f"{self._locate_job(name)}/rerun"
         if Steps.current.work.is_watched and self.job(name).appends:
             raise BadJob(
-                f"a scheduled run cannot rerun {name}, because its schedule would not know of that "
-                "job's append. Repeat the write in the program instead"
+                f"a scheduled run cannot rerun {name}, because the schedule could not track the "
+                "rows that the job appends. Repeat the write in the program instead"
             )
         copy = self.session.call(
             "POST", path, Submitted, query=query, headers=headers, timeout_s=SUBMIT_TIMEOUT_S

@@ -23,7 +23,9 @@ def newer_release(feature: str) -> Iterator[None]:
     try:
         yield
     except NotFound:
-        raise NotFound(404, f"the release of this node has no {feature}: {_REMEDY}") from None
+        raise NotFound(
+            404, f"this node runs an older release that has no {feature}: {_REMEDY}"
+        ) from None
 
 
 @contextmanager
@@ -34,7 +36,9 @@ def newer_route(feature: str) -> Iterator[None]:
     except NotFound as error:
         if not error.message.endswith(_UNKNOWN_ROUTE):
             raise
-        raise Refused(400, f"the release of this node has no {feature}: {_REMEDY}") from None
+        raise Refused(
+            400, f"this node runs an older release that has no {feature}: {_REMEDY}"
+        ) from None
 
 
 def filter_job_page(page: JobPage, state: str, owner: str, name: str) -> JobPage:
@@ -47,8 +51,8 @@ def filter_job_page(page: JobPage, state: str, owner: str, name: str) -> JobPage
     if JobState.DEAD not in states and states & {"failed", "killed"}:
         raise Refused(
             400,
-            "the release of this node cannot tell failed jobs from killed ones: use the state "
-            f"dead, {_REMEDY}",
+            "this node runs an older release that cannot tell failed jobs from killed ones: use "
+            f"the state dead, {_REMEDY}",
         )
     jobs = [
         job

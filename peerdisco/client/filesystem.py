@@ -340,8 +340,9 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             for folder in sorted({self._parent(name) for name in names} & set(names) - {""}):
                 if self.ddfs.exists(tag_of(folder)) and self._has_children(folder):
                     raise FileExistsError(
-                        f"{folder} is both a file and a directory, which a local disk "
-                        f"cannot store: get it separately, and the rest as {folder}/*"
+                        f"{folder} is both a file and a directory, which a local disk cannot "
+                        "store: download the file separately, and the directory's contents as "
+                        f"{folder}/*"
                     )
         with _showing_folders(shown=has_magic(str(rpath))):  # `get_file` copies whole folders
             super().get(rpath, lpath, recursive, callback, maxdepth, **kwargs)
@@ -440,7 +441,9 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
                 self.ddfs.delete(tag_of(path))
             self._long_folders.note(path, None)
         elif (tag := self._file_of_folder(path)) is not None:
-            raise PermissionError(f"{path} is in the tag {tag.name}: delete that as a whole")
+            raise PermissionError(
+                f"{path} is in the tag {tag.name}, which can only be deleted as a whole"
+            )
         elif self.exists(path):
             raise IsADirectoryError(f"{path} is a directory, not a tag")
         else:

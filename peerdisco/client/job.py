@@ -236,8 +236,8 @@ class Job(Future):
 
             if self._output and current_run():
                 raise BadJob(
-                    f"a restart of this run would write {self._output} twice. Remove "
-                    "runner='inline' from the job"
+                    f"an inline job would write {self._output} twice if this run restarted. "
+                    "Remove runner='inline' from the job"
                 )
             self._inline_job = InlineJob(self._peer, name, arguments)
             self.name = name

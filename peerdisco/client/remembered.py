@@ -97,8 +97,8 @@ class Remembered:
             raise BadInput(f"there are no remembered results in {folder_of(name)}")
         if remote.runs and remote.code != local.code:
             raise BadInput(
-                f"the tag {name!r} was not created by the same function as {folder_of(name)}: to "
-                f"replace it, first run `peerdisco ddfs rm {name}`"
+                f"the tag {name!r} was not created by the same function as the results in "
+                f"{folder_of(name)}: to replace the tag, first run `peerdisco ddfs rm {name}`"
             )
         if not remote.runs:
             cluster.append(name, [])

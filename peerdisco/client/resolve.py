@@ -247,10 +247,10 @@ def _find_local_node() -> Cluster | None:
         ) from error
     if wants_client_string:
         raise NoCluster(
-            "this machine's node requires TLS, so clients need a client string: set "
-            "PEERDISCO to the value that the node printed after `Use:` when it started, which "
-            "is also in `identity/client` in its data directory. For a node of the program's own, "
-            f"set PEERDISCO={EMBEDDED}"
+            "this machine's node requires TLS, so clients need a client string: set PEERDISCO to "
+            "the value that the node printed after `Use:` when it started, which is also in "
+            "`identity/client` in its data directory. To start a separate node inside this "
+            f"program, set PEERDISCO={EMBEDDED}"
         )
     return None
 

@@ -170,4 +170,7 @@ def _records(data: bytes, line: DecodeLine, *, trusted: bool, placeholders: bool
         elif type(text := load_bytes()) is bytes:
             yield line(text)
         else:
-            raise CorruptRecords("Disco's record stream is damaged: a line has more than its text")
+            raise CorruptRecords(
+                "Disco's record stream is damaged: a line has more than its text in the record "
+                "that stores it"
+            )

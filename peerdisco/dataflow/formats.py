@@ -238,8 +238,8 @@ def _errors_naming(name: str) -> Iterator[None]:
 def _format_needing_reader(what: str, magic: bytes, reader: str) -> FileFormat:
     def refuse(_file: BinaryIO, options: ReadOptions) -> NoReturn:
         raise UnreadableKind(
-            f"{options.name or 'a file'}: it is {what}, not a text; read it with "
-            f"map_reader={reader}, and store it with `peerdisco ddfs push`"
+            f"{options.name or 'a file'}: it is {what}, not a text file. To read it in a job, "
+            f"pass map_reader={reader}. To store it in the cluster, use `peerdisco ddfs push`"
         )
 
     return FileFormat(refuse, refuse, magic, check=lambda head, _: not compression.is_text(head))

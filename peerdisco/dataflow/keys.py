@@ -115,9 +115,9 @@ class _Encoder:
             return  # An unhashable key cannot be compared with earlier ones.
         if before != encoded:
             raise BadRecord(
-                f"the key {shown(key)} equals another key with different data, so the two "
-                "would go to different partitions: give the job a partition function "
-                "that uses only the data that is compared",
+                f"the key {shown(key)} equals another key with different data, so the two would "
+                "go to different partitions: give the job a partition function that uses only the "
+                "fields that __eq__ compares",
                 key,
             )
 

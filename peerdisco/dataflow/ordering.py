@@ -235,7 +235,7 @@ def _check_order(before: Any, after: Any) -> None:
     except TypeError:
         return  # It defines only `<`, which the sort has used.
     raise BadRecord(
-        "sorting needs keys with a total order, which sets and objects with NaN lack: neither "
+        "sorting needs keys with a total order, but sets and objects with NaN have none: neither "
         f"{before!r:.100} nor {after!r:.100} comes first"
     )
 

@@ -216,7 +216,9 @@ def read_frames(file: BinaryIO) -> Iterator[Frame]:
         if frame.kind != _NOTE:
             yield frame
     if frame.records != total or file.read(1):
-        raise CorruptRecords(f"the end mark counts {frame.records} records, but {total} were read")
+        raise CorruptRecords(
+            f"the record stream's end mark counts {frame.records} records, but {total} were read"
+        )
 
 
 def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Frame], Batch]:
@@ -263,7 +265,9 @@ def frame_places(file: BinaryIO) -> tuple[list[int], list[int]]:
         kind, _, size, records = _FRAME.unpack(head)
         if kind == _END:
             if records != firsts[-1]:  # the checksums of the frames were not read
-                raise CorruptRecords("the record stream is damaged: its counts do not add up")
+                raise CorruptRecords(
+                    "the record stream is damaged: its record counts do not add up"
+                )
             return firsts, offsets
         firsts.append(firsts[-1] + records)
         offsets.append(offsets[-1] + _FRAME.size + size)

@@ -210,7 +210,9 @@ class SegmentWriter:
                 remaining -= len(piece)
                 yield piece, 0 if remaining else extent.records
         if remaining:
-            raise OSError(f"{extent.spill} lost {remaining} bytes while the task ran")
+            raise OSError(
+                f"the temporary file {extent.spill} lost {remaining} bytes while the task ran"
+            )
 
 
 class _DataFile:

@@ -10,7 +10,7 @@ from decimal import Decimal
 from typing import Any
 
 BOOL_WARNING = (
-    "the sum of a key's only value True or False is that boolean, as in 0.2.0, although 0.3.0 "
+    "if a key's only value is True or False, its sum is that boolean, as in 0.2.0, although 0.3.0 "
     "returned 1 or 0: to count, yield int(flag)"
 )
 

@@ -134,13 +134,19 @@ def build_join(
     if how not in JOINS:
         raise BadQuery(f"unknown how={how!r:.100}: use one of {', '.join(JOINS)}")
     if broadcast and how == "full":
-        raise BadQuery("a full join cannot broadcast: no task could tell which rows have no match")
+        raise BadQuery(
+            "a full join cannot broadcast either side, because no task could tell which rows have "
+            "no match"
+        )
     if not isinstance(suffix, str):
         raise TypeError(
             f"suffix must be one string for the right side, such as '_r'; got {suffix!r:.100}"
         )
     if how == "cross" and (on or asof):
-        raise BadQuery("a cross join pairs all rows: leave out either how=, or on= and asof=")
+        raise BadQuery(
+            "a cross join pairs all rows, so it takes no on= or asof=: leave those out, or choose "
+            "another how="
+        )
     if not (on or where or asof or how == "cross"):
         raise TypeError("join needs at least one column as on=, or where=, asof= or how='cross'")
     condition = None if where is None else expression(where)

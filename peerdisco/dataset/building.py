@@ -106,4 +106,6 @@ def check_unsorted(node: Node, method: str, remedy: str) -> None:
     while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
         node = node.inputs[0]
     if isinstance(node.step, Sort):
-        raise BadQuery(f"{method} would not see the order of a sort: leave that out, and {remedy}")
+        raise BadQuery(
+            f"{method} would not see the order of a sort before it: remove the sort, and {remedy}"
+        )

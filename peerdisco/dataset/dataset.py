@@ -252,7 +252,9 @@ class Dataset(DatasetActions):
         if self._table.names >= lowercase_names(new) and self._table.names.isdisjoint(
             lowercase_names(old)
         ):
-            raise BadQuery(f'there is no column {old[0]!r}: the new name is first, as in new="old"')
+            raise BadQuery(
+                f'there is no column {old[0]!r}: in rename, the new name is first, as in new="old"'
+            )
         return self._then(Rename(dict(zip(new, old, strict=True))))
 
     @with_argument_hints
@@ -523,7 +525,10 @@ class Dataset(DatasetActions):
         """
         keys = flatten_arguments(keys)
         if keep is not None and not keys:
-            raise BadQuery("keep= chooses among the rows of one key: name the key's columns")
+            raise BadQuery(
+                "keep= chooses among rows with the same key, so distinct needs the names of the "
+                "key columns"
+            )
         if keys and keep is None:
             check_unsorted(self._node, "distinct", "pass the order as keep=")
         order = [] if keep is None else order_terms(keep)

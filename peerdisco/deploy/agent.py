@@ -100,7 +100,8 @@ class HostAgent:
             python = state.get("setup", {}).get("python", "")
             if service not in ("auto", old_service):
                 raise StepFailed(
-                    f"its node was deployed with --service {old_service}: --remove it first"
+                    f"the node on this host was deployed with --service {old_service}: --remove "
+                    "it first"
                 )
             service = old_service
         elif service == "auto":
@@ -108,7 +109,9 @@ class HostAgent:
         if service == "system" and not _can_be_root():
             raise StepFailed("a system service needs root, or sudo without a password")
         if service != "process" and not _has_systemd(service):
-            raise StepFailed(f"systemd cannot run a {service} service there: use --service process")
+            raise StepFailed(
+                f"systemd cannot run a {service} service on this host: use --service process"
+            )
         return {
             "service": service,
             "root": str(old_root or (system_root if service == "system" else user_root)),
@@ -138,7 +141,8 @@ class HostAgent:
             names.remove("data")
         if names and "lock" not in names:
             raise StepFailed(
-                f"{root} has files that no deployment made: choose another --directory"
+                f"{root} contains files that no deployment made, so they might be overwritten: "
+                "choose another --directory"
             )
         self._lock = (self._root / "lock").open("a")
         if not _wait(lambda: _try_lock(self._lock), LOCK_TIMEOUT_S):
@@ -151,8 +155,9 @@ class HostAgent:
         }
         if self._state["machine"] != socket.gethostname():
             raise StepFailed(
-                f"{root} belongs to the machine {self._state['machine']}. If the two share it, "
-                "name a local disk with --directory; if this one was renamed, correct state.json"
+                f"{root} belongs to the machine {self._state['machine']}. If both machines share "
+                "that folder, name a local disk with --directory; if this machine was renamed, "
+                "correct state.json"
             )
         setup = self._state.get("setup")
         variables = self._variables()
@@ -200,7 +205,7 @@ class HostAgent:
         elif shutil.which("uv"):
             install = ["uv", "pip", "install", "--python", python]
         else:
-            raise StepFailed(f"it has neither pip (in Debian's python{PYTHON}-venv) nor uv")
+            raise StepFailed(f"the host has neither pip (in Debian's python{PYTHON}-venv) nor uv")
         _run(*install, "-q", "-c", str(constraints), *requirements)
 
     def check(self, build: str, modules: list[str]) -> str:
@@ -303,7 +308,9 @@ class HostAgent:
             return
         unit = self._unit()
         if unit.exists() and not self._has_unit():
-            raise StepFailed(f"{unit} runs a node that was installed by hand: remove that first")
+            raise StepFailed(
+                f"{unit} runs a node that was installed by hand: remove that service first"
+            )
         if self._service == "user":
             if not _enable_linger():
                 raise StepFailed(

@@ -59,7 +59,10 @@ class Build:
         self._lock = threading.Lock()
         own = _find_installed("peerdisco")
         if own is None:
-            raise PeerdiscoError("peerdisco runs without being installed: `pip install .` first")
+            raise PeerdiscoError(
+                "cannot deploy, because peerdisco is not installed on this machine: run `pip "
+                "install .` first"
+            )
         by_extra = _requirements(own)
         self.extras = _choose_extras(extras, by_extra)
         self.requirements = [line for extra in ("", *self.extras) for line in by_extra[extra]]

@@ -53,7 +53,7 @@ class Fetcher:
         target = parse_platform(platform)
         if target is None or target.options is None:
             raise PeerdiscoError(
-                f"uv cannot fetch wheels for {platform}: deploy from that platform"
+                f"uv cannot fetch wheels for {platform}: deploy from a machine with that platform"
             )
         prefix = Path(tempfile.mkdtemp(dir=self._folder))
         (prefix / "pins").write_text("\n".join(pins))

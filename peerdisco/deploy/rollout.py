@@ -160,7 +160,10 @@ class Rollout:
         if self.cluster is None:
             source = next((host for host in self._targets if host.cluster and host.client), None)
             if not self._peer and source is None:
-                raise NoCluster("no host has an open client port: set PEERDISCO to their cluster")
+                raise NoCluster(
+                    "no host has an open client port: set PEERDISCO to a client string of the "
+                    "hosts' cluster"
+                )
             target = parse_target(self._peer or (source.client if source else ""))
             if not self._peer:
                 same_cluster = (
@@ -245,8 +248,9 @@ class Rollout:
         cluster = self._reach_cluster()
         if not target.is_running:
             raise HostFailed(
-                "its node is not running, so it cannot hand over its data: start it by deploying "
-                "again, or add --force and then run `peerdisco layout remove NODE --force`"
+                "the node on this host is not running, so it cannot hand over its data: start it "
+                "by deploying again, or add --force and then run `peerdisco layout remove NODE "
+                "--force`"
             )
         self._wait([target], "drain", lambda: self._why_unsafe([]))
         target.begin("drain", "moving its data to other nodes")
@@ -364,7 +368,7 @@ def _join_token(cluster: Cluster) -> str:
     if all(is_loopback(host) for host, _ in token.addresses):
         raise PeerdiscoError(
             "other machines cannot join this cluster, whose nodes are on loopback: restart one "
-            "with --advertise and without --listen, or unset PEERDISCO to make a new cluster"
+            "node with --advertise and without --listen, or unset PEERDISCO to make a new cluster"
         )
     return f"{token}\n"
 

@@ -89,7 +89,7 @@ class Ssh:
         if not lines:
             raise HostFailed(
                 f"the key of {host.name}, or of a jump host before it, is unknown: log in once "
-                "with ssh, and confirm it"
+                "with ssh, and confirm the key"
             )
         _, kind, key, *_ = lines[0].split()
         digest = base64.b64encode(hashlib.sha256(base64.b64decode(key)).digest()).decode()

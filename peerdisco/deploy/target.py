@@ -198,8 +198,8 @@ class TargetHost:
             except PeerdiscoError as error:
                 if upgrade:
                     raise PeerdiscoError(
-                        f"{self.host} would lose an extra: {error}. Install it here, or name "
-                        "those to keep with --extras"
+                        f"{self.host} would lose an extra: {error}. Install the extra here, or "
+                        "name the extras to keep with --extras"
                     ) from None
         return builds(self._request.extras, packages)
 
@@ -267,9 +267,14 @@ class TargetHost:
     def start_first_node(self, wanted: NodeSetup) -> None:
         """Start the first node of a cluster."""
         if not self._complete_setup(wanted, joins=False).is_open:
-            raise HostFailed("this machine must reach the first node: leave out --http")
+            raise HostFailed(
+                "this machine must be able to reach the first node's client port: leave out --http"
+            )
         if not is_storing(wanted):
-            raise HostFailed("the first node must store data: set PEERDISCO to add this one")
+            raise HostFailed(
+                "the first node must store data: to add this node to an existing cluster, set "
+                "PEERDISCO"
+            )
         self.start(wanted)
 
     def start(self, wanted: NodeSetup, join: str = "") -> None:
@@ -365,7 +370,9 @@ class TargetHost:
         try:
             archive = build.fetched_archive(wanted, self._facts["python"], platform)
         except PeerdiscoError as error:
-            raise HostFailed(f"{refusal}\nThis machine cannot fetch them either: {error}") from None
+            raise HostFailed(
+                f"{refusal}\nThis machine cannot fetch the libraries either: {error}"
+            ) from None
         self._send(build, name, with_libraries=has_libraries)  # start afresh after the failed fetch
         self._unpack(name, archive)
 
@@ -378,7 +385,9 @@ class TargetHost:
         if data.startswith("~/"):
             data = self._facts["home"] + data[1:]
         if wanted.data and data not in ("", wanted.data):
-            raise HostFailed(f"its data is in {wanted.data}: to change --data, --remove it first")
+            raise HostFailed(
+                f"the node's data is in {wanted.data}: to change --data, --remove the node first"
+            )
         data = data or wanted.data or default
         given = {name: split_option(options, name)[0] for name in ("--listen", "--advertise")}
         listen = parse_address(given["--listen"] or "0.0.0.0", DEFAULT_PEER_PORT)[0]  # noqa: S104

@@ -142,7 +142,9 @@ def _exec_start(executable: str, data: str, options: Sequence[str], join_file: s
 def _quote(word: str) -> str:
     """Quote a word by the rules of systemd.syntax(7), and escape `%`."""
     if not word.isprintable():
-        raise ConfigurationError(f"a unit cannot hold {word!r}: leave out control characters")
+        raise ConfigurationError(
+            f"a systemd unit file cannot hold {word!r}: leave out control characters"
+        )
     if re.fullmatch(r"[\w@+=:,./-]+", word, re.ASCII):
         return word
     return '"' + word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'

@@ -87,8 +87,8 @@ class Disco:
         if name := referred_job(jobpack):
             if jobpack != self.jobpack(name).dumps():
                 raise DiscoError(
-                    f"Failed to submit jobpack: the pack of {name} was changed, but can only be "
-                    "submitted as it is; use Job.run for other inputs or settings"
+                    f"Failed to submit jobpack: the pack of {name} was changed, but a job pack "
+                    "can only be submitted unchanged; use Job.run for other inputs or settings"
                 )
             return self.cluster.rerun(name)
 

@@ -160,7 +160,8 @@ class DDFS:
         """
         if attr.startswith("ddfs:") and attr not in (URLS, *TOKENS):
             raise client.NotFound(
-                NOT_FOUND, f"tags have no attribute {attr}: choose a name without ddfs:"
+                NOT_FOUND,
+                f"tags have no attribute {attr}: choose a name without ddfs: at its start",
             )
         self._files.setattr(tag, attr, val, token)
 

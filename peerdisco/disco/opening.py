@@ -41,5 +41,8 @@ def input_url(name: str) -> str:
     inputs = list(zip(facts.inputs, facts.urls, strict=True)) if facts else []
     urls: list[str] = [url for shown, url in inputs if name in (shown, origin_of(shown)[0])]
     if len(set(urls)) > 1:
-        raise ValueError(f"{len(urls)} inputs of this task are named {name}: open `Task.urls`")
+        raise ValueError(
+            f"{len(urls)} inputs of this task are named {name}: open one of the URLs in "
+            "`Task.urls` instead"
+        )
     return urls[0] if urls else name

@@ -41,7 +41,7 @@ def download(export: Export, sources: Sources, link: Link) -> None:
     elif not is_table:
         if export.form or export.columns:
             raise BadRecord(
-                "it contains neither records nor Parquet: leave out `format` and `columns`"
+                "the file contains neither records nor Parquet: leave out `format` and `columns`"
             )
         sink = _Sink(link.send, "")
         for block in contents.text_blocks(export, sources):
@@ -100,7 +100,10 @@ def _write_parquet(content: Content, file: BinaryIO) -> None:
     def only_file() -> BinaryIO:
         for unused_file in islice(files, 1):
             return unused_file
-        raise BadRecord("its columns have no common types in Parquet: choose CSV or JSON lines")
+        raise BadRecord(
+            "the column types differ between rows, so the data cannot be written as one Parquet "
+            "file: choose CSV or JSON lines"
+        )
 
     write_parquet(content, ParquetWriter(only_file, shape=trial.shape))
 

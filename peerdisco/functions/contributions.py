@@ -25,11 +25,11 @@ def contribute(name: str, size: int, data: bytes, records: int = 0, marks: bytes
     """
     facts = _facts()
     if KEY.fullmatch(name) is None or not 0 <= size <= SIZE_MAX:
-        raise ValueError(f"invalid name or size of a contribution: {name!r:.100}, {size}")
+        raise ValueError(f"invalid name or size for a task's shared data: {name!r:.100}, {size}")
     if name in facts.sizes:
-        raise ValueError(f"the task has already contributed to {name}")
+        raise ValueError(f"the task has already contributed its data to {name}")
     if len(data) > room() or len(facts.side_results) >= KEYS_MAX:
-        raise ValueError(f"the side results of the task have no room for its part of {name}")
+        raise ValueError(f"the task's data for {name} exceeds the limit on side results")
     facts.side_results[MARK + name], facts.sizes[name] = bytes(data), int(size)
     facts.contributed_records[name] = records
     if marks:
@@ -95,5 +95,5 @@ def _find_summary(name: str) -> Contributed:
 
 def _facts() -> TaskFacts:
     if (facts := Task.unasked) is None:
-        raise RuntimeError("contributions exist only while a task runs")
+        raise RuntimeError("data can be shared between tasks only while a task runs")
     return facts

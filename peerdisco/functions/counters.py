@@ -66,7 +66,8 @@ def _integer(name: str, n: int) -> int:
 def _check_new(name: object) -> None:
     if RUNNING.is_forked:
         raise RuntimeError(
-            f"cannot count {name!r:.100} in a child process: return the number to its task"
+            f"cannot count {name!r:.100} in a child process: return the number to the task's main "
+            "process, and count it there"
         )
     if not isinstance(name, str):
         raise TypeError(f"a counter's name must be a string; got {name!r:.100}")
@@ -76,6 +77,6 @@ def _check_new(name: object) -> None:
         )
     if not has_room(list(RUNNING.counts)) and name not in RUNNING.counts:
         raise ValueError(
-            f"too many counters: {name!r} is one more than the {NAMES_MAX} that a task can have. "
-            "To count each value in the data, yield the value as a key instead"
+            f"too many counters: {name!r} would exceed the {NAMES_MAX} counters that a task can "
+            "have. To count each value in the data, yield the value as a key instead"
         )

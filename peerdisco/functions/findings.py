@@ -22,7 +22,8 @@ def report_finding(key: str, data: bytes) -> None:
         facts.reported[key, data] = None
     elif facts is not None and facts.is_repeated:
         raise RuntimeError(
-            f"an input has changed while the job read it twice ({key}): run the job again"
+            "an input has changed while the job read it twice, so the two reads disagree "
+            f"({key}): run the job again"
         )
     else:
         raise RuntimeError(

@@ -91,8 +91,8 @@ def this_input_name() -> str:
     name: str = Task.input_name()
     if not name:
         raise LookupError(
-            "no named input is being read: call this_input_name() in a reader, or in the first "
-            "stage of a job with inputs={name: ...} while it reads them unsorted"
+            "no named input is being read: call this_input_name() in a reader, or in an unsorted "
+            "first stage of a job with inputs={name: ...}"
         )
     return name
 

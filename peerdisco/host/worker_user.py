@@ -28,7 +28,8 @@ def worker_user(name: str, root: Path) -> WorkerUser:
         raise ConfigurationError(f"--worker-user: there is no user {name!r} here") from None
     if account.pw_uid in (0, os.geteuid()):
         raise ConfigurationError(
-            f"--worker-user: {name} can read the node's data; name a user that owns nothing"
+            f"--worker-user: {name} can read the node's data; name an unprivileged user that owns "
+            "none of the node's files"
         )
     groups = tuple(os.getgrouplist(account.pw_name, account.pw_gid))
     user = WorkerUser(account.pw_uid, account.pw_gid, groups)

@@ -296,8 +296,8 @@ class BlockMaker:
         while self._take_group(pinned, remaining):
             if self.count > ITEMS_MAX or self._blobs > BLOBS_MAX:
                 raise OverLimit(
-                    f"a map takes at most {ITEMS_MAX:,} items and {BLOBS_MAX:,} blobs, of "
-                    f"{BLOCK_BYTES_MAX >> 20} MiB or one large value each, and this map has more: "
+                    f"a map takes at most {ITEMS_MAX:,} items and {BLOBS_MAX:,} blobs (each holds "
+                    f"{BLOCK_BYTES_MAX >> 20} MiB or one large value), and this map has more: "
                     "check that its iterable is not endless, split it into several maps, or pass "
                     "ranges or file names as items"
                 )
@@ -524,7 +524,7 @@ class _PlainItems:
     def write(self, data: Any) -> None:
         """Receive the pickler's output, raising ValueError if the pickle is large."""
         if memoryview(data).nbytes >= SHARED_BYTES_MIN:
-            raise ValueError("the item is large, so other items may share a part of it")
+            raise ValueError("the item is too large to be pickled separately from the other items")
         self._data = bytearray(data)
 
 

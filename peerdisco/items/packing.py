@@ -198,7 +198,9 @@ class Packer:
         if key in contained:
             return None
         if cls in LOCKS and aliases is None:
-            raise TypeError("cannot pickle a lock: it would not exclude the other processes")
+            raise TypeError(
+                "cannot pickle a lock: a copy of the lock would not block other processes"
+            )
         if self._graph is not None and self._try_reuse_graph(self._graph, value):
             return draft.find(value)
         packed = self._parcel_for(value, kind)

@@ -86,7 +86,7 @@ def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwa
         if not (hasattr(kind, "__name__") or isinstance(kind, partial)):
             name = function.__name__
             raise TypeError(
-                f"per_process needs the class and its arguments, not an object of it: write "
+                "per_process needs the class and its arguments, not an instance: write "
                 f"per_process({name}, ...) instead of per_process({name}(...))"
             ) from None
         raise TypeError(

@@ -247,7 +247,7 @@ def new_pickler(
                 contents.imports.setdefault(str(kind.__module__), False)
             base_names = entry[1]
             if THREAD_CLASS in base_names:
-                raise TypeError(f"{value} cannot leave this process")
+                raise TypeError(f"{value} cannot leave this process, so it cannot be pickled")
             if base_names & STATELESS_CLASSES:
                 return kind, ()
             if ARRAY_CLASS in base_names and (reduced := reduce_memmap(value)):

@@ -144,7 +144,7 @@ class ValueHash(ABC):
 
     def _enter(self, value: object, depth: int) -> _Frame:
         if depth > DEPTH_MAX:
-            raise RecursionError("it is nested without end")
+            raise RecursionError("the value is nested too deeply")
         numbered = self.count
         self._alive.append(value)
         if self._is_mutable(value):

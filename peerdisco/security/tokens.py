@@ -91,8 +91,8 @@ def parse_token(text: str, prefix: str) -> Token:
     match = _TOKEN.fullmatch(_HTTP_OPTION.sub("", command))
     if match is not None and match[1] == CLIENT_PREFIX != prefix:
         raise BadToken(
-            "invalid token: this is a client string, for PEERDISCO; `peerdisco token join` prints "
-            "a join token"
+            "invalid token: this is a client string, which is meant for the PEERDISCO variable; "
+            "`peerdisco token join` prints a join token"
         )
     if match is None or match[1] != prefix:
         raise BadToken(

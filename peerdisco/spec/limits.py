@@ -52,8 +52,8 @@ def check_partitions(count: int) -> None:
     """Raise OverLimit if the number of partitions is out of range."""
     if not 0 <= count <= PARTITIONS_MAX:
         raise OverLimit(
-            f"partitions must be from 0 to {PARTITIONS_MAX}: use a few for each slot of the "
-            f"cluster{_SINCE}"
+            f"partitions must be from 0 to {PARTITIONS_MAX}: use a few partitions for each slot "
+            f"of the cluster{_SINCE}"
         )
 
 

@@ -43,7 +43,10 @@ class MoversConfig:
 
     def __post_init__(self) -> None:
         if min(self.bytes_min, self.processes_max, self.timeout_s) <= 0:
-            raise ValueError("bytes_min, processes_max and timeout_s of movers must be above 0")
+            raise ValueError(
+                "the settings movers.bytes_min, movers.processes_max and movers.timeout_s must be "
+                "above 0"
+            )
 
 
 @dataclass(frozen=True, slots=True)

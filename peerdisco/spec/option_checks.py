@@ -176,7 +176,8 @@ def cache_word(text: str) -> bool | str:
         return truth(text)
     if not re.fullmatch(r"\w[\w.+-]*(?<!\.py)", text) or os.path.isfile(text):
         raise ValueError(
-            f"{text!r} looks like a program or an input, not a word such as v3: put --cache last"
+            f"{text!r} looks like a program or an input, not a word such as v3: put --cache last "
+            "on the command line"
         )
     return text
 
@@ -215,7 +216,9 @@ def required_files(name: str, files: Any) -> dict[str, bytes]:
     except OSError as error:
         raise BadOption(f"cannot read {error.filename}, one of {name}: {error.strerror}") from None
     if len(contents) < len(set(paths)):
-        raise BadOption(f"two of {name} have the same name: map paths to contents instead")
+        raise BadOption(
+            f"two of {name} have the same name: pass a mapping from file paths to contents instead"
+        )
     return contents
 
 
@@ -254,8 +257,8 @@ def output_url(name: str, value: Any) -> str:
     if not (url.startswith((TAG, f"{FILE}/")) or is_foreign(url)):
         raise BadOption(
             f"{name} must be tag://name, file:///folder if all nodes share that, or a URL such as "
-            f"s3://bucket/folder; got {shown(url)!r:.100}. For a file on this machine, "
-            "leave it out, and redirect what the command prints or use result().save() in Python"
+            f"s3://bucket/folder; got {shown(url)!r:.100}. For a file on this machine, leave the "
+            "option out, and redirect the command's output or use result().save() in Python"
         )
     return url
 

@@ -86,9 +86,10 @@ def objection(found: Listing, limits: CallLimits) -> str:
     changes = _changes(decode_note(found.notes.get(FUNCTION_NOTE)), decode_note(limits.description))
     named = f" (changed: {', '.join(changes[:CHANGES_SHOWN_MAX])})" if changes else ""
     return (
-        f"the results in {name!r} were not made by today's {limits.function}: its code, or a value "
-        f"that it uses, differs{named}. To ask again for everything, give remember= a new name. To "
-        "keep the old results, pass accept_remembered=True (--accept-remembered) once"
+        f"the results in {name!r} were not made by the current version of {limits.function}: its "
+        f"code, or a value that it uses, differs{named}. To ask again for everything, give "
+        "remember= a new name. To keep the old results, pass accept_remembered=True "
+        "(--accept-remembered) once"
     )
 
 
@@ -128,7 +129,7 @@ def run_of(results: Collection[Result]) -> bytes:
 def records_offset(head: bytes) -> int:
     """Return the offset at which a run's records start. Raises ValueError for an invalid header."""
     if len(head) < HEAD.size or not head.startswith(MAGIC):
-        raise ValueError("it does not hold remembered results")
+        raise ValueError("the blob does not hold remembered results")
     count: int = HEAD.unpack_from(head)[1]
     return HEAD.size + count * ENTRY.size
 

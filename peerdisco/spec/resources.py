@@ -167,7 +167,9 @@ def checked_labels(labels: str | Iterable[str]) -> tuple[str, ...]:
                 "0-9 _ - . /"
             )
     if (size := len(",".join(unique))) > LABELS_BYTES_MAX:
-        raise ValueError(f"they have {size} characters together: use at most {LABELS_BYTES_MAX}")
+        raise ValueError(
+            f"the labels have {size} characters together: use at most {LABELS_BYTES_MAX}"
+        )
     return unique
 
 

@@ -221,12 +221,18 @@ class Write(NamedTuple):
         if gone := listed - affected:
             raise Misfit(f"{min(gone)} was removed")
         if unsure := listed.intersection(snapshot.partly_listed):
-            raise Misfit(f"only some of the query's reads have seen {min(unsure)}")
+            raise Misfit(
+                "the query read the table several times, and only some of the query's reads "
+                f"included {min(unsure)}"
+            )
         if self.change.mode not in MERGES:
             _check_new_partitions(affected - listed, listed, own_folders)
             return listed
         if added := affected - listed:
-            raise Misfit(f"{min(added)} was added, which might contain matching rows")
+            raise Misfit(
+                f"another write added {min(added)}, which might contain rows that this write must "
+                "replace"
+            )
         return set(snapshot.rewritten)
 
     def _check_fit(
@@ -239,7 +245,9 @@ class Write(NamedTuple):
         marks = set(self.change.checked or ())
         for path, part in parts.items():
             if not (path in ignored or part.kind in kinds or part.mark in marks):
-                raise Misfit(f"{path} was added, which may have other columns or partitions")
+                raise Misfit(
+                    f"another write added {path}, which may have other columns or partitions"
+                )
 
     def _kinds_equal_to(self, kind: str) -> set[str]:
         # The kind differs if the schema has evolved, or if a resumed job has written the parts.
@@ -268,13 +276,13 @@ def _check_new_partitions(added: set[str], listed: set[str], own_folders: Collec
     new_folders = set(own_folders) - in_partitions(own_folders, listed_folders)
     for path, part in _parts(sorted(added)).items():
         if part.write.startswith(REPLACING) and part.folder in new_folders:
-            raise Misfit(f"{path} has replaced the same partition")
+            raise Misfit(f"another write's file {path} has replaced the same partition")
 
 
 def _parts(paths: Iterable[str]) -> dict[str, PartName]:
     parts = {}
     for path in paths:
         if (part := parse_part_path(path)) is None:
-            raise Misfit(f"it contains {path or 'a blob'}, which no job has written")
+            raise Misfit(f"the table contains {path or 'a blob'}, which no job has written")
         parts[path] = part
     return parts

@@ -42,7 +42,7 @@ class MissingSecret(ValueError):
 def checked_env(option: str, given: Any) -> Variables | None:
     """Return the variables of `env=`, sorted by name. Raises BadOption."""
     if not isinstance(given, Mapping):
-        raise BadOption(f"{option} maps variables to values, as in {{'MODEL': 'small'}}")
+        raise BadOption(f"{option} must map variable names to values, as in {{'MODEL': 'small'}}")
     variables = {}
     for name, value in given.items():
         _check_variable(option, name)
@@ -74,7 +74,7 @@ def checked_secrets(option: str, given: Any) -> Variables | None:
     elif isinstance(given, Iterable):
         pairs = [(name, name) for name in given]
     else:
-        raise BadOption(f"{option} is a list of names, or a mapping from variables to names")
+        raise BadOption(f"{option} must be a list of names, or a mapping from variables to names")
     for variable, name in pairs:
         _check_variable(option, variable)
         if not (isinstance(name, str) and SECRET_NAME.fullmatch(name)):

@@ -33,8 +33,8 @@ IN_ERROR_MAX = 10
 FIRST_CHUNK_RECORDS = 32
 """A map's records for one entry are measured only from this many on."""
 NOT_HELD = (
-    "max_bad_records cannot skip this record: the map had yielded more for it than a task holds "
-    "back. Check the record before the first yield."
+    "max_bad_records cannot skip this record: the map had already yielded more output for it than "
+    "a task can take back. Check the record before the first yield."
 )
 
 Take = Callable[[Iterator[Any], int], Sequence[Any]]

@@ -19,7 +19,7 @@ from peerdisco.dataflow.records import read_records
 
 RANGES = "ranges"
 """The key of the side result that holds the ranges."""
-MIXED = "some map tasks yield Columns and others pairs: yield Columns everywhere, or nowhere"
+MIXED = "some map tasks yield Columns and others pairs: yield Columns in all tasks, or in none"
 
 
 def encoded_bounds(bounds: Any) -> bytes:

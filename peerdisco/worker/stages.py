@@ -76,7 +76,10 @@ def task_for(request: RunTask, functions: Functions, files: Files, foreign: Task
 def no_foreign_task(request: RunTask, functions: Functions, files: Files) -> Task:
     """The `TaskKind` of a process that cannot start programs."""
     del functions, files
-    raise BadFunctions(f"job {request.assignment.job} needs a process that can start its worker")
+    raise BadFunctions(
+        f"job {request.assignment.job} uses an external worker program, which this process cannot "
+        "start"
+    )
 
 
 class StageTask(Task):
@@ -315,7 +318,9 @@ class Interface:
         partition 0 does.
         """
         if partitions is None and not (partitions := self.partitions):
-            raise BadRecord("partitioned_output needs a number, or a job with partitions='auto'")
+            raise BadRecord(
+                "partitioned_output needs a number of partitions, or a job with partitions='auto'"
+            )
         if not isinstance(partitions, Integral) or partitions < 1:
             raise BadRecord(f"partitions must be an integer of 1 or more; got {shown(partitions)}")
         return LabelOutput(self._by_key(int(partitions), sparse))

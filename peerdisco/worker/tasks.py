@@ -453,7 +453,8 @@ class Task:
     def _bare_collector(self) -> Collector:
         if self.records_out or self._stage.output_stream:
             raise BadRecord(
-                "out.append needs a pair (key, value) after other pairs, and with an output stream"
+                "out.append needs a pair (key, value) if the task has already written pairs or "
+                "has an output stream"
             )
         if self._direct is not None:
             return BareParts(self._direct)

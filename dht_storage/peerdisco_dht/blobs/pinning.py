@@ -152,7 +152,8 @@ class Pinner:
                 return
             if loop.time() >= deadline:
                 raise Unavailable(
-                    f"only one replica of {scarce} is left; retry when it has been copied again"
+                    f"only one replica of {scarce} is left; retry after the cluster has made "
+                    "another copy"
                 )
             await asyncio.sleep(self._context.config.retry_s)
 

@@ -290,7 +290,7 @@ class BlobReader:
                 raise NotHeld
             chunks = ChunkList(header.size, header.hashes)
             if not chunks.matches(self._blob):
-                raise BadMessage("the chunk list does not match the blob")
+                raise BadMessage("the list of chunk hashes does not match the blob's hash")
             download.chunks = chunks
             download.is_bulk = header.is_bulk
             if header.is_bulk:
@@ -334,7 +334,9 @@ class _Stream:
             try:
                 piece = await anext(self._pieces)
             except StopAsyncIteration:
-                raise ConnectionResetError("the stream ended early") from None
+                raise ConnectionResetError(
+                    "the stream ended before the whole blob was received"
+                ) from None
             parts.append(piece)
             have += len(piece)
         data = parts[0] if len(parts) == 1 else b"".join(parts)

@@ -153,7 +153,8 @@ class TagTree:
             idle = [root for root, count in self._counts.items() if count.running is None]
             if not idle:
                 raise Unavailable(
-                    f"this node is already counting {COUNTS_MAX} prefixes; retry in a moment"
+                    f"this node is already counting the disk usage of {COUNTS_MAX} prefixes; "
+                    "retry in a moment"
                 )
             self._drop(min(idle, key=lambda root: self._counts[root].tags_read))
         count = self._counts.setdefault(prefix, _Count())

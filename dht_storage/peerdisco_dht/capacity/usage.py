@@ -120,7 +120,7 @@ class Usage:
         page = await self._tags.list(prefix, after=after, limit=LARGE_PAGE if is_large else PAGE)
         if page.missing:
             raise Unavailable(
-                f"partition {page.missing[0]} of the tags is not readable at the moment"
+                f"the tags in storage partition {page.missing[0]} are not readable at the moment"
             )
 
         async def read(name: str) -> tuple[str, Sequence[str]] | None:

@@ -300,7 +300,8 @@ class Collector:
         """
         if self._context.layouts.layout.previous:
             raise Aborted(
-                "the storage layout is changing; garbage collection starts when this is complete"
+                "the storage layout is changing; garbage collection starts when the change is "
+                "complete"
             )
         nodes = [candidate.id for candidate in self._context.layouts.layout.placement.candidates()]
         alive = dict.fromkeys(self._context.members.alive())
@@ -320,7 +321,7 @@ class Collector:
             if response.knows_versions:
                 markers.append(node)
         if not participants:
-            raise Aborted("no node takes part in the garbage collection")
+            raise Aborted("no node is available for the garbage collection")
         if not markers and (reason := await self._objection()):
             raise Aborted(reason)
         self._update_progress(phase="mark", participants=len(participants))
@@ -395,7 +396,8 @@ class Collector:
         for replica_set in sorted(partitions_by_set, key=sorted):
             if not any(node in participants for node in replica_set):
                 raise Aborted(
-                    f"no replica of partition {partitions_by_set[replica_set][0]} takes part"
+                    f"no node that stores partition {partitions_by_set[replica_set][0]} takes "
+                    "part in the garbage collection"
                 )
             marker = next((node for node in replica_set if node in markers), markers[0])
             assignments.setdefault(marker, []).extend(partitions_by_set[replica_set])

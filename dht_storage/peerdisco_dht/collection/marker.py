@@ -148,7 +148,9 @@ class Marker:
         # A minority might never have heard of a tag, whose blobs would then appear unreferenced.
         distinct_sets = dict.fromkeys(quorum_sets.values())
         if not all(quorum.is_reached(listings, sets) for sets in distinct_sets):
-            raise Incomplete(f"too few replicas of partition {partitions[0]} and later respond")
+            raise Incomplete(
+                f"too few replicas respond for the storage partitions starting at {partitions[0]}"
+            )
         names = dict.fromkeys(name for names in listings.values() for name in names)
         found = ((name, quorum_sets.get(partition_of_name(name))) for name in names)
         return [(name, sets) for name, sets in found if sets is not None]

@@ -170,7 +170,7 @@ class TombstoneCollector:
             if self._context.layouts.epoch >= epoch:
                 return epoch
             await asyncio.sleep(self._context.config.operation_timeout_s / ADOPTION_CHECKS_MAX)
-        raise Unavailable("the new storage layout has not arrived")
+        raise Unavailable("this node has not received the new storage layout yet")
 
     async def _erase(self, names: Sequence[str], epoch: int) -> int:
         """Remove the named tombstones whose replicas all agree, and return how many that was."""

@@ -266,7 +266,9 @@ class Proposer:
             else:
                 # Without a random pause, two proposers could outbid each other forever.
                 await asyncio.sleep(self._context.rng.uniform(0, BACKOFF_S * (attempt + 1)))
-        raise Unavailable(f"no quorum for {name} among {sets}", unknown=was_proposed)
+        raise Unavailable(
+            f"no quorum for {name} among the replica sets {sets}", unknown=was_proposed
+        )
 
     def _is_valid(self, promise: Promise, partition: int) -> bool:
         """Return True if a cached Paxos promise can still be used for the key's next write.

@@ -111,7 +111,9 @@ class AcceptorRows:
     def check_current(self) -> None:
         """Raise ConnectionError if this node may still store keys that the cluster has erased."""
         if self.is_outdated:
-            raise ConnectionError("this node is deleting the registers that it had before it left")
+            raise ConnectionError(
+                "this node is still deleting outdated metadata from before it left the cluster"
+            )
 
     def subscribe(self, listener: Callable[[str], None]) -> None:
         """Call the listener with the name of each key whose value is being changed."""
@@ -361,12 +363,12 @@ def decode_row(key: bytes, data: bytes | None) -> AcceptorRow:
     if data is None:
         return acceptor.BLANK
     if len(data) < _HEADER.size:
-        raise BadMessage("the row is truncated")
+        raise BadMessage("the stored register record is truncated")
     ballots_check, value_check, size = _HEADER.unpack_from(data)
     ballots = data[_HEADER.size : _HEADER.size + size]
     value = data[_HEADER.size + size :]
     if crc32(ballots, crc32(key)) != ballots_check:
-        raise BadMessage("wrong checksum of the ballots")
+        raise BadMessage("the stored ballot numbers have a wrong checksum")
     promised, accepted = decode(ballots, tuple[Ballot, Ballot])
     return AcceptorRow(promised, accepted, value if crc32(value) == value_check else CORRUPT)
 

@@ -114,7 +114,7 @@ class LostBlobs:
             stored = await self._registers.read(REGISTER)
             version = stored.version if stored else 0
             if not await self._registers.compare_and_set(REGISTER, version, encode(findings)):
-                raise Unavailable("another node searches for lost blobs, too")
+                raise Unavailable("another node is already searching for lost blobs")
         return findings
 
     async def _search(self) -> bool:
@@ -156,5 +156,8 @@ class LostBlobs:
             copies = await count_copies(self._context, some, {}, enough=1)
             lost += [blob for blob, count in zip(some, copies.found, strict=True) if not count]
             if lost and copies.silent:
-                raise ConnectionError("a node that seems alive does not respond")
+                raise ConnectionError(
+                    "cannot confirm that blobs are lost, because a node that is listed as alive "
+                    "does not respond"
+                )
         return lost

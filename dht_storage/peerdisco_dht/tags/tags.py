@@ -701,7 +701,7 @@ def _raise_refusal(name: str, response: OperationResponse) -> None:
                 raise Conflict(f"tag {name}: {reason}")
             if reason.startswith(UNKNOWN_ACTION):
                 raise Conflict(
-                    f"a node that stores tag {name!r} runs a release without this operation: "
-                    "upgrade all nodes"
+                    f"a node that stores tag {name!r} runs an older release without this "
+                    "operation: upgrade all nodes"
                 )
             raise Limit(f"tag {name}: {reason.removeprefix(LIMIT)}")

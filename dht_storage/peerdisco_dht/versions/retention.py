@@ -121,7 +121,9 @@ class Retention:
         while after is not None:
             page = await self._tags.list(after=after, deleted=deleted)
             if page.missing:
-                raise Unavailable(f"partition {page.missing[0]} does not respond")
+                raise Unavailable(
+                    f"the nodes that store partition {page.missing[0]} do not respond"
+                )
             names = [name for name in page.names if not self._context.is_internal_tag(name)]
             for start in range(0, len(names), TAGS_AT_A_TIME):
                 answers = await ask_all(names[start : start + TAGS_AT_A_TIME], self._needs_blobs)

@@ -254,8 +254,8 @@ class VersionedTags(Tags):
             raise self._make_not_kept_error(name, version)
         if path[-1].event.what == "delete":
             raise NoSuchVersion(
-                f"version {version} of tag {name!r} is its deletion; version {version - 1} has the "
-                "deleted entries"
+                f"version {version} of tag {name!r} records the deletion of the tag; version "
+                f"{version - 1} has the deleted entries"
             )
         return path
 

@@ -127,7 +127,7 @@ def load(store: Store, group: str) -> Recovered | None:
     descriptor = _read(store, group, start + b"descriptor", Descriptor)
     if descriptor is None:
         if store.scan(start, _prefix_end(start), limit=1):
-            raise CorruptLog(group, "the group's descriptor is missing")
+            raise CorruptLog(group, "the Raft group's descriptor is missing")
         return None
     hard_state = _read(store, group, start + b"hard", HardState) or HardState()
     snapshot = _read(store, group, start + b"snapshot", Snapshot)
@@ -191,7 +191,9 @@ def _check_consistency(
         last = entry.index
         term = entry.term
     if term > hard_state.term:
-        raise CorruptLog(group, f"entry {last} has term {term}, newer than any seen")
+        raise CorruptLog(
+            group, f"log entry {last} has term {term}, newer than any seen by this node"
+        )
     snapshot_index = snapshot.index if snapshot else 0
     if not cut[0] <= snapshot_index <= hard_state.commit <= last:
         reason = f"cut {cut[0]}, snapshot {snapshot_index}, commit {hard_state.commit}, last {last}"

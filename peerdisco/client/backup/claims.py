@@ -68,7 +68,7 @@ class BackupClaim:
         if self._has_lapsed or _now() - self._renewed_at > EXPIRY_S / 2:
             raise PeerdiscoError(
                 f"this program was suspended, or could not write to {self._target.name}, for more "
-                f"than {EXPIRY_S / 120:.0f} minutes; run it again"
+                f"than {EXPIRY_S / 120:.0f} minutes; run the command again"
             )
 
     def _keep_renewing(self) -> None:

@@ -148,7 +148,7 @@ class Copier:
                 return self._save_schedule(name)
             return self._save_version(name)
         except TokenNeeded:
-            problem = "it is protected: give its token, or exclude it"
+            problem = "the tag is protected: give its token, or exclude it"
         except Refused as error:
             if error.status != HTTPStatus.FORBIDDEN:
                 raise

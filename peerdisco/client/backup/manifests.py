@@ -175,7 +175,9 @@ class Manifest:
                 remaining -= 1
                 yield tag
             if remaining:
-                raise ValueError("its header lists a different number of tags than it contains")
+                raise ValueError(
+                    "the backup's header lists a different number of tags than the backup contains"
+                )
 
     def _head(self, line: bytes) -> Backup:
         if msgspec.json.decode(line, type=_Version).format != FORMAT:

@@ -117,7 +117,10 @@ class TagRestorer:
                 + ", ".join(absent[:NAMES_SHOWN])
             )
         if too_long := [name for name in names if len(self.prefix + name) > NAME_MAX]:
-            raise BadInput(f"with the prefix, {too_long[0]} has more than {NAME_MAX} characters")
+            raise BadInput(
+                f"with the prefix added, the tag name {too_long[0]} has more than {NAME_MAX} "
+                "characters"
+            )
         return names
 
     def _tags(self, names: set[str]) -> Iterator[SavedTag]:
@@ -176,8 +179,8 @@ class TagRestorer:
         if _is_protected(tag) and token is None:
             if not self.unprotected:
                 raise _Problem(
-                    "it was protected, and backups have no tokens: give it one (DDFS_WRITE_TOKEN, "
-                    "--tokens), or pass --unprotected"
+                    "the tag was protected by a token, and backups do not store tokens: provide a "
+                    "token (DDFS_WRITE_TOKEN, --tokens), or pass --unprotected"
                 )
             tag = replace(tag, read_protected=False, write_protected=False)
         existing = None

@@ -267,7 +267,7 @@ class _Results:
         try:
             index, value, error = take_next(self.ended, left_s)
         except Empty:
-            raise TimeoutError("the timeout of map has expired before its next result") from None
+            raise TimeoutError("map() timed out while waiting for the next result") from None
         received[index] = (value, error)
 
 

@@ -163,7 +163,7 @@ class ItemJob:
         TypeError, BadJob, the errors of `Job.run`, and any exception from iterating over `items`.
         """
         if isasyncgenfunction(unwrap_callable(function)):
-            raise BadJob("the function of a map cannot yield. Make it return a list instead")
+            raise BadJob("the function passed to map cannot yield. Make it return a list instead")
         limits = limits_of(function, options)
         options = {
             key: value for key, value in options.items() if key not in CALL_OPTIONS + MAP_OPTIONS
@@ -284,9 +284,12 @@ class ItemJob:
         uncertain.
         """
         if (maker := self._maker) is None:
-            raise Closed(f"job {self.job.name} takes no more calls")
+            raise Closed(f"job {self.job.name} accepts no more calls")
         if self._exists and calls[0].generation != self._generation:
-            raise Closed(f"the processes of job {self.job.name} have code that was redefined")
+            raise Closed(
+                f"the worker processes of job {self.job.name} have an outdated version of code "
+                "that was since redefined"
+            )
         first = self.count
         self._generation = calls[0].generation
         with self._submitting():
@@ -310,7 +313,7 @@ class ItemJob:
         if self._imports == before:
             return
         if self._exists and not set(libraries_of(self._imports)) <= set(libraries_of(before)):
-            raise Closed(f"job {self.job.name} does not have the libraries of these calls")
+            raise Closed(f"job {self.job.name} does not have the libraries that the new calls need")
 
     def close(self) -> None:
         """Stop accepting calls, and let the job end when the existing calls have finished."""
@@ -365,7 +368,8 @@ class ItemJob:
             )
         if len(values) != batch.count:
             raise PeerdiscoError(
-                f"job {name} has {len(values)} results for {batch.count} items from {batch.first}"
+                f"job {name} returned {len(values)} results for a batch of {batch.count} items "
+                f"starting at item {batch.first}"
             )
         results: list[Any] = values
         return results
@@ -403,7 +407,7 @@ class ItemJob:
                 function=self._function_name,
             )
         if len(pack) > PACK_BYTES_MAX:
-            raise BadJob(f"the required_files take more than {PACK_BYTES_MAX >> 20} MiB")
+            raise BadJob(f"the required_files take up more than {PACK_BYTES_MAX >> 20} MiB")
         self._show_warnings()
         self._tag_new_blobs()
         self._may_exist = True
@@ -430,7 +434,7 @@ class ItemJob:
             if not isinstance(error, NotFound) and error.status != HTTPStatus.CONFLICT:
                 raise
             self._may_exist = not isinstance(error, NotFound)
-            raise Closed(f"job {name} takes no more calls: {error}") from None
+            raise Closed(f"job {name} accepts no more calls: {error}") from None
         self.count = maker.count
 
     def _check_secrets(self, pieces: Iterable[Part]) -> None:

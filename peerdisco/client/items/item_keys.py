@@ -146,7 +146,7 @@ class ItemKeys:
             cache[reference] = None  # so a failure is not repeated for each item
             cache[reference] = self._load(reference, cache)
         if (parcel := cache[reference]) is None:
-            raise ValueError("the parcel has no key")
+            raise ValueError("cannot compute a cache key for an object that several items share")
         if not outer.within.keys().isdisjoint(parcel.within):  # a worker would load two copies
             parcel = self._load(reference, {})
         outer.within |= parcel.within

@@ -540,7 +540,9 @@ class Map(Generic[T]):
                     + self._how_to_resume()
                 )
             raise
-        raise PeerdiscoError(f"job {self.name} is ready, but lacks {self._missing} of its results")
+        raise PeerdiscoError(
+            f"job {self.name} has finished, but lacks {self._missing} of its results"
+        )
 
 
 class _Progress:

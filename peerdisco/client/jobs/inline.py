@@ -384,7 +384,8 @@ def _reconstruct_task(
     if not 0 <= number < len(groups):
         raise NotFound(
             404,
-            f"stage {stage_spec.name} of job {spec.name} has {plural(len(groups), 'task')}, from 0",
+            f"stage {stage_spec.name} of job {spec.name} has {plural(len(groups), 'task')}, "
+            "numbered from 0",
         )
     if stage_spec.concurrent and len(groups) > 1:  # its tasks were numbered as their inputs arrived
         raise BadJob(

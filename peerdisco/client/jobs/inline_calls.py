@@ -39,8 +39,8 @@ class InlineCalls:
         gate = self._gates[request.step]
         if gate.limits.remember:
             raise BadJob(
-                "only nodes remember results, so an inline job would pay for all calls again. Run "
-                "the query on a cluster, or remove remember="
+                "remember= works only on a cluster, so an inline job would pay for all calls "
+                "again. Run the query on a cluster, or remove remember="
             )
         grant = gate.grant(0, request, request.waiting, time.monotonic())
         if request.is_stuck and grant.is_spent and not request.in_flight:

@@ -310,8 +310,9 @@ def _as_list(inputs: Iterable[Input]) -> list[Input]:
             if isinstance(entry, Replicas) and entry.output:
                 source = entry.output if istag(entry.output) else f"{entry.output.rstrip('/')}/"
                 raise BadInput(
-                    "the results of a job with an output only name its parts. To read its "
-                    f"records, pass input=[{source!r}] with a reader for their format"
+                    "this job wrote its records to an output, so its results are only a list of "
+                    f"file names. To read the records, pass input=[{source!r}] with a reader for "
+                    "their format"
                 )
         return list(without_second_urls(entries))
     except TypeError:

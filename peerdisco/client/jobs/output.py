@@ -68,11 +68,13 @@ def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[
         return stages
     for name in values.keys() & {"temporary", "save", "save_results"}:
         raise BadJob(
-            f"a job with an output cannot have {name}, because its results are only a list of the "
-            "written files"
+            f"a job that sets output= cannot have {name}, because its results are only a list of "
+            "the written files"
         )
     if any(stage.name == COMMIT for stage in stages):
-        raise BadJob(f"a job with an output has its own stage {COMMIT!r}. Rename your stage")
+        raise BadJob(
+            f"a job that sets output= reserves the stage name {COMMIT!r}. Rename your stage"
+        )
     extension = re.split(r"[.@]", shown(output).rstrip("/").rpartition("/")[2].lower())[1:][-1:]
     if not values.setdefault("output_format", EXTENSIONS.get("".join(extension), "")):
         raise BadJob(f"the output {shown(output)} needs an output_format: {', '.join(FORMATS)}")
@@ -159,7 +161,9 @@ def store_parts(
         except Refused as refusal:
             if refusal.status != CONFLICT:
                 raise
-    raise BadJob(f"others keep changing the output {spec.output}. Nothing was written: try again")
+    raise BadJob(
+        f"other writers keep changing the output {spec.output}. Nothing was written: try again"
+    )
 
 
 def _read_tag(cluster: Cluster, name: str) -> tuple[int, Sequence[Sequence[str]]]:
@@ -250,11 +254,11 @@ def written_table(entry: str | Path) -> list[str] | None:
     ledger = _load_ledger(folder)
     if others := table_files(folder, [other for other in ledger.others if other.endswith(PARQUET)]):
         raise BadInput(
-            f"{shown(folder)} has {others[0]}, which no job has written. Move that file out of the "
-            "folder"
+            f"{shown(folder)} contains {others[0]}, which no job has written. Move that file out "
+            "of the folder"
         )
     if not ledger.parts:
-        raise BadInput(f"{shown(folder)} has no committed part. Write the table again")
+        raise BadInput(f"{shown(folder)} has no committed part file. Write the table again")
     _warn_of_uncommitted(folder, ledger.uncommitted)
     return [_join_path(folder, path) for path in ledger.parts]
 
@@ -411,5 +415,7 @@ def _read_listed_parts(folder: str) -> set[str]:
     if not parts and TEMPORARY in files:
         raise _unfinished_output_error(folder)
     if missing := sorted(parts - files):
-        raise BadInput(f"{shown(folder)} lacks {missing[0]}, which its {SUCCESS} lists")
+        raise BadInput(
+            f"the folder {shown(folder)} lacks the file {missing[0]}, which its {SUCCESS} lists"
+        )
     return parts

@@ -174,7 +174,7 @@ def _check_attribute(name: str, value: Any) -> None:
         return
     OPTIONS[name].check(name, value)
     if name == "pipeline" and not has_stages(value):
-        raise BadOption(f"it has no (grouping, Stage) pairs: {value!r:.100}")
+        raise BadOption(f"the pipeline has no (grouping, Stage) pairs: {value!r:.100}")
 
 
 def plan_job(arguments: Mapping[str, Any]) -> JobPlan:
@@ -331,12 +331,20 @@ def _plan_classic(arguments: Mapping[str, Any]) -> JobPlan:
 def _check_total_order(values: Mapping[str, Any]) -> None:
     """Raise BadJob for options that are incompatible with `sort="total"`."""
     if "map" not in values:
-        raise BadJob("sort='total' needs a map: for inputs of pairs, use functions.nop_map")
+        raise BadJob(
+            "sort='total' needs a map function: if the inputs are already key-value pairs, use "
+            "functions.nop_map"
+        )
     if not is_total(values["sort"]):
-        raise BadJob("sort='total' cannot have a Command as its reduce: use a function, or none")
+        raise BadJob(
+            "a job with sort='total' cannot have a Command as its reduce: use a Python function, "
+            "or no reduce"
+        )
     for name in ("partition", "map_output_stream", "reduce_input_stream"):
         if name in values:
-            raise BadJob(f"sort='total' chooses the partition of each key: it cannot have a {name}")
+            raise BadJob(
+                f"sort='total' chooses the partition of each key, so the job cannot have a {name}"
+            )
 
 
 def _unused_options(values: Mapping[str, Any]) -> tuple[str, ...]:
@@ -365,7 +373,9 @@ def _with_commands(arguments: Mapping[str, Any]) -> Mapping[str, Any]:
     functions = command_functions(arguments)
     for name in functions.keys() - {"map", "reduce", "sort"}:
         if arguments.get(name):
-            raise BadJob(f"a Command reads and writes lines: it cannot have a {name}")
+            raise BadJob(
+                f"this job uses a Command, which reads and writes lines, so it cannot have a {name}"
+            )
     return {**arguments, **functions}
 
 

@@ -155,7 +155,10 @@ def find_resume_obstacle(cluster: Cluster, view: JobView) -> str:
 
 def _check_tasks_kept(view: JobView, spec: JobSpec) -> None:
     if spec.blocks is not None:
-        why = "it is a job over items. Pass it as resume to peerdisco.map"
+        why = (
+            "it is a job over items, created by peerdisco.map or an Executor. Pass it as resume "
+            "to peerdisco.map"
+        )
     elif not Feature.CURRENT_OUTPUTS.since <= view.wire <= WIRE:
         theirs = f"wire version {view.wire}" if view.wire else "an earlier wire version"
         why = f"it ran with {theirs}, and this job needs version {WIRE}. {AFRESH}"
@@ -178,7 +181,7 @@ def _check_tasks_kept(view: JobView, spec: JobSpec) -> None:
 
 def _check_ended(view: JobView) -> None:
     if not view.state.is_final:
-        raise _refusal(view.name, "it is still running. Wait for its end, or kill it first")
+        raise _refusal(view.name, "the job is still running. Wait for it to end, or kill it first")
     if view.state is JobState.READY and not view.items:
         raise _refusal(
             view.name,

@@ -39,8 +39,8 @@ def findings_of(job: KnownJob, key: str) -> tuple[bytes, ...] | None:
     status = job.status()
     if status.findings is None and supports(status.wire, Feature.FINDINGS):
         raise CommError(
-            f"a node before 0.5.0 cannot tell what the tasks of job {status.name} have found: "
-            "upgrade it, or connect to another node"
+            f"a node older than 0.5.0 cannot report the side results of job {status.name}: "
+            "upgrade the node, or connect to another node"
         )
     return data_under(status.findings or (), key, is_repeated=bool(status.findings))
 

@@ -189,8 +189,8 @@ def _format_lock(pins: Mapping[Platform, Sequence[Pin]]) -> str:
             other = versions.setdefault((pin.name, platform.marker), pin.version)
             if other != pin.version:
                 raise BadJob(
-                    f"nodes with glibc would get {pin.name} {other}, and those with musl "
-                    f"{pin.version}: ask for a version that exists for both"
+                    f"nodes with glibc would get {pin.name} {other}, but nodes with musl would "
+                    f"get version {pin.version}: ask for a version that exists for both"
                 )
     everywhere = {platform.marker for platform in pins}
     lines = []

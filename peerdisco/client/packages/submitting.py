@@ -90,8 +90,8 @@ class Packages:
         self.provided: frozenset[str] = frozenset()
         if self._wanted is None and self._wheels is not None:
             raise BadJob(
-                "wheels needs packages. To send only the packages that workers need, pass "
-                "packages=[]"
+                "wheels needs packages to be set too. To send only the packages that peerdisco's "
+                "workers need, pass packages=[]"
             )
         if self._wanted is not None and not self.follows_imports:
             from peerdisco.client.packages.provided import provided_among
@@ -231,7 +231,10 @@ class Packages:
             self._cluster.append(tag, entries, brief=True)
             return
         if not resolution.files:
-            raise BadJob("this cluster lacks the wheels of the task's environment: pass packages=")
+            raise BadJob(
+                "this cluster lacks the wheels of the submitting task's environment: pass "
+                "packages= to the job explicitly"
+            )
         missing = [
             pair
             for pair in zip(wheels, resolution.files, strict=True)
@@ -240,10 +243,15 @@ class Packages:
         try:
             blobs = upload(self._cluster, [whole(Path(file)) for _, file in missing], tag=tag)
         except FileNotFoundError as error:
-            raise BadJob(f"{error.filename} was removed meanwhile: submit the job again") from None
+            raise BadJob(
+                f"{error.filename} was removed while the job was being submitted: submit the job "
+                "again"
+            ) from None
         for (wheel, file), blob in zip(missing, blobs, strict=True):
             if blob.url != wheel.url:
-                raise BadJob(f"{file} has changed meanwhile: submit the job again")
+                raise BadJob(
+                    f"{file} has changed while the job was being submitted: submit the job again"
+                )
         self._cluster.append(tag, entries, brief=True)
 
     def _is_blob_missing(self, url: str) -> bool:
@@ -263,8 +271,8 @@ class Packages:
         if not platforms:
             del _nodes[self._cluster]
             raise BadJob(
-                "cannot choose the job's packages, since no node with slots has announced its "
-                "platform: start one, or upgrade the nodes"
+                "cannot choose the job's packages, since no node that runs tasks has announced "
+                "its platform: start such a node, or upgrade the nodes"
             )
         request = build_request(wanted, self._wheels, libraries)
         request = request._replace(nodes_have_python=PYTHON in self._nodes().pythons)

@@ -128,7 +128,9 @@ class Wheels:
         new = Path(tempfile.mkdtemp(dir=self._scratch), _file_name(file))
         self._tools.download(file["url"], new)
         if digest and _sha256(new) != digest:
-            raise ToolError(f"{new.name} does not have the hash that its index gives: try again")
+            raise ToolError(
+                f"{new.name} does not have the hash that the package index lists: try again"
+            )
         return _move_to_cache(new)
 
     def _pin_built(self, package: Table, platform: Platform, archive: Path | None = None) -> Pin:

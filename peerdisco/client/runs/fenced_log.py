@@ -80,7 +80,10 @@ class FencedLog:
             self._read()
             numbers = map(int, run_logs.find_markers(self.earlier, run_logs.ATTEMPT))
             if run_logs.CLOSED in self.earlier or max(numbers, default=0) > self._attempt.number:
-                raise Interrupted("the run has ended, or a newer attempt has replaced this attempt")
+                raise Interrupted(
+                    "the run has ended, or was restarted and a newer attempt has replaced this "
+                    "process"
+                )
             try:
                 self._append_entries([f"{run_logs.ATTEMPT}{self._attempt.number}"])
                 return

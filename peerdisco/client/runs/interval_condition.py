@@ -23,7 +23,7 @@ def build_condition(
 ) -> str:
     """Return SQL that is true if the column is at or after `start`, and before `end`."""
     if not isinstance(column, str) or not column or "\0" in column:
-        raise TypeError(f"contains takes the name of a column; got {column!r:.100}")
+        raise TypeError(f"contains() takes the name of a column; got {column!r:.100}")
     name = '"' + column.replace('"', '""') + '"'
     local_zone = _load_zone(zone)
     terms = [] if start is None else _compare(name, ">=", start, local_zone)

@@ -198,7 +198,10 @@ def _identify_input(location: Location) -> str:
     if is_external(location):
         return str(location)  # A table's part never changes, but the run may have removed it.
     if not location.is_file():
-        raise BadJob(f"a run cannot compare {location} after a restart. Save it to a file first")
+        raise BadJob(
+            f"{location} is not a regular file, so a restarted run cannot check whether it has "
+            "changed. Save it to a file first"
+        )
     with location.open("rb") as file:
         return f"a file with the hash {hashlib.file_digest(file, 'sha256').hexdigest()[:32]}"
 

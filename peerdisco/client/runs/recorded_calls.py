@@ -83,8 +83,8 @@ class RecordedCall:
             data = self._pickle_result(result)
         if len(data) > RESULT_BYTES_MAX:
             raise self._refusal(
-                f"its result exceeds {RESULT_BYTES_MAX >> 20} MiB. Fetch large data in a job, or "
-                "save it in an object store and return its URL"
+                f"the function's result exceeds {RESULT_BYTES_MAX >> 20} MiB. Fetch large data in "
+                "a job, or save it in an object store and return its URL"
             )
         after = random.getstate()
         state = None if after == before else after
@@ -111,8 +111,8 @@ class RecordedCall:
             pickle.loads(data)  # noqa: S301 - it was pickled on the line above
         except Exception as error:
             refusal = self._refusal(
-                f"its result cannot be pickled ({error}). Return plain data, such as the body of a "
-                "response instead of the response"
+                f"the function's result cannot be pickled ({error}). Return plain data, such as "
+                "the body of a response instead of the response"
             )
             return pickle.dumps(_UnrecordedResult(str(refusal)))
         return data
@@ -126,8 +126,8 @@ class RecordedCall:
                 if type(copy) is type(error) and (form is not error or str(copy) == str(error)):
                     return Mask.current.apply(data)
         raise self._refusal(
-            f"its {type(error).__name__} cannot be pickled. Define that class at the top level of "
-            "a module"
+            f"the {type(error).__name__} that the function raised cannot be pickled. Define that "
+            "class at the top level of a module"
         ) from error
 
     def _refusal(self, reason: str) -> PeerdiscoError:

@@ -148,7 +148,9 @@ def run_program(
         0
     """
     if run := current_run():
-        raise BadJob(f"the run {run} cannot start another run. Import the program and call it")
+        raise BadJob(
+            f"the run {run} cannot start another run. Import the other program and call it directly"
+        )
     times = _check_times(since, until, timezone)
     cluster = connect(peer)
     stem = str(program) if module else Path(program).stem

@@ -99,7 +99,10 @@ class Chunking:
 
     def __post_init__(self) -> None:
         if self.reader is not None and self.format is Format.PLAIN:
-            raise BadInput("a reader yields records, not lines: use the format zstd or disco")
+            raise BadInput(
+                "a reader yields records, not lines, so the plain format cannot store them: use "
+                "the format zstd or disco"
+            )
         if self.chunk_bytes < 1 or not 1 <= self.record_bytes_max <= RECORD_BYTES_MAX:
             raise BadInput(
                 "the chunk size must be at least 1 byte, and the record size 1 to "
@@ -204,9 +207,9 @@ def _split_rows(
     inherited = streams.beginning_of(file)
     if source.part is not None and source.part.first > 1 and not inherited:
         raise BadInput(
-            f"{source.part}{source.blob_name}: this part of a table was stored without the header. "
-            "Chunk all its parts together and in their order, or the original file; if it has no "
-            "header, use `--reader lines` (reader='lines')"
+            f"{source.part}{source.blob_name}: this part of a table was stored without the "
+            "header. Chunk the original file, or all its parts together and in order; if the "
+            "table has no header, use `--reader lines` (reader='lines')"
         )
     layout = Layout(inherited or sample, chunking.dialect or Dialect())
     blocks = warnings.check_utf8(

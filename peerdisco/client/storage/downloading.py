@@ -171,7 +171,10 @@ def _check_target(path: Path, folder: Path, *, overwrite: bool) -> None:
     for parent in path.relative_to(folder).parents[:-1]:
         inner = folder / parent
         if inner.is_symlink() or (inner.exists() and not inner.is_dir()):
-            raise BadInput(f"{inner} is a link or a file, but {path} needs a folder there")
+            raise BadInput(
+                f"{inner} is a link or a file, but it must be a folder so that {path} can be "
+                "written"
+            )
     if path.is_dir() and not path.is_symlink():
         raise BadInput(f"{path} is a folder, but the tag has a file of that name")
     if os.path.lexists(path) and not overwrite:

@@ -43,8 +43,8 @@ def _check_distinct_names(sources: Iterable[UploadSource]) -> Iterator[UploadSou
         if source.blob_name in seen:
             raise BadInput(
                 f"{seen[source.blob_name]} and {source.name} would both be stored as "
-                f"{printable_name(source.blob_name)}, and an update compares names: pass "
-                "(file, name) pairs or --keep-paths, or push without update"
+                f"{printable_name(source.blob_name)}, but an update identifies files by their "
+                "names: pass (file, name) pairs or --keep-paths, or push without update"
             )
         if source.blob_name:
             seen[source.blob_name] = source.name

@@ -149,7 +149,8 @@ def table_files(folder: str, names: Iterable[str]) -> list[str]:
         if log == LOGS["_delta_log"]:
             remedy += ", or read it as a dataset with read(folder, 'delta')"
         raise BadInput(
-            f"{folder} is a table of {log}, so only its log knows which files are current: {remedy}"
+            f"{folder} is a table of {log}, so only its transaction log shows which files are "
+            f"current: {remedy}"
         )
     data = [path for path in paths if not any(map(_is_hidden, path))]
     is_parquet = all(path[-1].endswith(PARQUET) for path in data)

@@ -151,9 +151,9 @@ class Update:
         first = self._guessed.setdefault(former, name)
         if first != name:
             raise BadInput(
-                f"{self._name} has a file that an earlier release named {former}, "
-                f"which may be {first} or {name}: push them without update, or under "
-                "other names"
+                f"{self._name} has a file that an earlier release named {former}, which may be "
+                f"{first} or {name}, so an update cannot match it: push these files without "
+                "update, or under other names"
             )
         return True
 

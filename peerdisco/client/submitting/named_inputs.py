@@ -32,7 +32,9 @@ def arguments_by_input(arguments: Mapping[str, Any]) -> dict[str, dict[str, Any]
     if arguments.get("input"):
         raise BadJob("a job cannot have both input and inputs: give every input a name in inputs")
     if _is_by_name(arguments.get("reduce_reader")) and arguments.get("map") is not None:
-        raise BadJob("the map reads the inputs of this job, so pass their readers as map_reader")
+        raise BadJob(
+            "the map function of this job reads the inputs, so pass their readers as map_reader"
+        )
     if _is_by_name(arguments.get("map_reader")) and arguments.get("map") is None:
         raise BadJob("the job has no map: pass the readers of its inputs as reduce_reader")
     chosen = {option: _for_each(option, arguments.get(option), inputs) for option in BY_NAME}

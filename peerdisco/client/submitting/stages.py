@@ -174,7 +174,10 @@ def describe_stages(
             **(stage._spec or {}),  # noqa: SLF001 - of this module's class
         )
         if spec.concurrent and not stages:
-            raise BadJob(f"stage {name!r} cannot be concurrent: no stage runs before the first")
+            raise BadJob(
+                f"stage {name!r} cannot be concurrent: it is the first stage, and no stage runs "
+                "before it"
+            )
         stages.append(spec)
         if id(stage) not in checked:
             checked[id(stage)] = _functions(name, stage)

@@ -143,7 +143,9 @@ class Connection(http.client.HTTPConnection):
                 response = self._exchange_file(method, path, content, headers)
         if sock.at_eof:  # `http.client` takes a truncated head for a complete one
             response.close()
-            raise http.client.RemoteDisconnected("closed the connection without a response")
+            raise http.client.RemoteDisconnected(
+                "the node closed the connection without a response"
+            )
         # The node has handed the socket to a transfer process: start TLS with it, and resend.
         if response.status == http.client.SWITCHING_PROTOCOLS and self._offers_relay:
             response.close()
@@ -270,7 +272,9 @@ def preload_body(response: http.client.HTTPResponse) -> None:
     try:
         data = response.read()
     except http.client.IncompleteRead as error:
-        raise ConnectionResetError("closed the connection in the middle of a response") from error
+        raise ConnectionResetError(
+            "the node closed the connection in the middle of a response"
+        ) from error
     response.fp = io.BytesIO(data)  # type: ignore[assignment]  # only read from
     response.length = len(data)
     response.chunked = False
@@ -311,9 +315,8 @@ def pinned_context(
         actual = ""
     if actual != fingerprint:
         raise WrongCluster(
-            f"{format_address(address)} does not belong to the cluster of this client "
-            "string. If you trust it, create a new one there with `peerdisco token "
-            "create`."
+            f"{format_address(address)} does not belong to the cluster of this client string. If "
+            "you trust that node, create a new client string on it with `peerdisco token create`."
         )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

@@ -68,13 +68,16 @@ def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
     present = [value for value in values if not is_missing(value)]
     kinds = sorted(set(map(_kind, present)))
     if len(kinds) > 1:
-        raise ValueError(f"it has both {kinds[0]} and {kinds[1]} (refused since 0.3.0)")
+        raise ValueError(
+            f"it has both {kinds[0]} and {kinds[1]}, but a column can have only one type (refused "
+            "since 0.3.0)"
+        )
     if kinds == ["times of day with a zone"]:
-        raise ValueError("a time of day would lose its zone")
+        raise ValueError("a time of day would lose its zone when converted to Arrow")
     if kinds == ["dates"] and any(value_type.__name__ == "NaTType" for value_type in types):
-        raise ValueError("NaT among dates would become the year 1, unlike None")
+        raise ValueError("NaT among dates would become the year 1: use None for missing dates")
     if not nanoseconds and any(map(_has_nanoseconds, present)):
-        raise ValueError("a time would lose its nanoseconds")
+        raise ValueError("a time would lose its nanoseconds when converted to Arrow")
     for inner in _inner_values(kinds, present):
         check_values(inner, nanoseconds=False)
 

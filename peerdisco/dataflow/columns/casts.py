@@ -72,7 +72,7 @@ def cast(array: pa.Array, kind: pa.DataType) -> pa.Array:
         _check_zone(kind)
     is_coarse = types.is_boolean(kind) or types.is_date(kind) or types.is_time(kind)
     if is_coarse and _differs(array, result):
-        raise ValueError("the conversion would change it")
+        raise ValueError("the conversion would change the value")
     return result
 
 
@@ -85,7 +85,7 @@ def _check_range(array: pa.Array, result: Any) -> None:
     """Raise ValueError if a cast to a narrower float has turned a value into infinity or zero."""
     before, after = (floats.cast(pa.float64()).to_numpy(False) for floats in (array, result))
     if ((np.isinf(after) | (after == 0)) & (before != after)).any():
-        raise ValueError("it is out of range")
+        raise ValueError("the value is out of range")
 
 
 def _check_counts(counts: Any, kind: pa.DataType) -> None:
@@ -112,7 +112,9 @@ def _check_counts(counts: Any, kind: pa.DataType) -> None:
 
 def _check_zone(kind: pa.DataType) -> None:
     if kind.tz not in (None, "UTC", "Etc/UTC", "+00:00"):
-        raise ValueError("it has no time zone, so it could be in UTC or in the column's zone")
+        raise ValueError(
+            "the value has no time zone, so it could be in UTC or in the column's zone"
+        )
 
 
 def _intervals_to_durations(intervals: Any) -> pa.Array:
@@ -121,7 +123,10 @@ def _intervals_to_durations(intervals: Any) -> pa.Array:
     parts = np.frombuffer(intervals.buffers()[1], _INTERVAL, len(intervals), start)
     missing = intervals.is_null().to_numpy(zero_copy_only=False)
     if parts["months"][~missing].any():
-        raise ValueError("months have no fixed length; count them with date_diff")
+        raise ValueError(
+            "months have no fixed length, so they cannot become a duration; count them with "
+            "date_diff"
+        )
     days, rest = (pa.array(parts[name], mask=missing) for name in ("days", "nanoseconds"))
     whole = compute.multiply_checked(days.cast(pa.int64()), DAY_S * PER_SECOND["us"])
     rest = rest.cast(pa.duration("ns")).cast(pa.duration("us"))
@@ -135,7 +140,7 @@ def _to_decimals(array: pa.Array, kind: pa.DataType) -> pa.Array:
         return array.cast(kind)
     # As a text, a float has the fewest digits that mean it: 0.1 and not 0.1000000000000000055.
     if types.is_temporal(source):
-        raise ValueError("it is not a number")
+        raise ValueError("the value is not a number")
     texts = (array.cast(pa.int8()) if types.is_boolean(source) else array).cast(pa.string())
     if min(integer_digits, kind.scale) > 0 and _all_match(
         texts, rf"-?\d{{1,{integer_digits}}}(\.\d{{1,{kind.scale}}})?"
@@ -152,15 +157,15 @@ def _parse_decimal(text: str, kind: pa.DataType) -> Decimal:
         numerator * 10 ** max(0, kind.scale), denominator * 10 ** max(0, -kind.scale)
     )
     if rest or abs(digits) >= 10**kind.precision:
-        raise ValueError("it has too many digits")
+        raise ValueError("the value has too many digits")
     return Decimal(f"{digits}e{-kind.scale}")
 
 
 def _parse_number(text: str) -> Decimal:
     if not _NUMBER.fullmatch(text := text.strip()):
-        raise ValueError("it is not a number")
+        raise ValueError("the value is not a number")
     if abs((number := Decimal(text)).adjusted()) > EXPONENT_MAX:
-        raise ValueError("it is out of range")
+        raise ValueError("the value is out of range")
     return number
 
 
@@ -205,7 +210,7 @@ def _parse_floats(texts: pa.Array, kind: pa.DataType) -> pa.Array:
         is_watched = is_whole or value == 0 or math.isinf(value)
         number = Decimal(text) if is_watched and _NUMBER.fullmatch(text.strip()) else None
         if number not in (None, Decimal(value), Decimal(repr(value))):
-            raise ValueError("a float cannot represent it exactly")
+            raise ValueError("a float cannot represent the value exactly")
     return result
 
 
@@ -218,7 +223,7 @@ def _parse_stored_integer(text: str, kind: pa.DataType) -> int:
     elif types.is_date(kind):
         count, rest = divmod(_parse_timestamp(text, kind), DAY_S * 10**9)
         if rest:
-            raise ValueError("it has a time of day")
+            raise ValueError("the value has a time of day, which a date cannot hold")
         return count * (1 if types.is_date32(kind) else DAY_S * 1000)
     else:
         count = (
@@ -228,7 +233,7 @@ def _parse_stored_integer(text: str, kind: pa.DataType) -> int:
         )
         unit = 10**9 // PER_SECOND[kind.unit]
     if count % unit:
-        raise ValueError("it would be rounded")
+        raise ValueError("the value would be rounded")
     return count // unit
 
 
@@ -256,11 +261,11 @@ def _parse_duration(text: str, kind: pa.DataType) -> int:
     total_minutes = (int(days or 0) * 24 + int(hours)) * 60 + int(minutes)
     total_seconds = total_minutes * 60 + int(seconds or 0)
     if types.is_time(kind) and (days or sign or total_seconds >= DAY_S):
-        raise ValueError("it is not a time of day")
+        raise ValueError("the value is not a time of day")
     return (-1 if sign else 1) * (total_seconds * 10**9 + _parse_fraction(fraction))
 
 
 def _parse_fraction(fraction: str) -> int:
     if fraction[9:].strip("0"):
-        raise ValueError("it would be rounded")
+        raise ValueError("the value would be rounded")
     return int(fraction[:9].ljust(9, "0"))

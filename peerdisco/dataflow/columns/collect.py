@@ -108,7 +108,8 @@ class TableCollector:
         for columns in pairs:
             if not isinstance(columns, Columns):
                 raise BadRecord(
-                    f"a task yields either Columns or pairs; got {shown(columns)} after Columns"
+                    f"a task must yield either Columns or pairs, not both; got {shown(columns)} "
+                    "after Columns"
                 )
             if self._target.partitions > 1 and not columns.keys:
                 raise BadRecord(

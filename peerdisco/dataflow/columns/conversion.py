@@ -166,7 +166,9 @@ def _check_names(given: Mapping[Any, Any], kind: pa.DataType) -> None:
         return
     for key in given:
         if key not in names and (name := absent.get(str(key).lower())) is not None:
-            raise ValueError(f"its key {key!r} and the field {name!r} differ in their letter case")
+            raise ValueError(
+                f"the dictionary key {key!r} and the field {name!r} differ in their letter case"
+            )
 
 
 def _build_array(values: Sequence[Any], kind: pa.DataType, has_json: bool) -> pa.Array:
@@ -201,13 +203,13 @@ def _build_array(values: Sequence[Any], kind: pa.DataType, has_json: bool) -> pa
     if value_class is Decimal and is_text(kind):  # in one array, all would get the same digits
         return pa.array([value if value is None else str(value) for value in values], kind)
     if has_json and value_class is bool and not (is_text(kind) or types.is_boolean(kind)):
-        raise ValueError("true and false of JSON are no numbers")
+        raise ValueError("JSON true and false cannot be converted to numbers")
     array = _build_flat_array(values, value_class)
     if array.type != kind and any(
         is_extension(value) or value.num_fields for value in (array.type, kind)
     ):
         if value_class.__name__ not in ("UUID", "Period") or not is_text(kind):
-            raise ValueError("its type is incompatible")
+            raise ValueError("the value's type is incompatible with the column's type")
         return pa.array([value if value is None else str(value) for value in values], kind)
     return _convert_array(array, kind)
 
@@ -249,7 +251,7 @@ def _parse_container(text: str) -> Any:
         except (SyntaxError, ValueError, RecursionError, MemoryError):
             value = text
     if not isinstance(value, list | dict | None):
-        raise TypeError("it is neither a list nor a dictionary")
+        raise TypeError("the value is neither a list nor a dictionary")
     return value
 
 
@@ -258,7 +260,10 @@ class _Literals(ast.NodeTransformer):
         return ast.Constant(float(node.id))  # nan and inf
 
     def visit_Set(self, _node: ast.Set) -> ast.AST:
-        raise ValueError("a PostgreSQL array, such as {2,1,2}, is not a set")
+        raise ValueError(
+            "a PostgreSQL array, such as {2,1,2}, is not a set, and cannot be parsed as a Python "
+            "literal"
+        )
 
 
 def _build_nested_array(
@@ -273,11 +278,11 @@ def _build_nested_array(
     elif types.is_map(kind) and issubclass(value_class, (Mapping, *_LISTS)):
         pairs = [pair for row in rows for pair in (row.items() if hasattr(row, "items") else row)]
         if not all(isinstance(pair, tuple | list) for pair in pairs):
-            raise TypeError("it is not a list of pairs")
+            raise TypeError("the value is not a list of pairs")
         fields = [[key for key, _ in pairs], [item for _, item in pairs]]
     elif is_list(kind) and issubclass(value_class, _LISTS):
         fields = [list(chain.from_iterable(rows))]
     else:
-        raise TypeError("its type is incompatible")
+        raise TypeError("the value's type is incompatible with the column's type")
     inner = [_build_array(*pair, has_json) for pair in zip(fields, inner_types(kind), strict=True)]
     return build_nested(kind, inner, is_null, list(map(len, rows)))

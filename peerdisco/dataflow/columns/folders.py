@@ -96,7 +96,10 @@ def folder_values(name: str, schema: pa.Schema, partition_by: Sequence[str]) -> 
             try:
                 values[column] = _value(spelled, kind)
             except (ValueError, pa.ArrowException):
-                raise BadRow(f"{name} lies in {folder}, but its {column} is {kind}") from None
+                raise BadRow(
+                    f"{name} is in the folder {folder}, whose value does not fit the partition "
+                    f"column {column} of type {kind}"
+                ) from None
     return values
 
 

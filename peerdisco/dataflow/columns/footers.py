@@ -115,7 +115,9 @@ class _Cursor:
             for _, inner in self.fields():
                 self.skip(inner)
         elif kind not in (_TRUE, _FALSE):
-            raise ValueError(f"a schema has no value of the type {kind}")
+            raise ValueError(
+                f"the Parquet schema contains a value of the unexpected Thrift type {kind}"
+            )
         return self._data[start : self.at]
 
     def _byte(self) -> int:

@@ -40,7 +40,8 @@ def from_frame(frame: Any) -> pa.Table:
                 check_values(column.tolist(), nanoseconds=False)
             except ValueError as error:
                 raise ValueError(
-                    f"the column {name!r} has no type in Arrow: {error}; convert it to one type"
+                    f"the column {name!r} has no type in Arrow: {error}; convert its values to "
+                    "one type"
                 ) from None
     return pa.Table.from_pandas(frame, preserve_index=False)
 

@@ -91,7 +91,7 @@ def build_nested(
     if pa.types.is_fixed_size_list(kind):
         present = ~is_null.to_numpy(zero_copy_only=False)
         if (np.asarray(lengths)[present] != kind.list_size).any():
-            raise ValueError(f"each list needs {kind.list_size} items")
+            raise ValueError(f"each list in a fixed-size list column needs {kind.list_size} items")
         # Even a null has its items.
         hidden = np.repeat(~present, kind.list_size)
         items = inner[0].take(pa.array(np.cumsum(~hidden) - 1, mask=hidden))

@@ -136,7 +136,9 @@ def row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]:
     because some writers record wrong byte offsets.
     """
     if not 0 <= number < count:
-        raise ValueError(f"split must be (number, count), from (0, count); got {(number, count)}")
+        raise ValueError(
+            f"split must be (number, count), with 0 <= number < count; got {(number, count)}"
+        )
     rows = [metadata.row_group(group).num_rows for group in range(metadata.num_row_groups)]
     *starts, total = accumulate(rows, initial=0)
     groups = [

@@ -63,7 +63,7 @@ def _fix_overflows(batches: Iterator[Any], microsecond_batches: Iterator[Any]) -
                 if any((fine != micro * 1000).any() for fine, micro in times):
                     raise BadRow(
                         f"the column {name!r} has both nanoseconds and years before 1677 or after "
-                        "2262, which no type holds together: write it with microseconds"
+                        "2262, which no single timestamp type can hold: write it with microseconds"
                     )
                 place = batch.schema.get_field_index(name)
                 fixed = fixed.set_column(place, name, column.combine_chunks())

@@ -25,7 +25,9 @@ class TableKeys:
     def keys_of(self, records: Sequence[Any]) -> Iterable[Any]:
         for record in records:
             if not isinstance(record, Columns):
-                raise BadRecord(f"a task yields either Columns or pairs; got {shown(record)}")
+                raise BadRecord(
+                    f"a task must yield either Columns or pairs, not both; got {shown(record)}"
+                )
             yield key_table(record.table, record.keys)
 
     def key_bytes(self, keys: Any) -> int:

@@ -26,7 +26,9 @@ def decompressed_bytes(stream: Any) -> int:
     try:
         return sum(map(_declared_size, ipc.MessageReader.open_stream(stream)))
     except struct.error as error:
-        raise ValueError("a buffer of a table is outside of it") from error
+        raise ValueError(
+            "an Arrow table is damaged: one of its buffers points outside of its data"
+        ) from error
 
 
 def _declared_size(message: Any) -> int:

@@ -113,7 +113,10 @@ def _to_arrow(data: Any) -> pa.Table:
         return from_frame(data)
     if type(data).__module__.startswith("polars.") and hasattr(data, "to_arrow"):
         if objects := [name for name, dtype in data.schema.items() if dtype.is_object()]:
-            raise ValueError(f"the column {objects[0]!r} holds Python objects: give it a type")
+            raise ValueError(
+                f"the column {objects[0]!r} holds Python objects: give it a type, for example "
+                "with astype()"
+            )
         return data.to_arrow()  # without views, which older releases of pyarrow cannot convert
     if any(hasattr(data, name) for name in ARROW):
         return pa.table(data)
@@ -201,8 +204,8 @@ def joined(tables: Iterable[Any], *, are_read: bool = True) -> Any:
     for table in all_tables:
         if sorted(table.column_names) != sorted(names):
             raise BadRecord(
-                "tables of one name must have the same columns; got "
-                f"{', '.join(names)} and {', '.join(table.column_names)}"
+                f"tables with the same name must have the same columns; got {', '.join(names)} "
+                f"and {', '.join(table.column_names)}"
             )
     merged = [
         _concatenate_column(name, [table[name] for table in all_tables], are_read) for name in names
@@ -230,7 +233,9 @@ def _concatenate_column(name: str, parts: list[Any], are_read: bool) -> Any:
                 f". If it comes from folders such as {name}=12, pass text_partitions=[{name!r}] "
                 "to parquet_reader"
             )
-        raise BadRecord(f"tables of one name must have columns of equal types; {reason}") from error
+        raise BadRecord(
+            f"tables with the same name must have columns of equal types; {reason}"
+        ) from error
     arrays = [array for part in parts for array in part.chunks]
     return pa.chunked_array(
         align_categories(name, arrays) if is_ordered(kind) and arrays else arrays, kind
@@ -242,7 +247,10 @@ def _promote_columns(name: str, parts: list[Any]) -> list[Any]:
     ordered = [part for part in parts if is_ordered(part.type)]
     if ordered and any(len(part) > part.null_count for part in parts if not is_ordered(part.type)):
         if any(map(have_own_order, ordered)):
-            raise pa.ArrowTypeError("it has ordered categories in some tables only")
+            raise pa.ArrowTypeError(
+                "the column has ordered categories in some tables only, so the tables cannot be "
+                "combined"
+            )
         parts = [decode_dictionary(part) if is_ordered(part.type) else part for part in parts]
     elif ordered:
         parts = [

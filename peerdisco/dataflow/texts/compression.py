@@ -96,7 +96,9 @@ def open_decompressed(
             raise
         head, file = peek(buffered(_Text(file, blocks)))
         name = ""
-    raise UnreadableKind(f"it is compressed more than {LAYERS_MAX} times; decompress it first")
+    raise UnreadableKind(
+        f"the file is compressed more than {LAYERS_MAX} times; decompress it first"
+    )
 
 
 def open_gzip(file: BinaryIO) -> BinaryIO:
@@ -119,8 +121,8 @@ def _in_memory(file: BinaryIO) -> BinaryIO:
         copied.write(block)
         if copied.tell() > STREAMED_ZIP_BYTES_MAX:
             raise UnreadableKind(
-                f"it is a zip archive of more than {STREAMED_ZIP_BYTES_MAX >> 20} MiB, which "
-                "cannot be read from a stream; save it as a file first"
+                f"the file is a zip archive of more than {STREAMED_ZIP_BYTES_MAX >> 20} MiB, "
+                "which cannot be read from a stream; save it as a file first"
             )
     copied.seek(0)
     return copied
@@ -296,7 +298,7 @@ def _lz4() -> Callable[[], _Decompressor]:
         import lz4.frame
     except ImportError:  # it is not built for every Python yet
         raise UnreadableKind(
-            "it is compressed with LZ4, which requires the package `lz4`; install it, or "
+            "the file is compressed with LZ4, which requires the package `lz4`; install it, or "
             "unpack the file first (`lz4 -d`)"
         ) from None
     start: Callable[[], _Decompressor] = lz4.frame.LZ4FrameDecompressor
@@ -324,8 +326,8 @@ def _find_only_text(file: BinaryIO) -> zipfile.ZipInfo:
     names = ", ".join(info.filename for info in members[:3])
     more = f" and {len(members) - 3} more" if len(members) > 3 else ""
     raise UnreadableKind(
-        f"it is a zip archive ({names or 'empty'}{more}); only archives with a single "
-        "text and no password are supported. Unpack it first (`unzip`)"
+        f"the file is a zip archive ({names or 'empty'}{more}); only archives with a single text "
+        "file and no password are supported. Unpack it first (`unzip`)"
     )
 
 

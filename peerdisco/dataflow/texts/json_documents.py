@@ -90,13 +90,14 @@ class DocumentItems:
             return
         while not self._skip("]"):
             if not self._peek():
-                raise self._error("the array is never closed, so the file may be truncated")
+                raise self._error("the JSON array is never closed, so the file may be truncated")
             if self._items_before and not self._skip(","):
                 raise self._error("expected ',' or ']'")
             yield self._item()
         if self._peek():
             raise self._error(
-                "more text follows the array. If each line is a row, pass the format 'jsonl'"
+                "more text follows the array that the JSON file starts with. If each line is a "
+                "row, pass the format 'jsonl'"
             )
 
     def _peek(self) -> str:
@@ -141,7 +142,7 @@ class DocumentItems:
     def _read_more(self) -> None:
         rest = self._buffer[self._position :]
         if len(rest) > ITEM_CHARACTERS_MAX:
-            raise self._error(f"an item has more than {ITEM_CHARACTERS_MAX:,} characters")
+            raise self._error(f"a JSON array item has more than {ITEM_CHARACTERS_MAX:,} characters")
         # Doubling keeps the time linear for an item that is parsed again after each read.
         data = self._file.read(max(READ_BYTES, len(rest)))
         self._is_all_read = not data

@@ -119,7 +119,7 @@ class Frames:
         size = self._text[number + 1] - self._text[number]
         try:
             if zstandard.frame_content_size(stored) != size:
-                raise CorruptRecords("the compressed text is damaged: its table is invalid")
+                raise CorruptRecords("the compressed text is damaged: its frame index is invalid")
             return zstandard.ZstdDecompressor().decompress(stored)  # not thread-safe
         except zstandard.ZstdError as error:
             raise CorruptRecords(f"the compressed text is damaged: {error}") from None
@@ -203,7 +203,7 @@ class LinesStream(BlockStream):
         for magic, content in read_frames(file):
             if ended:
                 raise CorruptRecords(
-                    "the compressed text is damaged: unexpected data after its table"
+                    "the compressed text is damaged: unexpected data after its frame index"
                 )
             ended = magic == SKIPPABLE_TABLE
             if magic == SKIPPABLE_START:
@@ -211,7 +211,9 @@ class LinesStream(BlockStream):
             elif not magic and content:
                 yield content
         if not ended:
-            raise CorruptRecords("the compressed text is truncated: its table is missing")
+            raise CorruptRecords(
+                "the compressed text is truncated: the frame index at its end is missing"
+            )
 
 
 def _read_table(read: ReadAt, end: int) -> tuple[list[int], list[int]]:
@@ -219,11 +221,13 @@ def _read_table(read: ReadAt, end: int) -> tuple[list[int], list[int]]:
     start = end - _FOOTER.size
     frames, flags, magic = _FOOTER.unpack(read(start, _FOOTER.size))
     if magic != SEEKABLE or flags or not 0 < frames <= FRAMES_MAX:
-        raise CorruptRecords("the compressed text is damaged or truncated: its table is missing")
+        raise CorruptRecords(
+            "the compressed text is damaged or truncated: the frame index at its end is missing"
+        )
     start -= frames * _ENTRY.size
     entries = list(_ENTRY.iter_unpack(read(start, frames * _ENTRY.size)))
     stored = [entry[0] for entry in entries]
     text = [entry[1] for entry in entries]
     if sum(stored) != start - 8 or text[0] or max(text) > FRAME_BYTES_MAX:
-        raise CorruptRecords("the compressed text is damaged: its table is invalid")
+        raise CorruptRecords("the compressed text is damaged: its frame index is invalid")
     return stored, text

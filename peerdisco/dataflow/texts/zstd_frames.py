@@ -64,8 +64,8 @@ def _read_frame(file: BinaryIO) -> Iterator[bytes]:
         frame = zstandard.get_frame_parameters(head)
         if frame.window_size > WINDOW_BYTES_MAX:
             raise UnreadableKind(
-                f"decompressing it takes {frame.window_size >> 20} MiB of memory; the "
-                f"limit is {WINDOW_BYTES_MAX >> 20} MiB. Compress it with `zstd "
+                f"decompressing the file takes {frame.window_size >> 20} MiB of memory; the limit "
+                f"is {WINDOW_BYTES_MAX >> 20} MiB. Compress it with `zstd "
                 f"--long={WINDOW_BYTES_MAX.bit_length() - 1}` or without --long"
             )
         decompressor = zstandard.ZstdDecompressor(max_window_size=WINDOW_BYTES_MAX).decompressobj()

@@ -222,7 +222,10 @@ def _attribute(owner: Any, name: str) -> Constructor:
             "wrote them"
         )
     if owner is not zoneinfo.ZoneInfo or name != "_unpickle":
-        raise UnsafeRecord(f"the records contain {name} of {owner!r:.100}, which is not a value")
+        raise UnsafeRecord(
+            f"the records contain {name} of {owner!r:.100}, which is not plain data and cannot be "
+            "loaded safely"
+        )
     return Constructor(_zone)
 
 
@@ -270,7 +273,8 @@ def _union(left: Any, right: Any) -> Any:
     kind = type(left)
     if not isinstance(left, Flag) or "_missing_" in vars(kind):
         raise UnsafeRecord(
-            f"the records contain {left!r:.100} | {right!r:.100}, which is not a value"
+            f"the records contain {left!r:.100} | {right!r:.100}, which is not plain data and "
+            "cannot be loaded safely"
         )
     return kind(left._value_ | (right._value_ if isinstance(right, Flag) else int(right)))
 

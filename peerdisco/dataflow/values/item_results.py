@@ -75,7 +75,9 @@ def load_results(
     except (msgspec.ValidationError, UnsafeRecord) as error:
         raise CorruptRecords(f"the results of items are damaged: {error}") from None
     if not all(0 <= position < len(values) for position in (*pickles, *raised)):
-        raise CorruptRecords("the results of items are damaged: one is out of place")
+        raise CorruptRecords(
+            "the results of items are damaged: a result is stored at the wrong position"
+        )
     loads = loader_for(classes, trusted=trusted, placeholders=placeholders)
     for position, pickled in pickles.items():
         try:

@@ -78,7 +78,7 @@ _IS_ALIGNED = 0x80
 
 def _complete(dtype: Any) -> Any:
     if dtype.metadata:
-        raise ValueError("a type is used before it is complete")
+        raise ValueError("the pickle uses a NumPy dtype before the dtype is complete")
     return dtype
 
 
@@ -103,7 +103,7 @@ def _set_array(array: Any, state: tuple[Any, ...]) -> None:
         array.__setstate__((version, shape, dtype, is_fortran, data))
         return
     if dtype.names is not None:
-        raise ValueError("objects in the fields of an array")
+        raise ValueError("structured NumPy arrays with object fields are not supported")
     objects = np.empty(len(data), _complete(dtype))
     for index, item in enumerate(data):
         objects[index] = item

@@ -85,7 +85,7 @@ _BACKED: dict[Any, Callable[[Any, Any], bool]] = {
 def _set_backed(array: Any, state: tuple[Any, ...]) -> None:
     dtype, values, *more = state
     if not _BACKED[type(array)](dtype, values):
-        raise ValueError(f"values of {values.dtype} in an array of {dtype}")
+        raise ValueError(f"values of type {values.dtype} do not fit a pandas array of type {dtype}")
     frequency = {"_freq": more[0]["_freq"]} if more and "_freq" in more[0] else {}
     array.__setstate__((dtype, values, frequency))
 

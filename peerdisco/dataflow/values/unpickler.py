@@ -136,7 +136,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
 
     def _call(self, function: Any, arguments: Any) -> Any:
         if type(arguments) is not tuple:
-            raise pickle.UnpicklingError("the arguments of a call must be a tuple")
+            raise pickle.UnpicklingError("the arguments of a call in a pickle must be a tuple")
         if type(function) is _Definition:
             self._check_structure(arguments)
             return self._define(function.name, arguments)

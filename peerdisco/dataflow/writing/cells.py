@@ -85,8 +85,9 @@ def with_columns(table: Any, columns: Sequence[str]) -> Any:
             unknown = next(name for name in columns if name not in own)
             raise BadRecord(
                 f"the result has no column {unknown!r}, and renaming its columns "
-                f"({', '.join(own)}) in order would call {old!r} {new!r}, like another of them. "
-                "Correct the name to select columns, or rename them where the table is created"
+                f"({', '.join(own)}) in order would call {old!r} {new!r}, which is already the "
+                "name of another column. Correct the name to select columns, or rename them where "
+                "the table is created"
             )
     return table.rename_columns(list(columns))
 

@@ -204,5 +204,5 @@ def _count(texts: Any, pattern: str) -> int:
 
 
 def _warn(name: str, change: str) -> None:
-    message = f"this CSV cannot hold the column {name!r} exactly, and `read` may give {change}"
+    message = f"this CSV cannot hold the column {name!r} exactly, and `read` may return {change}"
     (RUNNING.warn or warnings.warn)(message)

@@ -158,8 +158,8 @@ def _array(column: str, values: Sequence[Any]) -> Any:
     except ValueError as error:
         raise BadRecord(
             f"the column {column!r}, which begins with {values[0]!r:.100}, has no type in Arrow: "
-            f"{error}. Yield values of one simple type; the parts of tuples get columns of their "
-            "own if `columns` names them all"
+            f"{error}. Yield values of one simple type; to put each element of a tuple into its "
+            "own column, list all the names in `columns`"
         ) from error
 
 

@@ -142,8 +142,8 @@ def _lines(given: Iterable[str], records: Iterable[Any]) -> str:
             candidate for candidate, line in zip(records, lines, strict=True) if "\n" in line
         )
         raise BadRecord(
-            f"the record {record!r:.100} has a line end within it, so it would be several "
-            "lines of a text: strip the line end, or save as CSV or JSON lines"
+            f"the record {record!r:.100} has a line end within it, so it would become several "
+            "lines in a text file: strip the line end, or save as CSV or JSON lines"
         )
     return text
 

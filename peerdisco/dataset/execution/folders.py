@@ -142,8 +142,8 @@ def _folder(column: str, value: pa.Scalar) -> str:
         ) from None
     if len(name.encode()) > FOLDER_BYTES_MAX:
         raise BadQuery(
-            f"the folder {name:.60}... would have a name of more than {FOLDER_BYTES_MAX} bytes: "
-            "partition by shorter values"
+            f"the partition folder {name:.60}... would have a name of more than "
+            f"{FOLDER_BYTES_MAX} bytes: partition by shorter values"
         )
     if name.endswith("=") and Task.unasked is not None:
         Task.unasked.warn(

@@ -121,7 +121,7 @@ class _HashingFile:
     def add_size(self, size: int) -> None:
         self.size += size
         if self.size > STATE_BYTES_MAX:
-            raise pickle.PicklingError("the state is too large to compare")
+            raise pickle.PicklingError("the function's state is too large to check for changes")
 
 
 class _StatePickler(pickle.Pickler):
@@ -179,7 +179,10 @@ class _StatePickler(pickle.Pickler):
         if isinstance(value, _STATELESS) or _is_standard_stream(value):
             return [id(value)]
         if isinstance(value, Iterator | Random) or hasattr(type(value), "standard_normal"):
-            raise pickle.PicklingError("iterators and random generators change with every use")
+            raise pickle.PicklingError(
+                "cannot check the function's state, because iterators and random generators "
+                "change with every use"
+            )
         if isinstance(value, PerProcess):
             self._has_setup = True
             kind, *_ = value.__getstate__()
@@ -190,13 +193,18 @@ class _StatePickler(pickle.Pickler):
             return [value.fget, value.fset]
         if hasattr(type(value), "cache_info") and self._user_code.includes(value.__module__):
             if value.cache_info().currsize:
-                raise pickle.PicklingError("the values in a functools cache cannot be seen")
+                raise pickle.PicklingError(
+                    "cannot check the function's state, because a functools cache hides its values"
+                )
             return [value.__wrapped__]
         if all(map(self._is_plain_base, type(value).__mro__)):
             # The class's own `__getstate__` could leave out the attributes that change.
             return [object.__getstate__(value), type(value)]
         if hasattr(type(value), "nbytes") and value.nbytes > STATE_BYTES_MAX:
-            raise pickle.PicklingError("pickling this array could copy all its data")
+            raise pickle.PicklingError(
+                "cannot check the function's state, because pickling this array could copy all "
+                "its data"
+            )
         self._note_library_function(value)
         return None
 

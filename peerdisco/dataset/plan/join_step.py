@@ -167,8 +167,8 @@ class Join(SqlStep):
             self.where or not self.only_filters
         ):
             raise BadQuery(
-                "one side has no rows, so its columns are unknown: pass schema= where that side "
-                "is read or created"
+                "one side of the join has no rows, so its columns are unknown: pass schema= where "
+                "that side is read or created"
             )
         added = self._right_names(left, right)
         columns = [self._left_column(name) for name in left.names]
@@ -238,8 +238,8 @@ def _operands(engine: Engine, left: pa.Field, right: pa.Field, position: int) ->
     kinds = left.type, right.type
     if not _can_match(*kinds):
         raise BadQuery(
-            f"{left.name} is {left.type} and {right.name} is {right.type}, so they never match: "
-            "convert one with with_columns"
+            f"{left.name} is {left.type} and {right.name} is {right.type}, so they never match in "
+            "a join: convert one with with_columns"
         )
     sides = [f"{LEFT}.{quoted(left.name)}", f"{RIGHT}.{_right_key(position)}"]
     has_floats = any(pa.types.is_floating(inner) for kind in kinds for inner in types_within(kind))

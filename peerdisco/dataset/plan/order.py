@@ -95,7 +95,7 @@ def check_sort_lasts(node: Node, what: str, losing: type[Step] = Step) -> None:
     if undoing and isinstance(node.step, Sort):
         raise BadQuery(
             f"{what} would not see the order of a sort, which is lost in the {undoing}: sort "
-            "after that"
+            "after that step instead"
         )
 
 

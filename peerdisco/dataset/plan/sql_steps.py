@@ -141,7 +141,9 @@ def _check_names_are_free(schema: pa.Schema, added: Iterable[str]) -> None:
     internal = lowercase_names(name for name in added if name.startswith(HIDDEN))
     for name in schema.names if internal else ():
         if name.lower() in internal:
-            raise BadQuery(f"this step needs the name {name!r} for itself: rename that column")
+            raise BadQuery(
+                f"this step needs the name {name!r} for an internal column: rename your column"
+            )
 
 
 def describe_keys(keys: Keys) -> str:

@@ -76,8 +76,9 @@ def _add_columns_first(node: Node, results: Results, used: str) -> Node:
     # An input column of the same name would take precedence, so the schema must be known.
     if node.schema is None or UNKNOWN in node.names:
         raise BadQuery(
-            f"a window uses {used!r}, which could mean either a result of the same call or the "
-            "column that this result replaces: compute them in separate calls"
+            f"a window uses {used!r}, which could mean either a column that the same call "
+            "computes or an input column of that name: compute the column and the window in "
+            "separate calls"
         )
     _check_unnested([Windows().extract(result) for result in results.values() if result])
     return plan_projection(node, results, keeps_others=True)

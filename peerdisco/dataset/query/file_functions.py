@@ -320,8 +320,8 @@ class _CsvCall:
             if names and list(map(str.lower, names)) != expected:
                 raise BadQuery(
                     f"{file.name} has different columns or a different column order than the "
-                    "first file, so names by position are ambiguous. Leave them out, and rename "
-                    "the columns in the query"
+                    "first file, so column names given by position are ambiguous. Leave the names "
+                    "out, and rename the columns in the query"
                 )
 
     def _check_count(self, option: str, entries: Sequence[str]) -> None:

@@ -92,7 +92,9 @@ def parse_script(text: str) -> Script:
             answers += 1
     if answers != 1:
         hint = ": run them one by one" if answers else ""
-        raise BadQuery(f"a query is one SELECT statement, but the text has {answers}{hint}")
+        raise BadQuery(
+            f"a query must contain exactly one SELECT statement, but the text has {answers}{hint}"
+        )
     return script
 
 

@@ -259,7 +259,10 @@ class Tables:
                 return self._add_source(name, value)
             return self._add(name, self._catalog.open_argument(".".join(written), value))
         if name in self._open_views:
-            raise BadQuery(f"the view {'.'.join(written)!r} reads itself")
+            raise BadQuery(
+                f"the view {'.'.join(written)!r} reads itself, but recursive views are not "
+                "supported"
+            )
         if name not in self.views:
             self._open_views.append(name)
             self.views[name] = view._replace(query=self._resolve_statement(view.query, name[:-1]))

@@ -58,7 +58,9 @@ def types_of(columns: Any) -> Columns:
     if isinstance(columns, pa.Schema):
         return dict(zip(columns.names, columns.types, strict=True))
     if not isinstance(columns, Mapping):
-        raise TypeError(f"schema= maps names to types, as in {{'n': int}}; got {columns!r:.100}")
+        raise TypeError(
+            f"schema= must map column names to types, as in {{'n': int}}; got {columns!r:.100}"
+        )
     return columns
 
 

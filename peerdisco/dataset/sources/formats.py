@@ -118,7 +118,9 @@ def detect_format(cluster: Cluster, name: str, files: Sequence[File]) -> str:
     problem = f"the names of the files in {name} do not tell one format"
     if len(formats.keys() - {""}) > 1:
         examples = " and ".join([file for key, file in formats.items() if key][:2])
-        raise BadInput(f"{problem}, such as {examples}: read each kind with a pattern of its own")
+        raise BadInput(
+            f"{problem}, such as {examples}: read each format separately with its own file pattern"
+        )
     examined = files[:SNIFFED_FILES_MAX]
     inspected = inspect_files(
         cluster, examined, lambda data, file: describe_content(data, file.name)

@@ -117,6 +117,7 @@ def check_options_fit(name: str, file_format: str, options: Mapping[str, Any]) -
         if file_format not in formats:
             may_be_csv = file_format == "text" and "csv" in formats
             raise BadInput(
-                f"{option} is for the format {' or '.join(formats)}, and {name} is {file_format}"
+                f"the option {option} is for the format {' or '.join(formats)}, and {name} is "
+                f"{file_format}"
                 + (". If it is a table, pass the format 'csv' too" if may_be_csv else "")
             )

@@ -100,14 +100,19 @@ def build_source(
     url = next((text for text in map(str, inputs) if text.startswith("ddfs://")), None)
     if url:
         tag = url.removeprefix("ddfs://").strip("/").replace("/", ":")
-        raise BadInput(f"{url} is for other libraries: read the tag, as in 'tag://{tag}'")
+        raise BadInput(
+            f"the URL {url} is for other libraries that use fsspec: read the tag directly, as in "
+            f"'tag://{tag}'"
+        )
     is_single = len(inputs) == 1 and isinstance(inputs[0], str | Path)
     name = plural(len(inputs), "input")
     if is_single:
         name = shown(with_slashes(str(inputs[0]))).removeprefix("//?/").partition("?")[0]
     if file_format == DELTA or (is_single and not file_format and _is_delta(str(inputs[0]))):
         if dialect or encoding or not is_single:
-            raise BadInput("read a Delta table from one folder, without an encoding or CSV options")
+            raise BadInput(
+                "a Delta table must be read from one folder, without an encoding or CSV options"
+            )
         return delta_source(str(inputs[0]), version, types_of(columns or {}))
     listings = []
     if version is not None:

@@ -348,7 +348,7 @@ def _reader(
                 yield from parts if is_plain else map(convert, parts)
         except (Exception, KeyboardInterrupt, SystemExit) as error:
             failures.append(error)
-            raise OSError("a step before this one has failed") from None
+            raise OSError("an earlier step of the query has failed") from None
 
     return pa.RecordBatchReader.from_batches(target, batches())
 

@@ -83,8 +83,8 @@ def sql(text: str, /, **values: Any) -> Sql:
     """
     if isinstance(text, str) and _STATEMENT.match(text):
         raise BadQuery(
-            "sql creates an expression for methods such as filter. To run a whole statement, use "
-            'peerdisco.query("select ... from t", t=dataset)'
+            "sql() creates an expression for methods such as filter. To run a whole statement, "
+            'use peerdisco.query("select ... from t", t=dataset)'
         )
     return Sql(text, values)
 
@@ -363,7 +363,9 @@ def substitute_parameter(node: Tree, source: Sql) -> Tree | None:
     try:
         return parse_tree(str(duckdb.ConstantExpression(value)))
     except (duckdb.Error, BadQuery):
-        raise BadQuery(f"SQL has no value for {name}={value!r:.100}") from None
+        raise BadQuery(
+            f"cannot convert the parameter {name}={value!r:.100} to a SQL value"
+        ) from None
 
 
 @lru_cache(CACHED_MAX)
@@ -434,8 +436,8 @@ def parse_tree(text: str) -> Tree:
     selected = node.get("select_list", [])
     if node != frame | {"select_list": selected} or len(selected) != 1 or selected[0]["alias"]:
         raise BadQuery(
-            f"{text!r} is not one expression: name each result by a keyword, as in total='a + b', "
-            'and put names with spaces in "double quotes"'
+            f"{text!r} is not one expression: pass each result as a keyword argument, as in "
+            "total='a + b', and put names with spaces in \"double quotes\""
         )
     return dict(selected[0])
 

@@ -108,7 +108,7 @@ def check_interval_columns(expressions: Iterable[Expression], fields: Sequence[p
         is_suitable = pa.types.is_timestamp(field.type) or field.type == pa.null()
         if field.name.lower() in names and not is_suitable:
             raise BadQuery(
-                f"a run's interval needs a column of timestamps, but {field.name!r} is "
+                f"filtering by run_interval() needs a column of timestamps, but {field.name!r} is "
                 f"{field.type}. {_advise_conversion(field)}"
             )
 

@@ -164,8 +164,9 @@ class BatchOriginals:
             yield copy_table(self._restore_nulls_and_zones(table, renamed))
         elif hasattr(result, "to_frame"):
             raise BadQuery(
-                "a Series may be a row or a column: return [series.to_dict()] for one row, with "
-                "the keys of its group among its values, or {'name': series} for a column"
+                "the function's result is ambiguous, because a Series may be a row or a column: "
+                "return [series.to_dict()] for one row (include the group's keys), or {'name': "
+                "series} for a column"
             )
         elif not is_table(result):
             raise BadQuery(

@@ -134,9 +134,10 @@ def fit_rows(rows: pa.Table, schema: pa.Schema, evolution: Evolution) -> pa.Tabl
             continue
         if field.name in evolution.string_columns and rows[number].null_count < len(rows):
             raise BadQuery(
-                f"the column {field.name!r} is {new_field.type}, and string in the target. A value "
-                "inferred from CSV may have lost its text, as 1.10 does. Nothing was written. "
-                f"Read it with schema={{{field.name!r}: str}}, or cast it with with_columns"
+                f"the column {field.name!r} is {new_field.type}, but string in the target. A "
+                "value inferred from CSV may have lost its text (1.10 becomes 1.1). Nothing was "
+                f"written. Read it with schema={{{field.name!r}: str}}, or cast it with "
+                "with_columns"
             )
         is_widening = _common(field.type, new_field.type) == field.type
         convert = converted if is_widening else convert_reversibly
@@ -144,7 +145,7 @@ def fit_rows(rows: pa.Table, schema: pa.Schema, evolution: Evolution) -> pa.Tabl
             rows = rows.set_column(number, field, convert(rows[number], field.type))
         except Misfit as misfit:
             raise BadQuery(
-                f"the column {field.name!r} is {new_field.type}, and {field.type} in the target, "
+                f"the column {field.name!r} is {new_field.type}, but {field.type} in the target, "
                 f"which cannot hold {misfit}. Nothing was written. "
                 f"{_remedy(field, new_field, evolution)}"
             ) from None

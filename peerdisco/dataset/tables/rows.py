@@ -134,7 +134,8 @@ def rows_to_chunk(rows: Sequence[Any], wanted: RequiredColumns = None) -> Chunk:
     if cells > CELLS_MAX and cells > CELLS_RATIO * sum(map(len, rows)):
         raise BadQuery(
             f"{len(rows)} rows have {len(names)} different keys, such as {names[-1]!r}, and each "
-            "would be a column: put them into one column with map(lambda row: {'data': row})"
+            "key would be a column: put the keys into one column with map(lambda row: {'data': "
+            "row})"
         )
     return Chunk(
         {name: without_models([row.get(name) for row in rows]) for name in names}, len(rows), bare

@@ -259,7 +259,9 @@ class _Merge:
                 raise conflict(self._request.target, f"{path} was removed")
         for path in match.candidates(table, sorted(set(paths) & set(table.paths_with_rows))):
             raise conflict(
-                self._request.target, f"{path} was added, which might contain matching rows"
+                self._request.target,
+                f"another write added {path}, which might contain rows that this write must "
+                "replace",
             )
 
     def _may_repeat(self, match: Match, before: Table, after: Table) -> bool:

@@ -96,8 +96,8 @@ def _choose_format(target: WriteTarget, requested: str | None) -> str:
     formats = [*FORMATS, JSON] if target.is_file else list(FORMATS)
     if file_format == JSON and file_format not in formats:
         raise BadJob(
-            "a JSON array is one file, but a tag or a folder receives several parts: pass the "
-            "format 'jsonl', or write to the path of a local file"
+            "a JSON array must be one file, but writing to a tag or a folder creates several "
+            "files: pass the format 'jsonl', or write to the path of a local file"
         )
     if file_format not in formats:
         raise BadJob(
@@ -131,7 +131,9 @@ def _check_mode(mode: str, key: object, replace_where: object) -> None:
         hint = did_you_mean(meant, modes) or "."
         raise BadJob(f"unknown mode {mode!r:.100}{hint} The modes are {', '.join(modes)}")
     if replace_where is not None and mode != REPLACE:
-        raise BadJob(f"replace_where says which rows are replaced: leave out mode={mode!r}")
+        raise BadJob(
+            f"replace_where already determines which rows are replaced: leave out mode={mode!r}"
+        )
     if mode == UPSERT and not key:
         raise BadJob("mode='upsert' needs the columns that identify a row, as in key=['id']")
     if key is not None and mode != UPSERT:
@@ -162,11 +164,11 @@ def _check_target(request: Request) -> None:
     if target.is_file:
         folder = "file:///folder" if is_windows() else Path(target.location).absolute().as_uri()
         raise BadJob(
-            f"{what} needs a tag or a folder, and a path names one file: write to tag://name, or "
-            f"to {folder} if all nodes see that folder"
+            f"{what} needs a tag or a folder, but a plain path names one file: write to "
+            f"tag://name, or to {folder} if all nodes see that folder"
         )
     if request.format != PARQUET:
         raise BadJob(
             f"{what} needs Parquet, since {request.format} does not say which types its columns "
-            "have: write Parquet, or write each piece to a separate target"
+            "have: write Parquet, or use a separate target for each write"
         )

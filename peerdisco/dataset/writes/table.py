@@ -50,8 +50,8 @@ class Table:
         other = next((path for path in self.parts if not path.endswith(PARQUET)), None)
         if other:
             raise BadJob(
-                f"{target} has {other}, and rows can only be added to Parquet: replace the table "
-                "instead"
+                f"{target} contains the file {other}, but rows can only be added to Parquet "
+                "tables: replace the table instead"
             )
         # Files with the same schema ID (`kind`) have the same schema, so read one footer per ID.
         samples = {part.kind: path for path, part in self.parts.items()}
@@ -91,8 +91,8 @@ class Table:
         if self.parts and list(map(str.lower, current)) != list(map(str.lower, partition_by)):
             has = f"is partitioned by {', '.join(current)}" if current else "has no partitions"
             raise BadJob(
-                f"{self._target} {has}: pass partition_by={list(current) or None}, or "
-                "replace all of it"
+                f"{self._target} {has}: pass partition_by={list(current) or None}, or replace the "
+                "whole table"
             )
 
     def plan_change(self, request: Request, rows: pa.Schema | None) -> tuple[Layout, TableChange]:

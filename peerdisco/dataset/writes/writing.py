@@ -82,8 +82,9 @@ def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
         target = os.path.expanduser(target)
     if with_slashes(target).endswith("/") or Path(target).is_dir():
         raise BadJob(
-            f"cannot write {target}: a path names one file, not a folder. For parts, write to "
-            "tag://name, or to file:///folder if all nodes see it"
+            f"cannot write {target}: a plain path must name one file, not a folder. To write "
+            "several files, write to tag://name, or to file:///folder if all nodes share that "
+            "folder"
         )
     _check_outside_sources(rows, target)
     try:

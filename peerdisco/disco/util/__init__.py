@@ -204,7 +204,9 @@ def jobname(url: Any) -> str:
         return named.removeprefix(tag_url(RESULTS_TAG))
     if named.startswith(JOB):
         return named.split("/")[3]
-    raise DiscoError(f"{named} does not name its job: keep the name that Job.run sets")
+    raise DiscoError(
+        f"cannot determine the job from the URL {named}: keep the name that Job.run sets"
+    )
 
 
 def save_oob(host: Any, name: str, key: str, value: str | bytes, ddfs_token: Any = None) -> None:

@@ -48,8 +48,8 @@ def adapted(
     """
     if extra("save_info") not in (None, "ddfs"):
         raise BadJob(
-            "save_info is not supported: results are saved under a tag, from which "
-            "`peerdisco ddfs xcat` or result_iterator takes them elsewhere"
+            "save_info is not supported: results are saved under a tag. To copy them elsewhere, "
+            "use `peerdisco ddfs xcat` or result_iterator"
         )
     inputs = given["input"] if isinstance(given["input"], list) else listify(given["input"])
     for reason in filter(None, map(refusal, flatten(inputs))):

@@ -20,8 +20,8 @@ class Output(BaseOutput):
     def __init__(self, output: Any, open: Any = None) -> None:  # noqa: A002 - Disco's name
         if open is not None:
             raise DiscoError(
-                "an Output cannot be opened by a function: give the job a map_output_stream or "
-                "reduce_output_stream"
+                "an Output cannot be opened with a custom function: give the job a "
+                "map_output_stream or reduce_output_stream"
             )
         super().__init__(output)
 

@@ -266,7 +266,10 @@ class EnvironmentBuild:
             raise NoEnvironment(f"workers cannot start in the environment: {problem}. {advice}")
         facts = msgspec.json.decode(reports[-1], type=EnvironmentFacts)
         if not (self._folders.own / "peerdisco/__init__.py").samefile(facts.peerdisco):
-            raise NoEnvironment("one of the job's packages has a module peerdisco; leave it out")
+            raise NoEnvironment(
+                "one of the job's packages contains a module named peerdisco; leave that package "
+                "out"
+            )
         needed = {name: version for name, version in facts.versions.items() if name in facts.loaded}
         for name, minimum, installed in find_outdated(needed.get):
             raise NoEnvironment(

@@ -97,7 +97,7 @@ class Connections:
         with self._lock:
             handshakes = self._opening.setdefault(source, threading.Semaphore(OPENING_MAX))
         if not handshakes.acquire(timeout=self._timeout_s):
-            raise TimeoutError("the node is slow to accept connections")
+            raise TimeoutError("timed out while waiting for the other node to accept a connection")
         try:
             # Another thread may have returned a connection while this thread was waiting.
             return self._take_idle(source) or self._connect(source)
@@ -112,7 +112,9 @@ class Connections:
                 response = daemon.recv(RESPONSE_BYTES_MAX)  # it is sent as one TLS record
             if not response.startswith(ACCEPTED):
                 status = response.partition(b"\r")[0].decode(errors="replace")
-                raise ConnectionError(f"the node offers no mover: {status or 'no response'}")
+                raise ConnectionError(
+                    f"the other node offers no data transfer process: {status or 'no response'}"
+                )
             return self._context.wrap_socket(plain, server_hostname=source.name)
 
 

@@ -183,7 +183,7 @@ class HostMovers:
                 reason = str(error) or "no progress"
                 logger.info("event=move_failed source=%s error=%s", node, reason)
             if loan.is_out:
-                raise ConnectionResetError("a mover process ended during the transfer")
+                raise ConnectionResetError("a data transfer process ended during the transfer")
 
     def _source(self, node: str) -> Source | None:
         if node == self._peers.me:
@@ -206,7 +206,7 @@ class HostMovers:
         if is_needed and can_start and self._spawn:
             return self._start_mover(self._spawn)
         if not self._movers:
-            raise OSError("no mover is running")
+            raise OSError("no data transfer process is running")
         # Prefer the same mover for the same node, because it has open connections to that node.
         preferred = zlib.crc32(node.encode()) % len(self._movers)
         candidates = self._movers[preferred:] + self._movers[:preferred]
@@ -302,7 +302,9 @@ class _Process:
             except TimeoutError:
                 missed_pings += 1
                 if missed_pings > PINGS_MISSED_MAX:
-                    raise TimeoutError(f"it was silent for {config.timeout_s:g} s") from None
+                    raise TimeoutError(
+                        f"the data transfer process did not respond for {config.timeout_s:g} s"
+                    ) from None
                 with suppress(BlockingIOError):
                     self._ours.send(PING)
                 continue
@@ -417,6 +419,6 @@ async def _receive_exactly(connection: socket.socket, size: int) -> bytes:
     while len(data) < size:
         piece = await asyncio.get_running_loop().sock_recv(connection, size - len(data))
         if not piece:
-            raise ConnectionResetError("the mover has ended")
+            raise ConnectionResetError("the data transfer process has ended")
         data += piece
     return data

@@ -30,7 +30,7 @@ def host_deployer(root: Path, key: str, patterns: str) -> Iterator[HostDeployer 
         yield None
         return
     if not key or not patterns:
-        raise ConfigurationError("--deploy-key and --deploy-hosts work only together")
+        raise ConfigurationError("--deploy-key and --deploy-hosts must be used together")
     parse_patterns(patterns)
     file = os.path.abspath(os.path.expanduser(key))
     if not (os.path.isfile(file) and os.access(file, os.R_OK)):

@@ -35,7 +35,9 @@ async def pack_installer() -> AsyncGenerator[bytes, None]:
             if status := await process.wait():
                 errors.seek(0)
                 reason = errors.read(ERROR_BYTES_MAX).decode(errors="replace").strip()
-                raise OSError(f"this node cannot pack its build: {reason or f'status {status}'}")
+                raise OSError(
+                    f"this node cannot create an installer: {reason or f'status {status}'}"
+                )
         finally:
             with suppress(ProcessLookupError):
                 process.kill()

@@ -151,7 +151,10 @@ class HostProcesses:
         """Return the process that forks the workers, starting it if necessary. Raises OSError."""
         async with self._starting:
             if self._is_closed:
-                raise OSError("the parent process of its workers has been ended")
+                raise OSError(
+                    "cannot start a worker, because the process that forks the workers has been "
+                    "shut down"
+                )
             if self._parent is not None and self._parent.process.returncode is not None:
                 self._discard_dead_parent(self._parent)
             parent = self._parent

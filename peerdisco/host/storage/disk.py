@@ -177,7 +177,9 @@ class _File:
         """Yield the descriptor, and keep it open within the block."""
         with self._lock:
             if not self._users:
-                raise OSError(errno.EBADF, "the file was closed before its turn came")
+                raise OSError(
+                    errno.EBADF, "the file was closed before the queued operation could run"
+                )
             self._users += 1
         try:
             yield self._descriptor
@@ -402,7 +404,7 @@ def _remove_tree(path: Path) -> None:
             # An entry was removed meanwhile: remove the rest.
         else:
             return
-    raise OSError(f"cannot remove {path}: it keeps changing")
+    raise OSError(f"cannot remove {path}: its contents keep changing")
 
 
 def _size(path: Path) -> int | None:

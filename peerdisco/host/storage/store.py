@@ -330,7 +330,7 @@ def _prepare(connection: sqlite3.Connection, *, has_row_ids: bool) -> None:
     [(mode,)] = connection.execute("PRAGMA journal_mode=WAL").fetchall()
     if mode != "wal":
         raise sqlite3.OperationalError(
-            "its file system does not support shared memory, as is common for network file "
+            "the file system does not support shared memory, as is common for network file "
             "systems; use a local disk for the data directory"
         )
     for pragma in (

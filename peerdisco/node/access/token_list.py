@@ -209,7 +209,7 @@ class TokenList:
                         return changed
         except _FAILURES as error:
             raise Unconfirmed(
-                "the list of tokens needs a majority of the nodes, which did not respond in time: "
+                "the list of tokens needs a majority of the nodes, but too few responded in time: "
                 "see `peerdisco status`, and try again"
             ) from error
 

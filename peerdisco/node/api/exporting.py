@@ -272,8 +272,9 @@ class ExportRunner:
             frame = await process.receive()
         if frame is None:
             raise errors.Unavailable(
-                f"the process that reads {what} has ended, perhaps at its limit of "
-                f"{self._config.memory_bytes_max >> 20} MiB of memory; read it in Python"
+                f"the process that reads {what} has ended, perhaps because it reached its limit "
+                f"of {self._config.memory_bytes_max >> 20} MiB of memory; read it in Python "
+                "instead"
             )
         message: FromExporter = convert(load(frame), FromExporter)  # type: ignore[arg-type]  # union
         return message
@@ -287,7 +288,7 @@ async def _watch_for_disconnect(request: web.Request) -> None:
     """Raise ConnectionResetError when the client disconnects, which aiohttp does not do."""
     while request.transport is not None and not request.transport.is_closing():  # noqa: ASYNC110
         await asyncio.sleep(CLIENT_CHECK_INTERVAL_S)
-    raise ConnectionResetError("the client has gone")
+    raise ConnectionResetError("the client has disconnected")
 
 
 def _abort_connection(request: web.Request) -> None:

@@ -83,5 +83,7 @@ class ItemJobs:
 
 def _require_items(job: str, found: DoneBatches) -> DoneBatches:
     if found.items < 0:
-        raise JobRefused(f"job {job!r} has no items: it is not from `map` or an Executor")
+        raise JobRefused(
+            f"job {job!r} has no items, because it was not created by `map` or an Executor"
+        )
     return found

@@ -115,7 +115,7 @@ class OutputReader:
         """Return an output's current location, or None while it is lost. Raises LookupError."""
         places = await self._locate_all([url], recomputes=recomputes)
         if places and len(places) > 1:  # only jobs below wire version 3 have several
-            raise LookupError(f"{url} stands for {len(places)} files, which only a job can read")
+            raise LookupError(f"{url} refers to {len(places)} files, which only a job can read")
         return places[0][1] if places else None
 
     async def outputs(
@@ -217,7 +217,9 @@ class OutputReader:
         if urls is None:
             urls = await self._find_side_result_urls(assignment, MARK + wanted.name)
             if version_of(urls) != wanted.version:
-                raise LookupError("its tasks have run again")
+                raise LookupError(
+                    "the tasks that produced this data have run again, so the data is outdated"
+                )
             self._contributions[wanted.version] = urls
         return await self._execution.read_shared(assignment.job, urls[wanted.place])
 
@@ -327,8 +329,8 @@ class OutputReader:
             raise _make_lost_error(job, f"{missing} is lost", found.ended_by)
         if not addresses[missing].digest:
             raise LookupError(
-                f"{missing} is not among the outputs that job {job} keeps. If it has started again "
-                "after an upgrade, start again with the URLs that it returns now"
+                f"{missing} is not among the outputs that job {job} keeps. If the job has started "
+                "again after an upgrade, ask it for its result URLs again"
             )
         raise LookupError(changed(job))
 

@@ -261,7 +261,7 @@ class Retention:
         try:
             return found.version, decode(found.value, RetentionState)
         except BadMessage as error:
-            raise Unavailable(f"cannot read the retention of jobs: {error}") from error
+            raise Unavailable(f"cannot read the job retention policy: {error}") from error
 
     async def _change(self, change: Callable[[RetentionState], RetentionState]) -> RetentionState:
         for _ in range(TRIES_MAX):
@@ -270,7 +270,7 @@ class Retention:
             registers = self._ports.registers
             if new == old or await registers.compare_and_set(REGISTER, version, encode(new)):
                 return new
-        raise Unavailable("too many concurrent changes of the retention; retry")
+        raise Unavailable("too many concurrent changes of the retention policy; retry")
 
 
 def expired(

@@ -42,9 +42,9 @@ async def adopt(machine: Machine, secret: ClusterSecret, seeds: tuple[Address, .
     """
     if await load_secret(machine.disk) is not None and await holds_data(machine):
         raise JoinRefused(
-            "this node holds data of another cluster, and joining would abandon it. Start it "
-            "with a new --data directory, or move its data first: `peerdisco backup` here, "
-            "`peerdisco restore` there."
+            "this node holds data of another cluster, and joining would abandon it. Start it with "
+            "a new --data directory, or move its data first: `peerdisco backup` on the old "
+            "cluster, then `peerdisco restore` on the new one."
         )
     await machine.disk.write(INTENT_PATH, encode(Intent(secret.raw, seeds)))
     await finish_adoption(machine)

@@ -489,7 +489,10 @@ class LayoutGroup:
         corrupt. Without `confirmed`, this is a dry run.
         """
         if self._is_ephemeral:
-            raise Dropped("an ephemeral node cannot keep the layout: keep a permanent node instead")
+            raise Dropped(
+                "an ephemeral node cannot keep the layout: choose a permanent node for --keep "
+                "instead"
+            )
         epoch = self._storage.layout.epoch
         voters = self._storage.layout.voters
         lost = tuple(voter for voter in voters if voter != self._me.id)

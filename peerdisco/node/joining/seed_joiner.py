@@ -150,7 +150,10 @@ class SeedJoiner:
             for address in unmet:
                 tasks.create_task(contact(address))
         if len(failures) == len(unmet) and len(self._membership.alive()) == 1:
-            raise OSError("; ".join(failures) or "the seeds name only this node")
+            raise OSError(
+                "; ".join(failures)
+                or "the seeds name only this node, so there is no other node to join"
+            )
 
     async def _restore_members(self) -> bool:
         """Load the members that were saved before the restart, and return whether that worked."""

@@ -345,7 +345,10 @@ class EntryTags:
         """
         found = await self._read_head(tag)
         if found is None:
-            raise NotCached("the stage's cache was dropped, or a quota does not allow its tag")
+            raise NotCached(
+                "the stage's cache was dropped, or could not be created because a storage quota "
+                "is used up"
+            )
         rows = await _select_fitting_rows(new, found.entries)
         try:
             await self._storage.admit(tag, found.owner, rows)

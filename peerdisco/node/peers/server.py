@@ -221,7 +221,7 @@ async def _hand_over(movers: Movers, request: web.Request) -> web.Response:
     transport = request.transport
     # A TLS connection that is closing has a transport, but no socket any more.
     if transport is None or (socket := transport.get_extra_info("socket")) is None:
-        raise ConnectionResetError("the caller is gone")
+        raise ConnectionResetError("the calling node has disconnected")
     try:
         movers.serve(request[SENDER], socket.fileno())
     except OSError as error:

@@ -134,7 +134,7 @@ class Document:
             # Each range is a separate request. Without this check, a task could read a mixture of
             # two versions of the document.
             if not (found and is_same and (found[0], found[2]) == (offset, self.size)):
-                raise OtherVersion("it was changed while it was being read")
+                raise OtherVersion("the file was changed while it was being read")
             async for piece in response.content.iter_chunked(PIECE_BYTES):
                 yield piece[:size]
                 size -= len(piece)
@@ -323,7 +323,9 @@ async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: st
     _require_validator(validator_of_headers(response.headers.get), validator)
     coding = _coding(response)
     if coding == "br":
-        raise NoDocument("the server sent Brotli, which was not requested and is not supported")
+        raise NoDocument(
+            "the server sent Brotli compression, which was not requested and is not supported"
+        )
     coding = coding if coding in WINDOW_BITS else ""
     async with aclosing(
         decompress_stream(response.content.iter_chunked(PIECE_BYTES), coding)

@@ -148,18 +148,21 @@ class OutputReuser:
         outcome = stored.outcome
         stamp = Stamp.decode(outcome.stamp)
         if assignment.missing or assignment.final == bool(outcome.digest):
-            raise _Miss("results and temporary outputs are stored in different ways")
+            raise _Miss(
+                "the saved outputs cannot be reused, because final results and temporary outputs "
+                "are stored in different ways"
+            )
         self._compare_facts(assignment, stamp, installed)
         for key, found in stamp.side_results:
             if hash_of(await attempt.side_result(assignment, key)) != found:
-                raise _Miss("a side result that they read has changed")
+                raise _Miss("a side result that the tasks read has changed")
         await self._compare_versions(attempt, stamp)
         outcome = await self._restorer.restore(assignment, stored, attempt.target)
         if stamp.output.startswith(IN_FOLDER):
             check = Check(await self._restorer.read(outcome.outputs[0].url))
             moved = await attempt.run(_make_check_assignment(assignment, ()), Dependencies(), check)
             if not isinstance(moved, Finished):
-                raise _Miss("their parts are no longer in the output folder")
+                raise _Miss("the tasks' files are no longer in the output folder")
             outcome = replace(outcome, outputs=moved.outputs)
         return replace(
             outcome,
@@ -179,27 +182,29 @@ class OutputReuser:
             raise _Miss(reason)
         has_same_partitions = stamp.partitioned_into in (0, assignment.partitioned_into)
         if assignment.partitioned_into and not has_same_partitions:
-            raise _Miss("their partitions differ from those of the resumed tasks")
+            raise _Miss("the tasks' partitions differ from those of the resumed tasks")
         known = facts_of(assignment, self._name) if stamp.asked else {}
         for name, answer in stamp.asked:
             if known.get(name) != answer:
-                raise _Miss(f"their functions use Task.{name}, which has changed")
+                raise _Miss(f"the tasks' functions use Task.{name}, which has changed")
         if not stamp.installed:  # when resuming, the user is responsible for versions of libraries
             return
         if stamp.task_number not in (None, assignment.task):
-            raise _Miss("their programs receive the task number, which has changed")
+            raise _Miss("the tasks' programs receive the task number, which has changed")
         if not installed:
             raise _Miss(NO_LIBRARIES)
         # Another build may have had a bug that affected its outputs. Stamps written before 0.4.0 do
         # not name a build.
         if dict(stamp.installed).get(BUILD, "") != self._machine.build:
-            raise _Miss("these were made by another build of peerdisco")
+            raise _Miss("the outputs were made by another build of peerdisco")
         now = dict(installed)
         for name, before in stamp.installed:
             # Ignore libraries that only one of the two jobs imports. This stage's code is the same
             # in both jobs, so it cannot depend on them.
             if now.get(name, before) != before:
-                raise _Miss(f"these were made with {name} {before}, and a node has {now[name]}")
+                raise _Miss(
+                    f"the outputs were made with {name} {before}, and a node has {now[name]}"
+                )
 
     async def _compare_versions(self, attempt: RunnableAttempt, stamp: Stamp) -> None:
         """Raise _Miss if the task's input versions or output destination have changed.
@@ -236,7 +241,7 @@ class OutputReuser:
                 _make_check_assignment(assignment, unstaged), dependencies, Check()
             )
             if not isinstance(checked, Finished):
-                raise _Miss("no worker could check whether these are still valid")
+                raise _Miss("no worker could check whether the outputs are still valid")
         found = hash_of_versions(assignment.inputs, dependencies.versions)
         if found != stamp.inputs:
             raise _Miss(NO_VERSION if found == UNKNOWN else "an input has changed")
@@ -258,7 +263,10 @@ class OutputReuser:
         if reason := stamp.reuse_obstacle:
             raise _Miss(reason)
         if stamp.output.startswith(IN_FOLDER):
-            raise _Miss("they are files of an output folder; those of an output tag are cached")
+            raise _Miss(
+                "the outputs are files of an output folder, which cannot be cached; only output "
+                "to a tag is cached"
+            )
         if not installed:
             raise _Miss(NO_LIBRARIES)
         now = await self._find_installed(assignment)

@@ -130,7 +130,7 @@ class LocalSegments:
             return index
         index = await self._read(f"{directory}/{INDEX}", 0, None)
         if digest_of(index) != digest:
-            raise SegmentMissing("its index is damaged")
+            raise SegmentMissing("the index of the task's output is damaged")
         self._remember(digest, index)
         return index
 
@@ -150,7 +150,7 @@ class LocalSegments:
         data = await self._read(f"{directory}/{INDEX}", start, len(wanted) * PAGE_BYTES)
         part = pages.checked(wanted, data)
         if part is None:
-            raise SegmentMissing("its index is damaged")
+            raise SegmentMissing("the index of the task's output is damaged")
         return part.between(first, last)
 
     async def _locate(self, path: str, digest: str) -> tuple[str, IndexEntry]:
@@ -164,7 +164,7 @@ class LocalSegments:
         if digest:
             index = await self.index(directory, digest)
             if not 0 <= int(name) < count_of(index):
-                raise SegmentMissing("it is not in its index")
+                raise SegmentMissing("the requested part is not in the index of the task's output")
             return f"{directory}/{DATA}", entry_at(index, int(name))
         checked = self._checked.use(path)
         if checked is not None and checked[1].checksum:

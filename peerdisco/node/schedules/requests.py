@@ -129,7 +129,7 @@ def backfill(schedule: Schedule, interval: Interval, now: Now, *, is_confirmed: 
     """Request a run for a past interval, which starts as soon as the schedule has no active run."""
     _refuse_if_held(schedule)
     if schedule.backfills:
-        raise Conflict("another backfill is still waiting for its start. Try again after it")
+        raise Conflict("another backfill is still waiting to start. Try again after that backfill")
     # Nothing is known yet of a new program, and its first run would cover this interval again.
     precedes_first_run = not schedule.runs and interval.time > schedule.first_since
     if not is_confirmed and (precedes_first_run or core.may_append(schedule)):

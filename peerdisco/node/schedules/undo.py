@@ -77,7 +77,7 @@ class Undo:
         run = self._hold.run
         _, entries = await self._tags.entries(run_logs.appends_tag(run)) if run else (0, ())
         if not entries:
-            raise CannotUndo("the list of the run's appends is gone, as it is after a restore")
+            raise CannotUndo("the list of the run's appends is gone, which happens after a restore")
         authors: dict[str, set[str]] = {}
         for append in run_logs.find_appends(urls[0] for urls in entries):
             if append.is_database or not is_tag(append.table):

@@ -360,7 +360,7 @@ def _parse_disco_clients(options: Options, http: Address | None) -> DiscoClients
     chosen = DiscoClients(options.disco_clients)
     if chosen is DiscoClients.TRUSTED_NETWORK and http and not is_loopback(http[0]):
         raise ConfigurationError(
-            "--disco-clients trusted-network needs the port of --http for plain HTTP on the "
+            "--disco-clients trusted-network uses the port of --http to serve plain HTTP on the "
             "network: leave --http on 127.0.0.1"
         )
     return chosen

@@ -90,7 +90,7 @@ async def accept_invitation(invitation: Invitation, machine: Machine, config: No
         await adopt(machine, invitation.secret, invitation.seeds)
     elif invitation.secret is not None and current_secret != invitation.secret:
         raise ConfigurationError(
-            "the data directory belongs to a cluster with another secret than that of "
+            "the data directory belongs to a cluster with another secret than the one in "
             "--secret-file. Give the earlier secret, or a new --data directory. To change the "
             f"secret of a cluster, also write it into {SECRET_PATH} in each data directory."
         )
@@ -179,7 +179,8 @@ def _parse_seeds(option: str | None) -> tuple[Address, ...]:
     hosts = option.split(",") if option else []
     if len(hosts) > SEEDS_MAX:
         raise ConfigurationError(
-            f"--seeds: {len(hosts)} are given, at most {SEEDS_MAX} are allowed; three are enough"
+            f"--seeds: {len(hosts)} addresses are given, but at most {SEEDS_MAX} are allowed; "
+            "three are enough"
         )
     try:
         return tuple(parse_address(host, DEFAULT_PEER_PORT) for host in hosts)

@@ -187,7 +187,7 @@ class Pauses:
         if pause is None and self.own is None:
             return
         if self.own is not None and self.own.is_final:
-            raise OSError(f"it takes no more tasks, since {self.own.reason}")
+            raise OSError(f"the node takes no more tasks, since {self.own.reason}")
         self._set_pause(pause)
         async with self._saving:  # The last of several concurrent changes wins.
             if self.own is None:

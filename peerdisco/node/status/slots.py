@@ -92,7 +92,9 @@ class Slots:
     async def _on_order(self, _peer: str, body: bytes) -> bytes:
         slots = decode(body, SlotsOrder).slots
         if not 1 <= slots <= SLOTS_MAX:
-            raise BadMessage(f"a node has 1 to {SLOTS_MAX} slots; got {slots}")
+            raise BadMessage(
+                f"invalid number of slots: a node has 1 to {SLOTS_MAX} slots; got {slots}"
+            )
         async with self._saving:  # The last of several concurrent changes wins.
             await self._disk.write(PATH, encode(SavedSlots(slots, self._started_with)))
             await self._set_count(slots)

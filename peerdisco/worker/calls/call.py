@@ -221,7 +221,7 @@ class Callee:
         stored = call.pickled.encoded() if self.remembers and not call.is_failure else b""
         if len(stored) > RESULT_BYTES_MAX:
             raise ValueError(
-                f"a remembered result takes at most {RESULT_BYTES_MAX >> 20} MiB: write it to a "
+                f"a remembered result can be at most {RESULT_BYTES_MAX >> 20} MiB: write it to a "
                 "file or a tag, and return the name"
             )
         return stored

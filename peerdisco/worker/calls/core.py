@@ -437,7 +437,9 @@ class DispatcherCore:
             self.state = State.ENDED
             return
         if grant.is_lost:
-            raise ConnectionError("the job has given this attempt up")
+            raise ConnectionError(
+                "the job's coordinator has abandoned this attempt to run the task"
+            )
         self._is_spent = grant.is_spent
         if grant.superseded:
             self.window.supersede(dict(grant.superseded))

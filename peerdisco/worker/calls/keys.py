@@ -91,7 +91,7 @@ class _Tree(_Graph):
     def _parts(self, value: Any) -> Iterator[Any]:
         # A finished object would have a cached hash, so this is a cycle.
         if id(value) in self._entered:
-            raise RecursionError("it is a part of itself")
+            raise RecursionError("the value contains a reference to itself")
         self._entered[id(value)] = None
         yield from super()._parts(value)
 

@@ -43,13 +43,16 @@ class RetryPolicy:
         if diagnosis.cause not in (Cause.THROTTLED, Cause.TRANSIENT) or diagnosis.forbids_retry:
             return None
         if asked_s > RETRY_AFTER_S_MAX:
-            add_note(error, f"The call is given up: the server asks to wait {asked_s:,.0f} s.")
+            add_note(error, f"The call is not retried: the server asks to wait {asked_s:,.0f} s.")
             return None
         if diagnosis.cause is Cause.THROTTLED:
             call.refusals += 1
             if call.refusals <= len(THROTTLED_PAUSES_S):
                 return max(asked_s, THROTTLED_PAUSES_S[call.refusals - 1])
-            add_note(error, f"The call is given up: the server refused it {call.refusals} times.")
+            add_note(
+                error,
+                f"The call is not retried again: the server refused it {call.refusals} times.",
+            )
             return None
         if call.retries >= self.retries:
             return None

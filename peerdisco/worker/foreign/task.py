@@ -263,7 +263,9 @@ def unpack(data: bytes, home: Path, worker: str) -> str:
                 if place.is_file() and (member.external_attr >> 16) & 0o111:
                     place.chmod(0o755)
     except UNREADABLE as error:
-        raise BadFunctions(f"the job home of the pack is not a readable zip: {error}") from None
+        raise BadFunctions(
+            f"the job home (the archive of files in the job pack) is not a readable zip: {error}"
+        ) from None
     # `worker` is the name of a file, or else such a name followed by arguments.
     for name, _, arguments in ((worker, "", ""), worker.strip().partition(" ")):
         program = Path(os.path.normpath(home / name))

@@ -425,8 +425,8 @@ class Entries:
             self.shuffled[form] = None
         if RECORD_STREAM in self.shuffled and TABLE_STREAM in self.shuffled:
             raise BadRecord(
-                "some tasks of the previous stage yielded Columns and others pairs, which "
-                "are partitioned differently: yield Columns everywhere, or nowhere"
+                "some tasks of the previous stage yielded Columns and others pairs, but the two "
+                "are partitioned differently: yield Columns in all tasks, or in none"
             )
         return True
 

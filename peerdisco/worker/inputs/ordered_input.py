@@ -112,8 +112,8 @@ class OrderedInput(ReduceInput):
         for tables in map(OrderedInput._columns, self.parts()):
             if len(tables) > 1:
                 raise BadRecord(
-                    'with sort="total", read tables of several names by records.to_arrow(name) or '
-                    "records.to_pandas(name), not as pairs"
+                    'with sort="total", tables with different names must be read with '
+                    "records.to_arrow(name) or records.to_pandas(name), not as pairs"
                 )
             for table in tables:
                 yield from map(

@@ -89,7 +89,9 @@ class _Source:
         self._note = note
         self._before = self._info()
         if self._before.get("type") == "directory":  # s3fs would open it as an empty file
-            raise IsADirectoryError("it is a folder; pass the files in it, as in FOLDER/*")
+            raise IsADirectoryError(
+                "the input is not a file: it is a folder; pass the files in it, as in FOLDER/*"
+            )
         if validator and self._before and validator != validator_of_info(self._before):
             raise OSError(CHANGED)
         self._has_validator = bool(validator)
@@ -97,9 +99,9 @@ class _Source:
         self._is_encoded = is_encoded(self._before)
         if self._is_encoded and self.size > ENCODED_BYTES_MAX:
             raise OSError(
-                f"it has a Content-Encoding and more than {ENCODED_BYTES_MAX >> 20} MiB, so it "
-                "cannot be read in ranges; remove the Content-Encoding from its metadata, because "
-                "gzip is recognised without it"
+                f"the file has a Content-Encoding and more than {ENCODED_BYTES_MAX >> 20} MiB, so "
+                "it cannot be read in ranges; remove the Content-Encoding from its metadata, "
+                "because gzip is recognised without it"
             )
         # The open files of fsspec end at the listed size, whatever the content has.
         is_small = self._before.get("size") is not None and self.size < STREAMED_BYTES_MIN
@@ -128,9 +130,9 @@ class _Source:
                 raise FileChanged("it", "changed")
             return None  # only a full copy can show whether the file has merely grown
         if end < min(offset + size, self.size):
-            raise OSError(f"it ended after {end} of {self.size} bytes")
+            raise OSError(f"the file ended after {end} of {self.size} bytes")
         if end > offset + size or (end >= self.size and self._goes_on()):
-            raise OSError(f"it has more than the {self.size} bytes that its store lists")
+            raise OSError(f"the file has more than the {self.size} bytes that its store lists")
         return b"".join(parts)
 
     def copy(self) -> BinaryIO:
@@ -145,9 +147,9 @@ class _Source:
             if self._has_validator or not (has_grown and self._begins()):
                 raise FileChanged("it", "changed")
         elif size == self.size and not self.is_read_at_once and self._goes_on():
-            raise OSError(f"it has more than the {self.size} bytes that its store lists")
+            raise OSError(f"the file has more than the {self.size} bytes that its store lists")
         if size < self.size and not self._is_encoded:
-            raise OSError(f"it ended after {size} of {self.size} bytes")
+            raise OSError(f"the file ended after {size} of {self.size} bytes")
         return self._files.open_read(self._copy)
 
     def close(self) -> None:

@@ -39,7 +39,7 @@ class ValueColumns:
                 continue
             if name == other and self._is_strict:
                 raise BadRecord(
-                    "tables of one name must have the same columns; got "
+                    "tables with the same name must have the same columns; got "
                     f"{', '.join(other_columns)} and {', '.join(columns)}. As pairs, their values "
                     "would be mixed up. Rename the columns, or pass a name to each Columns and "
                     "read the tables with records.to_arrow(name)"

@@ -450,7 +450,7 @@ def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearr
             return mmap.mmap(descriptor, 0, access=mmap.ACCESS_COPY)
     except OSError as error:
         if error.errno == errno.ENOMEM:
-            raise MemoryError("a large value does not fit into the job's `memory`") from None
+            raise MemoryError("a large value does not fit into the job's `memory` limit") from None
         if error.errno == errno.EMFILE:  # the function keeps the arrays of earlier items
             raise
         raise InputError(f"cannot read {url}: {error}") from error

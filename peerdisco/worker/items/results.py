@@ -193,8 +193,8 @@ class ResultPickles:
             self._pickler = pickler
         elif len(data) > RESULT_BYTES_MAX:
             raise ValueError(
-                f"it takes {len(data) >> 20} MiB, and the limit is {RESULT_BYTES_MAX >> 20} MiB: "
-                "write it to a file or a tag, and return the name"
+                f"the result takes {len(data) >> 20} MiB, and the limit is "
+                f"{RESULT_BYTES_MAX >> 20} MiB: write it to a file or a tag, and return the name"
             )
         return data
 

@@ -64,7 +64,9 @@ class OldResults:
                 start = place - position + first
                 end = start + len(values)
             if place >= end or place - start in raised:
-                raise InputError("the map that is resumed lacks a value that it has reported")
+                raise InputError(
+                    "the map being resumed is missing a result that it reported as finished"
+                )
             counters = counted_by(counts, place - end)
             yield KeptResult(values[place - start], pickles.get(place - start), classes, counters)
 

@@ -134,7 +134,7 @@ def _paths(write: Write, form: str, manifests: Sequence[PartsManifest]) -> list[
     """Return the paths of the parts of a `TableChange`, or of one empty part if there are none."""
     first = manifests[0]
     if any(manifest.note != first.note for manifest in manifests):
-        raise BadRecord("the job that is resumed has written other columns: run it without resume")
+        raise BadRecord("the job being resumed has written other columns: run it without resume")
     folders = [
         folder
         for manifest in manifests

@@ -89,7 +89,7 @@ class Folder:
         target = f"{self._own}/{ours}"
         with self._explained():
             if self._is_committed():
-                raise OSError("another attempt has finished the task")
+                raise OSError("another attempt has already finished this task")
             errors = self._store.move({source: target})  # creates our folder, even if it fails
             self._clear_if_committed()
             if errors:

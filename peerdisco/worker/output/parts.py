@@ -348,7 +348,8 @@ class TableParts:
         for record in pairs:
             if not isinstance(record, ManyRecords):
                 raise BadRecord(
-                    f"a task yields either Columns or pairs; got {shown(record)} after Columns"
+                    f"a task must yield either Columns or pairs, not both; got {shown(record)} "
+                    "after Columns"
                 )
             self._parts.add_table(self._widened(cast("Any", record).table))
         return CHUNK_BYTES

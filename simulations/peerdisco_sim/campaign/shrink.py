@@ -67,7 +67,10 @@ class Shrinker:
         """
         (result,) = self._run([schedule])
         if not result.violations:
-            raise NotFailing(f"{schedule.nodes} nodes, {len(schedule.faults)} faults: no violation")
+            raise NotFailing(
+                f"nothing to shrink: the run with {schedule.nodes} nodes and "
+                f"{len(schedule.faults)} faults has no violation"
+            )
         self._rule = result.violations[0].name
         self._last = result
         self._say(f"rule: {self._rule}")

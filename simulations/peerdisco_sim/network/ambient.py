@@ -221,7 +221,7 @@ class Ambient:
     def installed(self) -> Iterator[None]:
         """Replace clocks, randomness and sockets by the world's for the duration of the block."""
         if threading.Thread.start is _START_THREAD:  # in any thread
-            raise EscapedSimulation("a world is running already")
+            raise EscapedSimulation("another simulation is already running")
         scan = self._last_scan
         undo = [(names, attribute, names[attribute]) for names, attribute, _ in scan.sites]
         for names, attribute, key in scan.sites:

@@ -70,6 +70,9 @@ def _try_power() -> None:
             disk.unmount()
             disk.mount()
             if (disk.directory / "unsynced").exists():
-                raise ToolFailed("a power cut of the loop device loses nothing here")
+                raise ToolFailed(
+                    "cannot simulate power cuts on this machine: the loop device keeps unsynced "
+                    "writes"
+                )
         finally:
             disk.close()

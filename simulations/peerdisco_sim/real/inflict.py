@@ -113,7 +113,11 @@ class RealInjector:
         if kind is None:
             raise Skipped("unknown kind of fault")
         if fault.kind not in KINDS:
-            raise Skipped(IMPOSSIBLE.get(fault.kind, "never tried with real processes"))
+            raise Skipped(
+                IMPOSSIBLE.get(
+                    fault.kind, "this kind of fault is not supported with real processes"
+                )
+            )
         names = self._targets.find(fault.target) if kind.needs_target else []
         daemons = [self._cluster.daemons[name] for name in names]
         hit = KINDS[fault.kind](self, daemons, {**kind.params, **fault.params})
@@ -182,7 +186,7 @@ class RealInjector:
     def _pause(self, daemons: list[Daemon], params: Params) -> None:
         awake = [daemon for daemon in daemons if daemon.is_running and not daemon.is_paused]
         if not awake:
-            raise NotNow("down or paused already")
+            raise NotNow("the target nodes are already down or paused")
         for daemon in awake:
             daemon.pause()
             self._later(float(params["for_s"]), daemon.resume)
@@ -249,7 +253,10 @@ class RealInjector:
         Delays, duplicates and reordering are not supported, because they would need `tc netem`.
         """
         if not float(params["loss"]):
-            raise Skipped("packets can only be lost here, and the loss is 0")
+            raise Skipped(
+                "with real processes, packets can only be lost (not delayed or reordered), and "
+                "this fault's loss rate is 0"
+            )
         for receiver in receivers:
             receiver.lose(float(params["loss"]), source)
             self._later(float(params["for_s"]), partial(receiver.lose, 0.0, source))
@@ -304,7 +311,7 @@ class RealInjector:
     def _with_disks(self, daemons: list[Daemon]) -> list[Daemon]:
         usable = [daemon for daemon in daemons if daemon.is_powered and not daemon.has_failed_disk]
         if not usable:
-            raise NotNow("without power, or without a disk")
+            raise NotNow("each target node is powered off or has a failed disk")
         return usable
 
     def _corrupt(self, daemons: list[Daemon], params: Params) -> None:
@@ -315,7 +322,10 @@ class RealInjector:
                 others = [holder.data for holder in readable if holder is not daemon]
                 corrupted += self._corruption.corrupt(daemon.data, others, int(params["files"]))
         if not corrupted:
-            raise NotNow("no file here has enough good copies elsewhere")
+            raise NotNow(
+                "cannot corrupt a file safely, because no file on the target nodes has enough "
+                "intact copies on other nodes"
+            )
 
     def _worker_kill(self, daemons: list[Daemon], _: Params) -> str:
         return self._end_worker(daemons, signal.SIGKILL)
@@ -343,7 +353,10 @@ class RealInjector:
     def _end_worker(self, daemons: list[Daemon], number: signal.Signals) -> str:
         chosen, words = self._choose_process(daemons)
         if chosen.depth <= TASK_DEPTH_MAX and not self._may_end_task():
-            raise NotNow("a job has lost as many processes as a single task may")
+            raise NotNow(
+                "cannot kill another worker without exhausting the retries: a job has lost as "
+                "many processes as a single task may lose"
+            )
         self.depths[chosen.depth] += 1
         send(chosen, number)
         return words

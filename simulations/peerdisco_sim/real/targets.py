@@ -60,7 +60,9 @@ class RealTargetResolver:
         kind, _, argument = target.partition(":")
         selector = self._selectors.get(kind)
         if selector is None:
-            raise Skipped(f"{target!r} is not visible from outside")
+            raise Skipped(
+                f"the target {target!r} cannot be selected in a cluster of real processes"
+            )
         victims = [name for name in selector(argument) if name in self._cluster.daemons]
         if not victims:
             raise NotNow(f"no node matches {target!r} at the moment")

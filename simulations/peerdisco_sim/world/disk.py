@@ -290,7 +290,9 @@ class SimWriter:
         await self._disk.call(self._disk.append(self._inode, self._path, b"".join(chunks)))
 
     async def skip(self, size: int) -> None:
-        raise AssertionError(f"simulated movers call `write`, so no {size} bytes are to be skipped")
+        raise AssertionError(
+            f"cannot skip {size} bytes: simulated data transfers must call `write`"
+        )
 
     async def sync(self) -> None:
         """Sync the bytes. The name of a new file is durable only after `Disk.rename`."""

@@ -124,4 +124,4 @@ class SimMovers(NoMovers):
             faults.marks["mover.lost"] += 1
             if drawn < faults.hang:
                 await asyncio.sleep(self._timeout_s)
-            raise ConnectionResetError("the mover has ended")
+            raise ConnectionResetError("the data transfer process has ended")

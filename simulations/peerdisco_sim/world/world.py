@@ -150,7 +150,7 @@ class World:
             raise AssertionError(self.failures[0].line())
         if not self._heap:
             raise Deadlock(f"{future!r} can never complete: no event is left")
-        raise TimeoutError(f"{future!r} was not done at t={self.now:.6f}")
+        raise TimeoutError(f"{future!r} had not completed by the simulated time t={self.now:.6f}")
 
     def fail(self, name: str, detail: str, node: str = "") -> None:
         """Record a violation and stop the world; never raises into the node's code."""

@@ -152,8 +152,8 @@ def test_parts_that_were_copied_into_a_folder_are_not_hidden_by_an_append(tmp_pa
 @pytest.mark.parametrize(
     ("row", "by", "words"),
     [
-        ({"day": DAYS[0], "n": 0.5}, "day", "'n' is double, and int64 in the target"),
-        ({"day": "1.1.2026", "n": 1}, "day", "'day' is string, and date32"),
+        ({"day": DAYS[0], "n": 0.5}, "day", "'n' is double, but int64 in the target"),
+        ({"day": "1.1.2026", "n": 1}, "day", "'day' is string, but date32"),
         ({"day": DAYS[0], "m": 1}, "day", "the target lacks 'm'"),
         ({"day": DAYS[0], "n": 1}, "n", "is partitioned by day: pass partition_by=\\['day'\\]"),
         ({"day": DAYS[0], "n": 1}, None, "is partitioned by day"),

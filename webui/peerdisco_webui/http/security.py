@@ -259,8 +259,9 @@ class Guard:
         site = request.headers.get("Sec-Fetch-Site")
         if site is None and is_disco_path(request.path) and _is_browser(request):
             raise Forbidden(
-                "Disco's routes do not serve browsers: open the node's web pages instead, or, in "
-                "a program, send a User-Agent that is not a browser's (refused since 0.3.0)"
+                "the Disco-compatible API does not serve browsers: open the node's web pages "
+                "instead, or, in a program, send a User-Agent that is not a browser's (refused "
+                "since 0.3.0)"
             )
         if site in (None, "none", "same-origin"):
             return

@@ -110,7 +110,7 @@ def _convert(values: pa.Array, column_type: ColumnType) -> pa.Array:
         case "float4" | "float8" if types.is_decimal(values.type):
             pairs = zip(values.to_pylist(), fitted.cast(pa.string()).to_pylist(), strict=True)
             is_rounded = [text is not None and exact != Decimal(text) for exact, text in pairs]
-            _refuse(values, pa.array(is_rounded), "it would be rounded")
+            _refuse(values, pa.array(is_rounded), "the value would be rounded")
         case "float4" if values.type != fitted.type:
             _check_single_precision(converted(values, pa.float64()), fitted)
         case "time" | "timestamp" | "timestamptz" | "interval":
@@ -136,7 +136,9 @@ def _check_finite(documents: pa.Array) -> None:
     """Raise Misfit for NaN or infinity, which Python accepts in JSON but the server does not."""
 
     def refuse(constant: str) -> None:
-        raise Misfit(shown(float(constant)), "float", ValueError("JSON has no such number"))
+        raise Misfit(
+            shown(float(constant)), "float", ValueError("JSON cannot represent NaN or infinity")
+        )
 
     suspects = documents.filter(compute.match_substring_regex(documents, "NaN|Infinity"))
     for document in suspects.to_pylist():
@@ -151,7 +153,7 @@ def _check_single_precision(doubles: pa.Array, singles: pa.Array) -> None:
     is_inexact = compute.not_equal(doubles, singles.cast(pa.float64()))
     is_misprinted = compute.not_equal(doubles, singles.cast(pa.string()).cast(pa.float64()))
     is_rounded = compute.and_(compute.and_(is_inexact, is_misprinted), compute.is_finite(doubles))
-    _refuse(doubles, is_rounded, "it would be rounded")
+    _refuse(doubles, is_rounded, "the value would be rounded")
 
 
 def _check_text(texts: pa.Array, column_type: ColumnType) -> pa.Array:
@@ -160,21 +162,23 @@ def _check_text(texts: pa.Array, column_type: ColumnType) -> pa.Array:
         _refuse(texts, has_null, "PostgreSQL cannot store a null character")
     if column_type.name == "varchar" and column_type.modifier >= 0:
         limit = column_type.modifier - MODIFIER_OFFSET
-        _refuse(texts, compute.greater(compute.utf8_length(texts), limit), "it is too long")
+        _refuse(texts, compute.greater(compute.utf8_length(texts), limit), "the value is too long")
     elif column_type.name in _BYTES_MAX:
         limit = _BYTES_MAX[column_type.name]
-        _refuse(texts, compute.greater(compute.binary_length(texts), limit), "it is too long")
+        _refuse(
+            texts, compute.greater(compute.binary_length(texts), limit), "the value is too long"
+        )
     elif column_type.name == "money":
         # The server would round these to cents. Currencies with other symbols may have more digits.
         is_rounded = compute.match_substring_regex(texts, r"^[-+($\s\d,]*\.\d\d+[1-9]\d*\)?\s*$")
-        _refuse(texts, is_rounded, "it would be rounded")
+        _refuse(texts, is_rounded, "the value would be rounded")
     elif column_type.name in ("timetz", "interval"):
         too_fine = rf":\d+\.\d{{{column_type.precision},}}[1-9]"
-        _refuse(texts, compute.match_substring_regex(texts, too_fine), "it would be rounded")
+        _refuse(texts, compute.match_substring_regex(texts, too_fine), "the value would be rounded")
     elif column_type.digits:
         scale = column_type.digits[1]
         exceeds = [_exceeds_scale(text or "0", scale) for text in texts.to_pylist()]
-        _refuse(texts, pa.array(exceeds), "it would be rounded")
+        _refuse(texts, pa.array(exceeds), "the value would be rounded")
     return texts
 
 
@@ -191,7 +195,7 @@ def _format_times(values: pa.Array, column_type: ColumnType) -> pa.Array:
     if column_type.modifier >= 0:
         step = _MICROSECONDS.get(column_type.shown.split()[-1], 10 ** (6 - column_type.precision))
         truncated = compute.multiply(compute.divide(counts, step), step)
-        _refuse(values, compute.not_equal(counts, truncated), "it would be rounded")
+        _refuse(values, compute.not_equal(counts, truncated), "the value would be rounded")
     if column_type.name == "timestamptz":
         return _concatenate(counts.view(pa.timestamp("us")), "+00")
     if column_type.name == "interval":

@@ -118,9 +118,9 @@ def _check_table(table: DatabaseTable, target: Target, schema: pa.Schema) -> dic
     key = _match_key(target, columns)
     if key and not table.find_unique_index(key):
         raise BadQuery(
-            f"cannot upsert into {table}, because no unique index covers exactly its key, for all "
-            "rows. Nothing was written. Choose another key, or run: "
-            f"CREATE UNIQUE INDEX ON {table} ({join_names(key)})"
+            f"cannot upsert into {table}, because no unique index covers exactly the key columns "
+            "for all rows. Nothing was written. Choose another key, or run: CREATE UNIQUE INDEX "
+            f"ON {table} ({join_names(key)})"
         )
     return columns
 
@@ -168,8 +168,8 @@ def _require_original_text(
         is_text = (column_type.element or column_type).is_text
         if is_text and is_converted and name in inferred_columns:
             raise BadQuery(
-                f"the column {name!r} is {values.type}, and {column_type.shown} in the table. A "
-                "value inferred from CSV may have lost its text, as 1.10 does. Nothing was "
+                f"the column {name!r} is {values.type}, but {column_type.shown} in the table. A "
+                "value inferred from CSV may have lost its text (1.10 becomes 1.1). Nothing was "
                 "written. Read the file's column as a string with schema=, or cast the column "
                 "with with_columns"
             )

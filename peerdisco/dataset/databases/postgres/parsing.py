@@ -147,7 +147,10 @@ def _parse_each(texts: pa.Array, parse: Callable[[str], Any], data_type: pa.Data
 
 def _split_array(text: str) -> list[str | None]:
     if text.startswith(("{{", "[")):
-        raise ValueError("a list has one dimension and starts at index 1; to_jsonb() may help")
+        raise ValueError(
+            "only arrays that have one dimension and start at index 1 can be read as lists; "
+            "to_jsonb() may help"
+        )
     return [
         None if bare == "NULL" else bare or _ESCAPE.sub(r"\1", quoted)
         for quoted, bare in _ELEMENT.findall(text[1:-1])
@@ -166,7 +169,7 @@ def _parse_instant(text: str) -> datetime:
         shifted = datetime.fromisoformat(f"{2000 + offset}-{rest}").astimezone(UTC)
         return shifted.replace(year=shifted.year + 400 * cycles)
     except ValueError:
-        raise ValueError("it is outside the years 1 to 9999") from None
+        raise ValueError("the date is outside the years 1 to 9999") from None
 
 
 def _parse_interval(text: str) -> int:
@@ -177,11 +180,13 @@ def _parse_interval(text: str) -> int:
         text = f"{start[1]}{start[2]} days {start[3] or start[1]}{text[start.end() :]}"
     match = _INTERVAL.fullmatch("" if text == "0" else text)
     if not match:
-        raise ValueError("months and years have no fixed length")
+        raise ValueError(
+            "months and years have no fixed length, so the interval cannot become a duration"
+        )
     days, sign, hours, minutes, seconds, fraction = match.groups("0")
     clock = ((int(hours) * 60 + int(minutes)) * 60 + int(seconds)) * 10**6
     clock += int(fraction.ljust(6, "0"))
     length = int(days) * 86_400 * 10**6 + (-clock if sign == "-" else clock)
     if abs(length) >= 1 << 63:
-        raise ValueError("it is too long for a duration")
+        raise ValueError("the interval is too long for a duration")
     return length

@@ -52,7 +52,9 @@ def upsert(
                 raise
             earlier_conflict = str(error)
             on_conflict = _build_conflict_clause(connection, table, columns, key)
-    raise DatabaseUnavailable(f"the upsert into {table} keeps conflicting: {earlier_conflict}")
+    raise DatabaseUnavailable(
+        f"the upsert into {table} keeps conflicting with other rows: {earlier_conflict}"
+    )
 
 
 def _build_conflict_clause(

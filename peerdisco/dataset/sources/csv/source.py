@@ -341,8 +341,8 @@ def _count_title_lines(name: str, layout: Layout, text: str, warnings: list[str]
     if not layout.has_header()[0]:
         if short_header:
             raise BadRow(
-                f"{name} has no header that fits its rows{short_header}. If it is a title and the "
-                f"numbers below it are the header, pass only skip={layout.notes}"
+                f"{name} has no header that fits its rows{short_header}. If that line is a title "
+                f"and the numbers below it are the header, pass only skip={layout.notes}"
             )
         raise BadRow(
             f"{name} seems to have no header, since its first row has numbers: pass header=False "

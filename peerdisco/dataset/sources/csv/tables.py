@@ -152,7 +152,9 @@ def _match_header(file: str, header: Header, guess: Guess) -> Header:
     if new:
         problem = f"{file} has the column {new[0]!r:.100}, which no file had when read was called"
         if len(new) == header.least:
-            raise BadRow(f"{problem}, and it has none of the earlier columns: call read again")
+            raise BadRow(
+                f"{problem}, and the file has none of the earlier columns: call read again"
+            )
         warn_in_task(f"{problem}: call read again to get it")
     return Header(names, header.least)
 

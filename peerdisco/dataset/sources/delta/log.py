@@ -77,7 +77,7 @@ def read_snapshot(location: str, version: int | None) -> Snapshot:
     try:
         table = deltalake.DeltaTable(uri, version=version, storage_options=options)
         if version not in (None, table.version()):
-            raise ValueError(f"its latest version is {table.version()}")  # noqa: TRY301
+            raise ValueError(f"the table's latest version is {table.version()}")  # noqa: TRY301
         return _describe(table, location, uri)
     except Exception as error:  # The library's exceptions have no common base class.
         which = "" if version is None else f"version {version} of "
@@ -104,8 +104,8 @@ def _check_protocol(table: Any) -> None:
         unknown.append("a variant column")
     if unknown:
         raise ValueError(
-            f"it uses {' and '.join(unknown)}, which peerdisco does not support. Export the table "
-            "as Parquet"
+            f"the table uses {' and '.join(unknown)}, which peerdisco does not support. Export "
+            "the table as Parquet"
         )
 
 
@@ -129,8 +129,8 @@ def _describe(table: Any, location: str, uri: str) -> Snapshot:
         path = unquote(encoded)
         if has_scheme(path) or path.startswith(("/", "file:")):
             raise ValueError(
-                f"it refers to {shown(path)} by an absolute path, as a shallow clone does. Read "
-                "the original table, or make a deep clone"
+                f"the table refers to {shown(path)} by an absolute path, as a shallow clone does. "
+                "Read the original table, or make a deep clone"
             )
         partition = {name: values[index] for name, values in partitions.items()}
         files[_locate_file(location, path)] = DataFile(

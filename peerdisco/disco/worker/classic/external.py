@@ -60,7 +60,7 @@ class Program:
             _stdin(self._process).write(_encode_record(entry))
             _stdin(self._process).flush()
         except BrokenPipeError:
-            raise self._failure("the external map ended before its input") from None
+            raise self._failure("the external map ended before it had read all its input") from None
         records = _read_records(_stdout(self._process))
         if records is None:
             raise self._failure("the external map ended without a response")

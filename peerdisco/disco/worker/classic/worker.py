@@ -85,7 +85,9 @@ class Worker(worker.Worker):
         Raises ValueError unless `direction` is "in".
         """
         if direction != "in":
-            raise ValueError("only inputs can be opened: tasks write to `output`")
+            raise ValueError(
+                "only inputs can be opened this way: to write results, use the task's `output`"
+            )
 
         def open_entries(url: str) -> Iterator[Any]:
             streams = (*self[f"{stage}_input_stream"], self[f"{stage}_reader"])

@@ -117,7 +117,9 @@ class InstallerApi:
         if request.method == hdrs.METH_HEAD:
             return response
         if self._downloads >= DOWNLOADS_MAX:
-            raise Unavailable(f"this node sends {DOWNLOADS_MAX} installers already: try again soon")
+            raise Unavailable(
+                f"this node is already sending {DOWNLOADS_MAX} installers: try again soon"
+            )
         self._downloads += 1
         try:
             async with aclosing(self._pack_installer()) as pieces:

@@ -45,7 +45,8 @@ class NodesApi:
         slots = (await read_json(request, SlotsRequest)).slots
         if not 1 <= slots <= SLOTS_MAX:
             raise BadRequest(
-                f"invalid slots: a node has 1 to {SLOTS_MAX}; to give it no tasks, pause it"
+                f"invalid number of slots: a node has 1 to {SLOTS_MAX} slots; to stop giving it "
+                "tasks, pause it"
             )
         return json_response(await self.set_slots(request.match_info["name"], slots))
 

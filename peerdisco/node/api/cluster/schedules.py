@@ -188,7 +188,10 @@ class SchedulesApi:
 
         def roll_back(old: Schedule, _now: Now) -> Schedule:
             if old.previous_tag != schedule.previous_tag:
-                raise Conflict(f"somebody has just changed the program of {name}. Check it first")
+                raise Conflict(
+                    f"somebody has just changed the program of the schedule {name}. Check the "
+                    "schedule before you roll it back"
+                )
             changed = requests.roll_back(old, pack, _shorten_command(spec), spec.owner)
             return replace(changed, token=self._find_token_id(request))
 

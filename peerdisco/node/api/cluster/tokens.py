@@ -114,7 +114,9 @@ class TokensApi:
     async def _handle_create_join(self, request: web.Request) -> web.Response:
         options = await _read_options(request)
         if options.read_only:
-            raise BadRequest("a join token cannot be read-only: every node can do everything")
+            raise BadRequest(
+                "a join token cannot be read-only: every node that joins gets full access"
+            )
         grant, entry = await self.create(request, TokenKind.JOIN, options)
         return json_response(
             JoinCommand(

@@ -85,7 +85,9 @@ class WebhookApi:
 
     async def _check(self, body: NewWebhook) -> None:
         if bool(body.url) == bool(body.secret):
-            raise BadRequest("a webhook needs either a URL or the name of a secret that has one")
+            raise BadRequest(
+                "a webhook needs either a URL or the name of a secret that contains the URL"
+            )
         if len(body.url) > URL_CHARACTERS_MAX:
             raise BadRequest(f"the webhook's URL can have up to {URL_CHARACTERS_MAX} characters")
         if body.secret and not SECRET_NAME.fullmatch(body.secret):

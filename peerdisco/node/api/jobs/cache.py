@@ -78,7 +78,9 @@ class CacheApi:
                     dropped.append(removed)
         # Report the failure, or the user would believe that a wrong output is gone.
         if not is_complete:
-            raise errors.Unavailable("some entries may be left; retry when more nodes are back")
+            raise errors.Unavailable(
+                "some cache entries may not have been deleted; retry when more nodes are back"
+            )
         size = sum(entry.size for entries in dropped for entry in entries)
         count = sum(map(len, dropped))
         return json_response(Dropped(stages=len(dropped), entries=count, bytes=size))
@@ -145,8 +147,8 @@ class CacheApi:
         keys = {task.key: None for task in tasks if task.key}
         if not keys:
             raise errors.NotFound(
-                f"job {job} has not ended, or has stored nothing of these tasks; name a finished "
-                "job that has stored them"
+                f"job {job} has not ended, or has cached no outputs of these tasks; name a "
+                "finished job that has cached them"
             )
         return stage, keys
 
@@ -181,7 +183,9 @@ def _check_drop_query(request: web.Request) -> None:
     if "task" in query and "input" in query:
         raise errors.BadRequest("select either a task or an input")
     if ("task" in query or "input" in query) and "job" not in query:
-        raise errors.BadRequest("a task or an input needs job=NAME, with the job's full name")
+        raise errors.BadRequest(
+            "selecting a task or an input needs job=NAME, with the job's full name"
+        )
 
 
 def _check_not_shared(job: str, headings: Sequence[Heading]) -> None:

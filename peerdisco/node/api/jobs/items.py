@@ -53,7 +53,7 @@ class ItemsApi:
         with translate_job_errors():
             is_accepted = await self._jobs.add(AddItems(name, new.first, blocks, new.close))
         if not is_accepted:
-            raise errors.Conflict(f"job {name!r} takes no more items: submit a new job")
+            raise errors.Conflict(f"job {name!r} accepts no more items: submit a new job")
         return web.Response(status=204)
 
     async def _handle_list_batches(self, request: web.Request) -> web.Response:

@@ -78,7 +78,10 @@ class RerunApi:
         pack = jobpack.parse(data, python=None)
         new_name = new_name or self._unique_name(name.partition("@")[0][:PREFIX_CHARACTERS_MAX])
         if pack.spec.is_open:
-            raise errors.Conflict(f"cannot run {name} again: its calls came from an Executor")
+            raise errors.Conflict(
+                f"cannot run {name} again: a job whose calls came from an Executor cannot be "
+                "repeated"
+            )
         blob_inputs = _list_blob_inputs(pack.spec)
         tag = INPUT_TAG + new_name if blob_inputs else ""
         spec = _copy_spec(pack.spec, name=new_name, input_tag=tag, rerun_of=name, rerun_by=by)
@@ -130,9 +133,9 @@ class RerunApi:
             with translate_storage_errors(f"the functions of {name}"):
                 pack = await self._jobs.pack(name)
         except errors.NotFound as error:
-            raise _build_gone_error(name, "its functions no longer exist") from error
+            raise _build_gone_error(name, "the job's functions no longer exist") from error
         if not pack:
-            raise _build_gone_error(name, "its functions were never stored")
+            raise _build_gone_error(name, "the job's functions were never stored")
         return pack
 
     async def _check_name(self, new_name: str) -> None:
@@ -158,7 +161,7 @@ class RerunApi:
                 raise _build_gone_error(name, error.detail) from error
             except errors.TagTokenNeeded as error:
                 raise errors.TagTokenNeeded(
-                    f"cannot run {name} again: {error.detail} (needed for that since 0.3.0)"
+                    f"cannot run {name} again: {error.detail} (a rerun needs the token since 0.3.0)"
                 ) from error
 
     async def _check_inputs(self, name: str, spec: JobSpec) -> None:

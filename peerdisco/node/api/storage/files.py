@@ -182,7 +182,7 @@ class _TextChunker:
             lines += added
         else:
             if self._is_one_chunk:
-                raise self._build_error("its header is too long")
+                raise self._build_error("the file's header is too long")
         writer.close()
         return (file.getvalue(), lines) if lines else None
 
@@ -214,7 +214,7 @@ class _TextChunker:
     def _split_into_blocks(self) -> Iterator[bytes]:
         head, file = streams.peek(streams.join_blocks(self._drain_buffer()))
         if is_compressed(head) or not is_text(head):
-            raise self._build_error("it is not plain text")
+            raise self._build_error("the file is not plain text")
         text = utf8(file)
         if not self._name.lower().endswith((".csv", ".tsv")):
             yield from streams.blocks_of_lines(text, ROW_BYTES_MAX, FRAME_BYTES)

@@ -560,7 +560,7 @@ def convert_entries(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...
         if sum(map(len, replicas)) > ENTRY_CHARACTERS_MAX:
             raise TooLarge(
                 f"entry too long: its URLs may have {ENTRY_CHARACTERS_MAX} characters in total; "
-                "store more as a blob"
+                "store larger data as a blob"
             )
         for url in replicas:
             if _URL.fullmatch(url) is None:

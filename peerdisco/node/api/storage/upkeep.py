@@ -315,7 +315,9 @@ class StorageApi:
             case LayoutAction.GIVE_UP:
                 node = self._find_node_id(change.node)
                 if node in self._alive():
-                    raise Conflict(f"{self._name_of(node)} is alive: drain it instead")
+                    raise Conflict(
+                        f"{self._name_of(node)} is alive: drain it instead of giving it up as lost"
+                    )
                 return GiveUp((node,))
             case LayoutAction.REMOVE:
                 node = self._find_node_id(change.node)
@@ -544,7 +546,7 @@ def _describe_scrub_pass(scrub: ScrubPass | None) -> PassView | None:
 def _parse_key(text: str) -> bytes:
     """Return the 160-bit DHT key for a blob ID, a tag URL, or 40 hexadecimal digits."""
     if not text:
-        raise BadRequest("no key: add a blob, tag://NAME, or 40 hexadecimal digits")
+        raise BadRequest("no key was given: pass a blob, tag://NAME, or 40 hexadecimal digits")
     blob = _BLOB.fullmatch(text)
     if blob is not None:
         return key_of_blob(blob[1])

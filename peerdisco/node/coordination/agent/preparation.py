@@ -117,7 +117,7 @@ class Preparation:
                 Readiness(ReadyState.READY, versions=self._find_other_versions(found))
             )
             await asyncio.get_running_loop().create_future()
-        raise AssertionError("only cancelling ends that wait")
+        raise AssertionError("a wait that only ends by cancellation has returned")
 
     def _on_progress(self, line: str) -> None:
         if self.readiness.state is ReadyState.PREPARING:

@@ -223,7 +223,7 @@ class Coordinator:
             await self._wait_until(lambda: core.has_ended, _now() + self._config.settle_s)
             self._raise_if_deposed()
             if not core.has_ended:
-                raise Deposed("it is committing its output")
+                raise Deposed("the job is committing its output")
         core.end(JobPhase.KILLED, None, self._ports.wall_time(), cause)
         await self._wait_for_commit()
         try:
@@ -240,7 +240,7 @@ class Coordinator:
         finalizer = self._finalizer
         await self._wait_until(lambda: finalizer.has_saved_tasks, _now() + self._config.settle_s)
         if not finalizer.has_saved_tasks:
-            raise Deposed("its finished tasks are not stored yet")
+            raise Deposed("the job's finished tasks are not stored yet")
         return NOTHING
 
     async def heartbeat(self, node: str, heartbeat: Heartbeat) -> HeartbeatResponse:
@@ -358,7 +358,7 @@ class Coordinator:
     def _build_batch_page(self, request: DoneRequest) -> DoneBatches:
         state = self._replica.state
         if state.spec is None and not state.ended:
-            raise Deposed("it has not received the job yet")
+            raise Deposed("the coordinator has not received the job yet")
         if self._finalizer.is_status_unknown:
             raise Deposed(self._finalizer.stall_reason)
         return self._view.list_batches(request)

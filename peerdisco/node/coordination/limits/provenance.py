@@ -79,8 +79,9 @@ class Provenance:
         )
         if changes and not self._limits.accepts_old:
             return (
-                f"{problem}{changes}. Nothing was paid for them. Go back to the earlier version, "
-                "or pass accept_remembered=True once to pay for the arguments that are not found"
+                f"{problem}{changes}. No calls were made for them. Go back to the earlier "
+                "version, or pass accept_remembered=True once to pay for the arguments that are "
+                "not found"
             )
         if changes or self._predates_notes:
             cause = changes or "Python or a library, whose earlier versions were not recorded"

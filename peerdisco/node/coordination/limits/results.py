@@ -221,7 +221,7 @@ class RememberedResults:
                 self._index.keep(listing.runs)
                 return True
             await self._reload_listing()
-        raise TimeoutError("other jobs keep changing it")
+        raise TimeoutError("other jobs keep changing the tag of remembered results")
 
     async def _write_notes(self) -> None:
         notes = self._provenance.unwritten()
@@ -253,7 +253,7 @@ class RememberedResults:
         except LookupError:
             self._warn_of_loss()
         except ValueError as error:
-            raise Unusable(f"the tag {self._limits.remember!r} has {run}, but {error}") from None
+            raise Unusable(f"the tag {self._limits.remember!r} lists {run}, but {error}") from None
 
     async def _index_run(self, run: str, start: bytes) -> None:
         for _ in self._index.add(run, start[HEAD.size :], may_replace=self.is_loaded.is_set()):

@@ -116,7 +116,7 @@ class ShuffleClient:
                 return await with_retries(begin, self._config)
         except TimeoutError:
             if timeout.expired():
-                raise TimeoutError("its node was declared dead") from None
+                raise TimeoutError("the node that holds the data was declared dead") from None
             raise
         finally:
             del self._openings[timeout]

@@ -53,9 +53,9 @@ def asked(*stages, **options):
         ("labels", [1, 2], "must be a list of strings"),
         ("labels", {"ssd": True}, "must be a list of strings"),
         ("labels", ["big disk"], "'big disk' is not a valid label: use name or name=value"),
-        ("labels", ["a,b"], "'a,b' is no label"),
-        ("labels", "gpu=", "'gpu=' is no label"),
-        ("labels", ["x" * 201], "they have 201 characters together: use at most 200"),
+        ("labels", ["a,b"], "'a,b' is not a valid label"),
+        ("labels", "gpu=", "'gpu=' is not a valid label"),
+        ("labels", ["x" * 201], "the labels have 201 characters together: use at most 200"),
     ],
 )
 def test_a_bad_request_is_refused_by_name(name, value, reason):
