@@ -72,7 +72,7 @@ def download(
                 progress(number, len(paths))
     if as_stored:
         warn(
-            f"{len(as_stored)} of the files, such as {as_stored[0]}, hold records that are not "
+            f"{len(as_stored)} of the files, such as {as_stored[0]}, hold binary records and no "
             "text: read them with `peerdisco.dataflow.read_records`, or the tag with `ddfs xcat`"
         )
     return paths

@@ -104,7 +104,8 @@ def _new_schema(request: Request, layout: Layout, rows: pa.Schema) -> pa.Schema:
     for name in request.key:
         if name.lower() not in lowercase_names(schema.names):
             raise BadQuery(
-                f"the key {name!r} is not a column. The columns are {', '.join(schema.names)}"
+                f"the key {name!r} is no column of the rows. The columns are "
+                f"{', '.join(schema.names)}"
             )
     return schema
 

@@ -53,8 +53,8 @@ def asked(*stages, **options):
         ("labels", [1, 2], "must be a list of strings"),
         ("labels", {"ssd": True}, "must be a list of strings"),
         ("labels", ["big disk"], "'big disk' is not a valid label: use name or name=value"),
-        ("labels", ["a,b"], "'a,b' is no label"),
-        ("labels", "gpu=", "'gpu=' is no label"),
+        ("labels", ["a,b"], "'a,b' is not a valid label"),
+        ("labels", "gpu=", "'gpu=' is not a valid label"),
         ("labels", ["x" * 201], "they have 201 characters together: use at most 200"),
     ],
 )

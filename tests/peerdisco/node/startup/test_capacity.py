@@ -114,7 +114,7 @@ def test_the_gpus_option_is_limited_to_the_visible_devices(monkeypatch):
         ("memory", "lots", "use a size such as 16G"),
         ("gpus", "0,1", "CUDA_VISIBLE_DEVICES chooses which ones"),
         ("gpus", "-1", "use a number of devices"),
-        ("labels", "ssd gpu", "'ssd gpu' is no label"),
+        ("labels", "ssd gpu", "'ssd gpu' is not a valid label"),
     ],
 )
 def test_a_wrong_option_is_named_with_its_variable(name, value, advice):
