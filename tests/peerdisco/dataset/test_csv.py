@@ -144,7 +144,7 @@ def test_codes_and_addresses_are_text(rows, values):
         ([*range(40), "007"], "as text, because of '007', which may be a code"),
         (["2026-01-05", "2026-01-06", "soon"], "as text, because of 'soon'"),
         (["2026-01-05 10:00:00 UTC"], "as text. If '2026-01-05 10:00:00 UTC' is a date"),
-        (["10:11", "10:12", "never"], "is a time of day.*it also has 'never'"),
+        (["10:11", "10:12", "never"], "is a time of day.*some contain 'never'"),
         (["10:00:00+01"], "no type holds a time of day with a zone"),
         (["2026-01-05T10:00:00.1234567"] * 2 + ["0001-01-01T00:00:00"], "no type has both"),
         (["10:11:12"], "as text. If '10:11:12' is a time of day"),
