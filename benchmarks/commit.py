@@ -51,7 +51,10 @@ def start_delaying_proxy(endpoint: str, delay_s: float) -> str:
 
 
 def time_commit(direct, job: str, count: int) -> float:
-    """Write `count` temporary parts to the store, and return the seconds needed to commit them."""
+    """Return the seconds needed to commit `count` output files in the object store.
+
+    The files are first written under temporary names, which is not timed.
+    """
     parts = {name: str(number) for number, name in enumerate(part_names(job, "csv", count))}
     direct.pipe(
         {f"{OUTPUT}/{TEMPORARY}/{mark_of(job)}/{part}": b"a,1\n" for part in parts.values()}

@@ -163,7 +163,10 @@ def measure_unhinted(options: Any) -> Figures:
 
 
 def measure_worst_order(options: Any) -> Figures:
-    """Time queries whose joins are written in the worst order, against a good order."""
+    """Measure how much a badly written join order slows queries down.
+
+    Each query is timed with its joins in the worst order and in a good order.
+    """
     folder = _prepare_tables(options, SCALE)
     ratios = []
     with (
@@ -196,7 +199,7 @@ def measure_tiny_query(options: Any) -> Figures:
 
 
 def measure_small_files(options: Any) -> Figures:
-    """Time the same query over a tag of many small parts and over a tag of a few parts."""
+    """Time one query on the same rows, stored in many small files and in a few large files."""
     many_parts = max(2 * FEW_PARTS, round(MANY_PARTS * options.size))
     rows = many_parts * ROWS_PER_SMALL_PART
     queries = f"parts_query {many_parts}", f"parts_query {FEW_PARTS}"
@@ -363,7 +366,10 @@ def _time_queries(
 
 
 def _average_ratios(runs: Runs, others: Sequence[str]) -> float | None:
-    """Return the geometric mean of our cost relative to `others`, or None if a run is missing."""
+    """Return the geometric mean of peerdisco's cost ratios over all workloads.
+
+    Each ratio is relative to the best system in `others`. The result is None if a run is missing.
+    """
     ratios = [compute_ratio(runs, work, others) for work in runs]
     return round(geometric_mean(ratios), 2) if ratios and all(ratios) else None
 

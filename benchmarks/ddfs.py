@@ -244,7 +244,10 @@ def measure_lookups() -> Figures:
 
 
 def measure_displaced_reads() -> Figures:
-    """Count the messages of reads that miss their replica sets, in a simulated cluster."""
+    """Count the messages needed to read blobs that are not on their usual nodes.
+
+    This uses a simulated cluster, and compares a Kademlia lookup with asking all nodes.
+    """
     shares = []
     for cause, costs in displaced.measure(DISPLACED_NODES).items():
         say(f"{costs.blobs} blobs displaced ({cause}), {DISPLACED_NODES} nodes: "
@@ -287,7 +290,10 @@ def measure_loss(root: Path, megabytes: int) -> Figures:
 
 
 def merge(figures: Figures, new_figures: Figures) -> None:
-    """Merge `new_figures` into `figures`. Counts are added, and memory growth keeps its peak."""
+    """Merge the measurements in `new_figures` into `figures`.
+
+    If both contain the same figure, counts are added, and memory growth takes the larger value.
+    """
     for key, value in new_figures.items():
         previous = figures.get(key)
         if previous is not None and value is not None and key in (*SUMMED, *LARGEST):
@@ -297,7 +303,7 @@ def merge(figures: Figures, new_figures: Figures) -> None:
 
 
 def measure_on_daemons(root: Path, parts: list[str], options: argparse.Namespace) -> Figures:
-    """Start three daemons, and run those of the selected parts that need them."""
+    """Start three daemons, and run the selected benchmark parts that need real daemons."""
     figures: Figures = {}
     repeat = options.repeat
     size = options.megabytes * MIB

@@ -72,7 +72,11 @@ def parse_options() -> argparse.Namespace:
 
 
 def list_cases(options: argparse.Namespace, systems: list[str]) -> list[Case]:
-    """Return the runs round by round, so that an interrupted table is as complete as possible."""
+    """List the benchmark runs to perform, in order.
+
+    Each round comes before the next, so that the results table is as complete as possible if the
+    benchmark is interrupted.
+    """
     cases = []
     if "ours" in options.only and OURS in systems:
         cases += [Case(OURS, RANDOM, options.seed, number) for number in range(options.runs)]

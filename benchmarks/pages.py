@@ -64,7 +64,10 @@ CAUSE_MS_MIN = 20.0
 
 
 class Measurement:
-    """Measures pages, prints the figures and keeps the largest of each kind."""
+    """Measures the cost of web UI pages, and prints the results.
+
+    The largest value of each figure is kept in `maxima`.
+    """
 
     def __init__(self, cluster: Cluster, seconds: float) -> None:
         self._cluster = cluster
@@ -95,7 +98,10 @@ class Measurement:
         return idle.cpu_pct
 
     def measure_visits(self, pages: Sequence[str]) -> dict[str, float]:
-        """Visit each page repeatedly, and return its highest CPU milliseconds after the first."""
+        """Visit each page repeatedly, and return each page's highest CPU cost in ms.
+
+        The first visit to a page is not counted.
+        """
         visits: dict[str, list[tuple[float, Cost]]] = defaultdict(list)
         for number in range(1 + VISITS):
             # Alternate the direction, since a page may benefit from what the previous page cached.
@@ -138,7 +144,10 @@ class Measurement:
         self._cluster.finish_count()
 
     def _measure_background(self, figure: str, title: str, wait: Callable[[], None]) -> None:
-        """Measure the background work that a visit has started, until `wait` returns."""
+        """Measure the background work that a page visit has started on the node.
+
+        The measurement lasts until the function `wait` returns.
+        """
         with self._cluster.measure_cost() as cost:
             wait()
         self._record(**{figure: cost.cpu_s}, loop_ms_max=cost.blocked_ms, turn_ms_max=cost.turn_ms)

@@ -129,7 +129,10 @@ def sleep(line: str, seconds: float) -> Iterator[tuple[str, int]]:
 
 
 def measure_query_wait(task_s: float) -> float:
-    """Return how long a query waits on a full cluster, in multiples of `task_s`."""
+    """Measure how long a query is delayed when another job occupies every slot.
+
+    The result is a multiple of `task_s`, the duration of the other job's tasks.
+    """
     alone_s = time_query()
     inputs = [f"raw://{number}" for number in range(1000)]
     other = peerdisco.Job("long").run(input=inputs, map=sleep, params=task_s)
@@ -149,7 +152,10 @@ def measure_idle_cpu_pct(nodes: Sequence[DaemonProcess], size: float) -> list[fl
 
 
 def measure_idle_schedules(size: float) -> float:
-    """Return the most that waiting schedules add to a node's CPU usage, in percent."""
+    """Measure the CPU usage of schedules that are waiting for their next run.
+
+    The result is the largest increase on any node, in percent of a core.
+    """
     hour = (datetime.now(UTC) + timedelta(hours=12)).hour
     with start_cluster() as (nodes, program):
         before = measure_idle_cpu_pct(nodes, size)

@@ -191,7 +191,10 @@ def measure_failover(root: Path, kills: int) -> dict[str, float]:
 
 
 def wait_for_first_commit(survivors: list[Child]) -> float:
-    """Return when the first survivor committed as leader, and tell the other to stop waiting."""
+    """Wait until a surviving node commits an entry as the new leader, and return that time.
+
+    The other survivor is then told to stop waiting for leadership.
+    """
     for node in itertools.cycle(survivors):
         answer = node.poll(0.005)
         if answer is None:

@@ -108,7 +108,7 @@ def build_task(stage: str, number: int, inputs: list[LocalInput], partitions: in
 def build_reduce_task(
     label: int, outputs: list[tuple[int, IndexEntry]], partitions: int
 ) -> RunTask:
-    """Build a reduce task as a node would that stores all map outputs locally.
+    """Build a reduce task whose inputs are all local files with map outputs.
 
     `outputs` pairs each map task's number with the index entry of its output.
     """

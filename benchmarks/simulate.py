@@ -113,7 +113,10 @@ def measure_campaign(seeds: int) -> dict[str, object]:
 
 
 def measure_planted(bugs: int) -> dict[str, object]:
-    """Search for planted bugs, and report how many were found and the most seeds that one took."""
+    """Measure how quickly the simulator finds deliberately planted bugs.
+
+    The result includes the number of bugs found, and the most seeds that any of them required.
+    """
     searches = []
     for bug in itertools.islice(BUGS.values(), bugs):
         searches.append(search(bug, processes=processors(), seeds_max=SEEDS_MAX))

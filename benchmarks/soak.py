@@ -97,7 +97,7 @@ def run_mixed(peers: str, number: int) -> None:
 
 
 def run(work: Callable[[str, int], None], nodes: Sequence[DaemonProcess], numbers: range) -> None:
-    """Run a job for each number, through all nodes in turn."""
+    """Run one job for each of `numbers`, submitting the jobs to the nodes in rotation."""
     with ThreadPoolExecutor(CLIENTS) as clients:
         list(clients.map(lambda number: work(nodes[number % len(nodes)].http, number), numbers))
 
@@ -202,7 +202,10 @@ def measure_purge(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -
 
 
 def measure_idle(nodes: Sequence[DaemonProcess], idle_s: float) -> dict[str, object]:
-    """Stay idle for `idle_s`, and return the size of the write-ahead logs and of the workers."""
+    """Wait `idle_s` seconds, and measure what the idle nodes still use.
+
+    The result is the size of the write-ahead logs and the memory of the worker processes.
+    """
     time.sleep(idle_s)
     logs = max(sum(path.stat().st_size for path in node.root.rglob("*-wal")) for node in nodes)
     workers = max(sum(map(read_memory_bytes, descendants(node.pid))) for node in nodes)

@@ -22,7 +22,9 @@ Runs = dict[str, dict[str, list[dict[str, Any]]]]
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """A ratio to measure: peerdisco's cost for a workload, divided by the best other system's.
+    """A cost ratio that a benchmark must measure.
+
+    The ratio is peerdisco's cost for a workload, divided by the cost of the best other system.
 
     Attributes:
         work: The name of the workload.
@@ -35,12 +37,15 @@ class Question:
     figure: str = "cpu_s"
 
     def answer(self, runs: Runs) -> Ratio | None:
-        """Return the current estimate of the ratio, or None unless both sides have run."""
+        """Return the current estimate of the cost ratio.
+
+        The result is None until both peerdisco and another system have run the workload.
+        """
         best = self._find_best(runs)
         return self._estimate_ratio(runs, OURS, best) if best else None
 
     def list_needed_systems(self, runs: Runs) -> list[str]:
-        """Return the systems that must run again to make the ratio precise enough.
+        """Return the systems that need more runs before the cost ratio is precise enough.
 
         These are peerdisco and every other system that may still be the best, or none at all.
         """
@@ -59,7 +64,10 @@ class Question:
         return max(values, key=values.__getitem__, default=None)
 
     def _is_beaten(self, runs: Runs, name: str, best: str) -> bool:
-        """Return True if the confidence interval shows that `name` costs more than `best`."""
+        """Return True if the system `name` costs significantly more than the system `best`.
+
+        The whole confidence interval of their cost ratio must be above 1.
+        """
         estimated = self._estimate_ratio(runs, name, best)
         return estimated is not None and estimated.range is not None and estimated.range[0] > 1
 
@@ -129,7 +137,10 @@ def compare(
 def _keep_needed(
     names: Sequence[str], work: str, questions: Collection[Question], runs: Runs
 ) -> list[str]:
-    """Return the systems in `names` that must repeat a workload to make a ratio precise enough."""
+    """Select the systems from `names` that need to run the workload again.
+
+    A system needs another run if a cost ratio that involves it is not yet precise enough.
+    """
     needed: set[str] = set()
     for question in questions:
         if question.work == work:
@@ -141,7 +152,10 @@ def _keep_needed(
 
 
 def answers(runs: Runs, questions: Mapping[str, Question]) -> dict[str, Any]:
-    """Print the ratio for each question, and return the ratios and their intervals by key."""
+    """Print the measured cost ratio for each of `questions`.
+
+    The result maps each question's key to its ratio, and also contains the confidence intervals.
+    """
     figures: dict[str, Any] = {}
     for key, question in questions.items():
         figures |= report(key, question.answer(runs))
@@ -151,7 +165,7 @@ def answers(runs: Runs, questions: Mapping[str, Question]) -> dict[str, Any]:
 def compute_ratio(
     runs: Runs, work: str, others: Sequence[str], figure: str = "cpu_s"
 ) -> float | None:
-    """Return peerdisco's median for a workload divided by the best median of the other systems.
+    """Return peerdisco's median cost for a workload, relative to the best other system.
 
     Return None if either side has no runs.
     """

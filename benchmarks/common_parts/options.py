@@ -9,7 +9,11 @@ from collections.abc import Callable, Collection
 def build_comparison_parser(
     description: str | None, parts: Collection[str], peers: Collection[str], limit_s: float
 ) -> argparse.ArgumentParser:
-    """Build a parser for `--only`, `--peers`, `--size` and `--limit`. The first two yield lists."""
+    """Build the argument parser for a benchmark that compares systems.
+
+    Its options are `--only`, `--peers`, `--size` and `--limit`. The values of `--only` and
+    `--peers` are parsed as lists.
+    """
     parser = argparse.ArgumentParser(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -25,7 +25,11 @@ def tree_cpu_s(root: int) -> float:
 
 
 def own_cpu_s(root: int) -> list[tuple[int, int, float]]:
-    """Return the PID, the depth and the own CPU seconds of a process and each live descendant."""
+    """Return the CPU time of each live process in a process tree.
+
+    Each item contains the PID, the depth below `root`, and the CPU seconds without those of
+    children.
+    """
     processes = _read_processes()
     return [
         (process, depth, processes[process].own_ticks / CLOCK_TICKS)

@@ -62,7 +62,10 @@ def measure(
 
 
 def in_turn(sides: Sequence[T], round_number: int) -> Sequence[T]:
-    """Return the sides in this round's order. Odd rounds are reversed, to favour no side."""
+    """Return the compared alternatives in the order in which they run in this round.
+
+    The order is reversed in odd rounds, so that no alternative benefits from its position.
+    """
     return sides[::-1] if round_number % 2 else sides
 
 

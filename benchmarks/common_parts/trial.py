@@ -11,5 +11,8 @@ VARIABLE = "BENCH_TRIAL"
 
 
 def usually(count: int, *, trial: int) -> int:
-    """Return `count`, or `trial` in trial mode. Use this for sizes that no option controls."""
+    """Return `count` in a normal run, or the value of `trial` in a shortened trial run.
+
+    Use this for sizes that no command-line option controls.
+    """
     return trial if os.environ.get(VARIABLE) else count

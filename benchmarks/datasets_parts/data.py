@@ -32,7 +32,10 @@ def generate_tpcds(folder: Path, scale: float) -> None:
 
 
 def count_and_flatten(rows: Iterable[Iterable[Any]]) -> list[Any]:
-    """Return the number of rows and then all values, so that empty answers are compared too."""
+    """Flatten a query result into a list: its number of rows, followed by all its values.
+
+    The row count ensures that empty results are compared too.
+    """
     rows = list(rows)
     return [len(rows), *cells(rows)]
 

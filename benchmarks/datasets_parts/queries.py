@@ -29,7 +29,10 @@ class Database:
         return read((self._folder / f"{table}.parquet").as_uri(), peer=self.options.get("peer"))
 
     def take(self, rows: Dataset, count: int = 1000) -> Answer:
-        """Return the first `count` rows as tuples. The default covers every short result."""
+        """Return the first `count` rows as tuples.
+
+        The default `count` is large enough to return all rows of a short result.
+        """
         return [tuple(row.values()) for row in rows.take(count, **self.options)]
 
     def collect(self, rows: Dataset) -> Answer:

@@ -1,4 +1,7 @@
-"""Counts a program's sequential requests, each of which costs a round trip on a slow network."""
+"""Counts the requests that a program sends one after another.
+
+Each such request costs a round trip on a slow network.
+"""
 
 from __future__ import annotations
 

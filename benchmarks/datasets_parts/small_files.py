@@ -29,7 +29,7 @@ def compute_expected_totals(rows: int) -> list[Any]:
 
 
 def build_small_file_works(peers: str) -> Mapping[str, Work]:
-    """Return the workloads that write and query a tag with a given number of parts."""
+    """Return the workloads that write a table as a given number of files, and query it."""
 
     def load(parts: str, rows: str) -> None:
         with duckdb.connect() as database:

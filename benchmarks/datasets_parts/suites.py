@@ -31,12 +31,18 @@ def read_saved_queries(folder: Path) -> dict[str, str]:
 
 
 def find_tables(folder: Path) -> list[Path]:
-    """Return the files of a suite's tables, without the table that describes their generator."""
+    """Return the Parquet files of a benchmark suite's tables.
+
+    The table `dbgen_version` is left out, because it only describes the data generator.
+    """
     return [path for path in sorted(folder.glob("*.parquet")) if path.stem != "dbgen_version"]
 
 
 def break_ties(text: str, columns: int) -> str:
-    """Add all columns of a query's result to its last `order by`."""
+    """Make a query's row order deterministic, by sorting on all its result columns.
+
+    The columns are appended to the query's last `order by` clause.
+    """
     positions = ", ".join(map(str, range(1, columns + 1)))
     return re.sub(r"(?i)(\slimit\s+\d+)?$", rf", {positions}\1", text, count=1)
 

@@ -70,7 +70,10 @@ def measure_tpcds(options: Any) -> Figures:
 
 
 def measure_growth(options: Any) -> Figures:
-    """Compare the time per row at two scales, with limited memory."""
+    """Measure how the CPU time per row changes when the TPC-H tables grow.
+
+    The queries run at two scale factors, with limited memory.
+    """
     if not _has_sail(options):
         return {}
     costs = []
@@ -111,7 +114,10 @@ def _compare_with_sail(options: Any, suite: str) -> Iterator[float]:
 
 
 def _check(ours: System, reference: System, work: str, expected: Sequence[Any]) -> float:
-    """Return our CPU time for a query, or raise SystemFailed if its result differs."""
+    """Run a query on peerdisco, check its result, and return its CPU seconds.
+
+    Raises SystemFailed if the result differs from that of the reference system.
+    """
     answer = ours.do(work)
     if not are_equal(expected, answer["summary"]):
         # SQL leaves the order of tied rows open, so both systems repeat the query without ties.

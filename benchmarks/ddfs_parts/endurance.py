@@ -145,7 +145,10 @@ class _EnduranceRun:
                 self._append_once(rest, tag, f"raw://{client}-{number}")
 
     def _pick_tag(self, rng: random.Random) -> _Tag:
-        """Pick a random active tag. Tags with enough appends are first replaced by new tags."""
+        """Pick a random tag from the tags that are currently being appended to.
+
+        Any tag that has received APPENDS_PER_TAG appends is first replaced by a new tag.
+        """
         with self._lock:
             self._active_tags = [
                 tag for tag in self._active_tags if len(tag.appends) < APPENDS_PER_TAG
@@ -202,7 +205,10 @@ class _EnduranceRun:
             time.sleep(self._rng.uniform(*GAP_S))
 
     def _change_layout(self, rest: Cluster, drained: str) -> str:
-        """Add the drained node back, or else drain one; return the node that is drained now."""
+        """Drain a random node, or add the node back if one is already drained.
+
+        Returns the name of the node that is now drained, or "" if there is none.
+        """
         action = LayoutAction.ADD if drained else LayoutAction.DRAIN
         node = drained or self._rng.choice(list(self._cluster.daemons)[:NODES])
         try:

@@ -31,7 +31,10 @@ class Growth:
         self._before = {pid: sum(map(peak_mb, family)) for pid, family in families.items()}
 
     def largest_mb(self) -> float:
-        """Return the largest growth in MB, adding up the peaks of a process and its movers."""
+        """Return the largest memory growth of any tracked process, in MB.
+
+        The peaks of a process and of its data transfer processes are added up.
+        """
         return max(
             sum(map(peak_mb, _with_movers(pid))) - before for pid, before in self._before.items()
         )

@@ -88,7 +88,10 @@ def measure_rebuild(
 
 
 def _count_replicas(cluster: Cluster) -> int:
-    """Count the replicas on the nodes that are up, or return 0 until all have reported."""
+    """Count the blob replicas on all nodes that are up.
+
+    The result is 0 until every such node has reported its count.
+    """
     nodes = [node for node in cluster.layout().nodes if node.state == "up"]
     if any(node.blobs < 0 for node in nodes):
         return 0

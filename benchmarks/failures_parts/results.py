@@ -25,7 +25,10 @@ COLUMNS = (
 
 
 class Case(NamedTuple):
-    """Identifies one run by its system, its fault (a row of the table), its seed and its round."""
+    """Identifies one benchmark run by its system, fault, seed and round.
+
+    The field `row` names the fault, because each fault has a row in the results table.
+    """
 
     system: str
     row: str
@@ -54,7 +57,7 @@ class Result:
 
 
 def judge(rows: Sequence[str] | None, expected: Sequence[str]) -> tuple[str, int]:
-    """Return the verdict and the number of duplicate rows.
+    """Check a run's output rows, and return a verdict and the number of duplicates.
 
     `rows` is None if the program did not succeed, and empty if its result could not be read.
     """
@@ -88,7 +91,10 @@ def load(path: Path, seed: int) -> dict[Case, Result]:
 
 
 def compute_keys(results: Sequence[Result]) -> dict[str, object]:
-    """Return the figures that have targets. A figure is None if no run has measured it."""
+    """Compute the summary figures that are checked against performance targets.
+
+    A figure is None if no run has measured it.
+    """
     random_runs = _select(results, OURS, RANDOM)
     wrong_runs = sum(run.verdict != "exact" for run in random_runs)
     delays = [run.lost_s for run in random_runs if run.lost_s is not None]
@@ -110,7 +116,10 @@ def compute_keys(results: Sequence[Result]) -> dict[str, object]:
 
 
 def format_table(results: Sequence[Result], services: Mapping[str, Sequence[str]]) -> str:
-    """Return a Markdown table with a line for each row and system, and the services they need."""
+    """Format the results as a Markdown table, with a line for each fault and system.
+
+    A list of the extra services that each system needs follows the table.
+    """
     table = [COLUMNS, ["---"] * len(COLUMNS)]
     for row, title in (ROWS | {RANDOM: "A random machine at a random time"}).items():
         runs = {system: _select(results, system, row) for system in services}
@@ -141,6 +150,9 @@ def _select(results: Sequence[Result], system: str, row: str) -> list[Result]:
 
 
 def _compute_median_s(runs: Sequence[Result]) -> float | None:
-    """Return the median delay of the runs with an exact result, or None if there are none."""
+    """Return the median time lost to faults, over the runs whose result was correct.
+
+    The result is None if there is no such run.
+    """
     delays = [run.lost_s for run in runs if run.verdict == "exact"]
     return statistics.median(delays) if delays else None

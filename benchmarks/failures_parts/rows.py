@@ -1,4 +1,7 @@
-"""Plans the faults for each row of the results table, and computes the ideal run time. Pure."""
+"""Plans the faults for each row of the results table, and computes the ideal run time.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +69,10 @@ def plan_faults(row: str, seed: int, round_number: int) -> list[Fault]:
 
 
 def assign_roles(program: int) -> dict[str, int]:
-    """Return the machine's number for each target, given the machine that runs the program."""
+    """Map each role that a fault can target, such as `worker`, to a machine number.
+
+    `program` is the number of the machine that runs the program.
+    """
     worker = max(number for number in range(1, MACHINES) if number != program)
     second = min(number for number in range(1, MACHINES) if number != worker)
     roles = {"first": 0, "second": second, "program": program, "worker": worker}
@@ -74,7 +80,9 @@ def assign_roles(program: int) -> dict[str, int]:
 
 
 def compute_ideal_s(faults: Sequence[Fault]) -> float:
-    """Return how long the jobs take if faults are noticed at once and only running tasks are lost.
+    """Return how long the jobs would take on an ideal system that suffers these faults.
+
+    An ideal system notices faults at once, and loses only the tasks that were running.
 
     Nothing but the sleeping takes time, and a machine works from the moment that it is back.
     """
@@ -92,7 +100,10 @@ def compute_ideal_s(faults: Sequence[Fault]) -> float:
 
 
 def _compute_end(start: float, faults: Sequence[Fault]) -> float:
-    """Return the earliest end of a task in a slot that is free from `start`."""
+    """Return the earliest time at which a task can finish, given its machine's faults.
+
+    The task can begin at the time `start`, and begins again after each outage that interrupts it.
+    """
     for fault in faults:
         if fault.at < start + TASK_S:
             start = max(start, fault.at + OUTAGE_S[fault.kind])

@@ -22,7 +22,10 @@ EXIT_S_MAX = 60.0
 
 
 def measure(case: Case, kind: type[System], limit_s: float, logs: Path | None) -> Result:
-    """Run one case, and copy its logs into `logs`. Raises NotMeasured."""
+    """Perform one benchmark run, and copy its log files to the folder `logs`.
+
+    Raises NotMeasured if the run is interrupted, or fails before its first task.
+    """
     # Ray's sockets need a short path.
     with (
         TemporaryDirectory(prefix="pd", dir="/tmp") as folder,
@@ -80,7 +83,10 @@ class _Run:
         )
 
     def _plan_actions(self, roles: dict[str, int]) -> list[tuple[float, Callable[[], None]]]:
-        """Group the faults by their time, and add the end of each outage."""
+        """Return the timed actions that inject the faults and end their outages.
+
+        Faults that occur at the same time are injected by one action.
+        """
         actions = []
         for at in dict.fromkeys(fault.at for fault in self._faults):
             faults = [fault for fault in self._faults if fault.at == at]
@@ -138,7 +144,10 @@ class _Run:
             self._log(f"{self._machines[number].name} is connected")
 
     def _log(self, text: str) -> None:
-        """Write a line that relates the systems' logs to the run's clock."""
+        """Log an event with both the wall time and the seconds since the run began.
+
+        The two times let a reader match the event with the systems' own logs.
+        """
         since_s = time.monotonic() - self._began_at
         with (self._folder / "logs" / "faults").open("a") as file:
             file.write(f"{time.strftime('%T')} {time.time():.2f} +{since_s:.2f} s: {text}\n")

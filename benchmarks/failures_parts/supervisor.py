@@ -73,7 +73,7 @@ class Supervisor:
         return self._locate_log(service).read_text(errors="replace")
 
     def check(self) -> None:
-        """Move the services of silent machines, and start the services that have ended."""
+        """Restart the services that have exited, and move services off disconnected machines."""
         for service in self._services:
             if service.has_ended:
                 continue

@@ -23,7 +23,10 @@ interrupted = threading.Event()
 
 
 class NotMeasured(Exception):
-    """A run was interrupted, or failed before its first task. It says nothing about faults."""
+    """A benchmark run was interrupted, or failed before its first task.
+
+    Such a run does not show how the system handles faults.
+    """
 
 
 class System(ABC):
@@ -38,12 +41,15 @@ class System(ABC):
 
     @staticmethod
     def find_missing() -> str:
-        """Return the Debian package that the set-up lacks, or an empty string."""
+        """Return the name of a required Debian package that is not installed, or ""."""
         return ""
 
     @abstractmethod
     def start(self, machines: Sequence[Machine]) -> Service:
-        """Start the cluster and the program. Return the service that prints the program's lines."""
+        """Start the cluster and the benchmark program.
+
+        Returns the service whose log contains the program's output.
+        """
 
     @abstractmethod
     def join(self, machine: Machine) -> None:
@@ -55,7 +61,7 @@ class System(ABC):
         return [row for file in files for row in file.read_text().splitlines(keepends=True)]
 
     def submit(self, machine: Machine, command: Sequence[object], **variables: str) -> Service:
-        """Start a peer's program in a loop that resubmits it until it succeeds."""
+        """Start the program on a competing system, and resubmit it until it succeeds."""
         program = Service("program", machine, command, variables, moves=True, final_statuses=[0])
         return self.supervisor.add(program)
 

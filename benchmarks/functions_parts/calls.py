@@ -42,7 +42,10 @@ def summary(values: Iterable[int]) -> list[int]:
 
 
 class Items:
-    """The inputs of each workload, scaled by the factor that SIZE_FILE in the folder contains."""
+    """The inputs of each workload.
+
+    Their sizes are multiplied by a factor, which is read from SIZE_FILE in `folder`.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._size = float((folder / SIZE_FILE).read_text())

@@ -28,7 +28,9 @@ KINDS: dict[str, dict[str, Any]] = {
 
 
 def measure(size: float, rounds_max: int) -> dict[str, ratios.Ratio | None]:
-    """Return the CPU time of jobs with `packages` and with `wheels`, relative to plain jobs.
+    """Measure the CPU overhead of the job options `packages` and `wheels`.
+
+    Each result is a ratio to the CPU time of jobs without these options.
 
     The result is empty if uv or a package index is not available.
     """

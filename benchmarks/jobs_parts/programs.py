@@ -25,7 +25,10 @@ def words(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
 
 
 def parse_hit(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
-    """Yield a log line's client address with its response size, and its page with a count of 1."""
+    """Parse a line of a web server log into two key-value pairs.
+
+    The pairs are (client address, response size) and (page, 1).
+    """
     fields = line.split(" ")
     yield fields[0], int(fields[9])
     yield fields[6], 1
@@ -60,7 +63,10 @@ def find_range(key: bytes, parts: int, limits: Sequence[bytes]) -> int:
 
 
 def key_by_product(line: str, params: Any = None) -> Iterator[tuple[int, tuple[int, Any]]]:
-    """Key a product's or a sale's line by the product, with its category or its price."""
+    """Parse a CSV line of a product or a sale into a pair keyed by product number.
+
+    The value contains the category for a product, and the price for a sale.
+    """
     first, second, third = line.split(",")
     if second.startswith("category"):
         yield int(first), (PRODUCT, second)

@@ -36,7 +36,9 @@ WAIT_S = 240.0
 
 
 def measure() -> dict[str, object]:
-    """Run the scenario, and return its figures, or none if network namespaces are unavailable.
+    """Run the two-failure scenario, and return its measurements.
+
+    The result is empty if network namespaces are unavailable.
 
     Raises AssertionError for a wrong result, or the client's error if there is no result.
     """
@@ -126,7 +128,9 @@ def _store_lines(cluster: RealCluster) -> list[str]:
 
 
 def _kill_two(cluster: RealCluster, job: Job) -> float:
-    """Once a map task has finished, kill the job's coordinator and another voter.
+    """Kill the job's coordinator and one other voting member of its Raft group.
+
+    This first waits until a map task has finished.
 
     Return the time of the kills.
     """

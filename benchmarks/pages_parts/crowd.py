@@ -77,7 +77,7 @@ class Tasks:
         self.may_end = asyncio.Event()
 
     async def attempt(self, running: Any, *_: object) -> Finished:
-        """Do nothing for a while, and report a result."""
+        """Pretend to run a task: sleep for a while, and report a made-up result."""
         await asyncio.sleep(QUICK_S)
         if running.assignment.task == self._count - 1:  # the job lasts as long as it is measured
             await self.may_end.wait()

@@ -113,7 +113,10 @@ def _create_examples(address: str, files: int, folder: Path) -> tuple[str, str]:
 
 
 def examples(folder: Path) -> dict[str, str]:
-    """Return the names of the `ready` and the `failed` job, and the URL of a `result`."""
+    """Return the example job names and result URL that were saved with the test data.
+
+    The keys are `ready` and `failed` for the two jobs, and `result` for the URL.
+    """
     return json.loads((folder / "examples.json").read_text())
 
 
@@ -123,7 +126,7 @@ def is_archived(node: DaemonProcess, job: str) -> bool:
 
 
 async def _fill_stores(folder: Path, size: Size, ready: str, failed: str) -> None:
-    """Copy the first node's rows under many names, and write them to the stores of all nodes."""
+    """Fill the databases of all nodes with jobs and tags, copied from the first node's examples."""
     names = await _create_identities(folder, size.nodes)
     log, index = (_open_store(folder / MEASURED, name) for name in ("log", "index"))
     old = decode_layout(log.get(LAYOUT_ROW) or b"")
@@ -168,7 +171,10 @@ def _open_store(root: Path, kind: str) -> SqliteStore:
 
 
 class _Rows:
-    """Collects the rows for each node's stores, copying the originals in `log` and `index`."""
+    """Collects the database rows to write to each node.
+
+    The rows are copies of example rows in the first node's `log` and `index` databases.
+    """
 
     def __init__(self, layout: Layout, log: SqliteStore, index: SqliteStore) -> None:
         self._table = place(layout.placement.candidates(), layout.replicas)
@@ -192,7 +198,7 @@ class _Rows:
                 self._add_blob(data, row)
 
     def add_job(self, name: str, like: str) -> None:
-        """Add an archived job and its job record, as a copy of the job `like`."""
+        """Add an archived job and its job record, by copying the job named `like`."""
         first = self._head(JOB_TAG + like).items[0]
         assert isinstance(first, Entry)
         data = self._index.get(blob_store.INLINE + blob_id(first.urls[0]).encode())
@@ -204,7 +210,7 @@ class _Rows:
         self._add_register(f"r/job/{name}", like=f"r/job/{like}")
 
     def add_tag(self, name: str, content: bytes, like: str) -> None:
-        """Add a copy of the tag `like`, whose first blob is replaced by `content`."""
+        """Add a copy of the tag named `like`, with its first blob replaced by `content`."""
         blob = self._add_blob(content, encode(replace(self._new_blob, size=len(content))))
         head = self._head(like)
         head = replace(head, items=(Entry((blob_url(blob),)), *head.items[1:]))
@@ -230,7 +236,10 @@ class _Rows:
         return decode(self._original(f"t/{tag}")[1].data, TagHead)
 
     def _read(self, name: str) -> tuple[Any, Any, bytes | None]:
-        """Return a register's stored row, its decoded value, and its entry in listings."""
+        """Read one key of the replicated key-value store from the first node's database.
+
+        Returns the key's stored row, its decoded value, and its entry in the index of names.
+        """
         key = rows.row_key(name)
         row = rows.decode_row(key, self._log.get(key))
         return row, decode(row.value, RegisterValue), self._log.get(rows.NAMES + name.encode())

@@ -35,7 +35,10 @@ def _describe_callback(handle: Any) -> str:
 
 
 def watch(file: TextIO) -> None:
-    """Patch asyncio to write slow callbacks, loop iterations and collections to `file`."""
+    """Patch asyncio to log everything that blocks the event loop to `file`.
+
+    This covers slow callbacks, slow loop iterations and garbage collections.
+    """
 
     def write_line(kind: str, took_s: float, what: str) -> None:
         file.write(json.dumps([kind, 1000 * took_s, what]) + "\n")

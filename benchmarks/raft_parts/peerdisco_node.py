@@ -136,7 +136,10 @@ class Node:
             await group.wait_for_leader(timeout=PROPOSE_TIMEOUT_S)
 
     async def do_load(self, prefix: str, window: int, seconds: float) -> dict[str, Any]:
-        """Keep `window` proposals outstanding in each matching group that this node leads."""
+        """Generate load by keeping `window` proposals in flight in each Raft group.
+
+        Only the groups that this node leads, and whose names begin with `prefix`, are used.
+        """
         names = [name for name in self.groups.names() if name.startswith(prefix)]
         groups = [group for name in names if (group := self.groups.get(name)) and group.is_leader]
         latencies: list[float] = []
@@ -191,7 +194,11 @@ class Node:
         return {"cpu_s": self._read_cpu_s(), "rss_mb": read_resident_mb()}
 
     async def do_leads(self, prefix: str) -> dict[str, Any]:
-        """Count the matching groups that this node leads, knows a leader of, or has committed."""
+        """Report the state of the Raft groups whose names begin with `prefix`.
+
+        The result counts the groups that this node leads, those with a known leader, and those
+        whose logs are fully committed. It also contains the sum of their terms.
+        """
         names = [name for name in self.groups.names() if name.startswith(prefix)]
         groups = [group for name in names if (group := self.groups.get(name))]
         return {

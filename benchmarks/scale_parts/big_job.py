@@ -1,4 +1,7 @@
-"""Simulates a job of 50,000 tasks on 200 machines, charging each callback its real CPU time."""
+"""Simulates a job of 50,000 tasks on 200 machines.
+
+Each callback is charged the real CPU time that it uses.
+"""
 
 from __future__ import annotations
 

@@ -62,7 +62,9 @@ def make_names(count: int) -> list[str]:
 
 
 def measure_detection() -> dict[str, object]:
-    """Measure how soon all nodes learn that one was killed, with and without a hint.
+    """Measure how soon all nodes learn that a node was killed.
+
+    This is measured with and without an outside hint that the node has failed.
 
     This uses the settings for a cluster on one machine. It also counts false deaths after a pause.
     """
@@ -109,7 +111,7 @@ def count_deaths_after_pause(seed: int, size: int) -> int:
 
 
 def measure_false_deaths() -> dict[str, object]:
-    """Count false deaths with peerdisco's settings and with plain SWIM, and compare them."""
+    """Compare how often live nodes are declared dead, in peerdisco and in plain SWIM."""
     ours = sum(count_false_deaths(LAN, *cell) for cell in GRID)
     plain = sum(count_false_deaths(SWIM, *cell) for cell in GRID)
     return {
@@ -119,7 +121,7 @@ def measure_false_deaths() -> dict[str, object]:
 
 
 def count_false_deaths(config: GossipConfig, count: int, blocked_s: float, free_s: float) -> int:
-    """Block `count` members repeatedly, and return how often other members are declared dead."""
+    """Stall `count` members repeatedly, and count how often healthy members are declared dead."""
     world = World(config)
     world.introduce(make_names(MEMBERS))
     world.run(5.0)
@@ -149,7 +151,10 @@ def measure_busy_traffic() -> float:
     reported: dict[str, NodeLoad] = {}
 
     def report(name: str) -> None:
-        """Publish a node's load periodically, if its gossiped part changed, like `Loads.run`."""
+        """Check a node's load periodically, and publish it through gossip if it has changed.
+
+        As in `Loads.run`, only changes to the gossiped part of the load count.
+        """
         load = NodeLoad(slots_busy=world.rng.randrange(32), free_bytes=1 << 40, since=1)
         if reported.get(name) != gossiped_part(load):
             world.set_metadata(name, LOAD_KEY, encode(load))

@@ -26,7 +26,7 @@ ROUNDS = 5
 
 
 async def add_names(root: Path) -> None:
-    """Write the names to the store of a stopped node."""
+    """Write the names of many tags directly into the database of a stopped node."""
     store = SqliteStore(root / "metadata" / "log.sqlite")
     entry = encode(NameEntry(ZERO, listed=True))
     names = (f"{PREFIX}many:{number:06}" for number in range(TAGS))

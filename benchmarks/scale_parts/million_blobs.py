@@ -114,7 +114,10 @@ class Cluster:
             self.nodes[name].storage.adopt(self.machine.layout)
 
     async def hand_over(self) -> None:
-        """Wait for the handover after a layout change, and finish it as the leader would."""
+        """Wait until metadata has moved to its new nodes after a layout change.
+
+        The move is then recorded as finished, as the Raft leader would do.
+        """
         while self.machine.layout.previous:
             await asyncio.sleep(0.5)
             if await self.nodes[self.up[0]].storage.is_handover_finished():

@@ -9,7 +9,10 @@ INPUTS = 1_000_000
 
 
 def measure() -> dict[str, object]:
-    """Simulate the job's start on three machines, charging each callback its real CPU time."""
+    """Simulate the start of the job on three machines.
+
+    Each callback is charged the real CPU time that it uses.
+    """
     begun = run(INPUTS, Meter())
     for callback in begun.slowest:
         print(f"{1000 * callback.cost_s:8.1f} ms  {callback.node:5} {callback.name}", flush=True)

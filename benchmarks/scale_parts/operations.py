@@ -48,7 +48,10 @@ def measure() -> dict[str, object]:
 
 
 def _count_kernel_events(work: Callable[[], None], units: int) -> dict[str, float | None]:
-    """Count the kernel events of this process tree during `work`, divided by `units`."""
+    """Count the kernel events that this process and its descendants cause during `work`.
+
+    Each count is divided by `units`, such as the number of jobs.
+    """
     counts: dict[str, float | None] = dict.fromkeys(EVENTS.values())
     if shutil.which("perf") is None:
         return counts

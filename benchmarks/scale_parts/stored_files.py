@@ -16,7 +16,11 @@ ROUNDS = 3
 
 
 def measure() -> dict[str, object]:
-    """Return the extra CPU time of storing 500 kB as its own file instead of in a larger one."""
+    """Measure the CPU overhead of each stored file.
+
+    This is the extra time needed to store 500 kB as a separate file, rather than as part of a
+    larger file.
+    """
     with three_nodes() as nodes, tempfile.TemporaryDirectory() as directory:
         ddfs = DDFS(peers_of(nodes))
 

@@ -50,7 +50,10 @@ def read_batches(folder: Path, *columns: str) -> Iterator[list[pa.Array]]:
 
 
 def to_byte_matrix(texts: pa.Array, width: int) -> np.ndarray:
-    """Return a byte matrix with a row per string. Raises ValueError if a length is not `width`."""
+    """Convert strings of equal length to a byte matrix, with one row per string.
+
+    Raises ValueError if any string is not `width` bytes long.
+    """
     fixed = texts.cast(pa.binary(width))
     data = np.frombuffer(fixed.buffers()[1], np.uint8, len(fixed) * width, fixed.offset * width)
     return data.reshape(-1, width)

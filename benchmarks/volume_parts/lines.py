@@ -25,7 +25,7 @@ WEIGHTS = np.cumprod(np.full(LINE_BYTES // 4, ODD))
 
 
 def measure(run: Run) -> Figures:
-    """Run the selected parts out of `sort` and `save`, and return their figures."""
+    """Run the `sort` and `save` benchmarks, if selected, and return their measurements."""
     digests = write(run, LARGE_FILES if "sort" in run.parts else SAVED_FILES)
     figures: Figures = {}
     with run.system() as system:

@@ -1,4 +1,7 @@
-"""Simulates a 10 TB shuffle on 200 machines, charging each callback its real CPU time."""
+"""Simulates a 10 TB shuffle on 200 machines.
+
+Each callback is charged the real CPU time that it uses.
+"""
 
 from __future__ import annotations
 

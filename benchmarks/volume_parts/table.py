@@ -18,7 +18,10 @@ USERS = 60_000_000
 
 
 def measure(run: Run) -> Figures:
-    """Return peerdisco's CPU time relative to polars alone, and to the best other cluster."""
+    """Run the group-by, and compare peerdisco's CPU time with that of other systems.
+
+    The result has two ratios: to polars alone, and to the best of Dask, Spark and Ray.
+    """
     expected = write(run)
 
     def check(_: list[Any]) -> bool:

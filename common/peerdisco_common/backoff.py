@@ -1,4 +1,7 @@
-"""Exponential backoff: the pauses between the retries of an operation. Pure."""
+"""Exponential backoff: the pauses between the retries of an operation.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A dict with a maximum size, for caches and for records of recent events. Pure."""
+"""A dict with a maximum size, for caches and for records of recent events.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

@@ -35,12 +35,18 @@ def array_head(items: int) -> bytes:
 
 
 def decode(data: bytes | IO[bytes], kind: type[T]) -> T:
-    """Decode CBOR as a message of the given kind. Raises BadMessage."""
+    """Decode CBOR as a message of the type `kind`.
+
+    Raises BadMessage if the data is not valid CBOR, or does not match the type.
+    """
     return convert(load(data), kind)
 
 
 def load(data: bytes | IO[bytes]) -> object:
-    """Decode CBOR into plain Python values. Raises BadMessage."""
+    """Decode CBOR into plain Python values.
+
+    Raises BadMessage if the data is not valid CBOR.
+    """
     try:
         if isinstance(data, bytes):
             return cbor2.loads(data, semantic_decoders=_REFERENCES)
@@ -58,7 +64,10 @@ _REFERENCES = dict.fromkeys((25, 29), _refuse_reference)
 
 
 def convert(value: object, kind: type[T]) -> T:
-    """Convert plain Python values to a message of the given kind. Raises BadMessage."""
+    """Convert plain Python values to a message of the type `kind`.
+
+    Raises BadMessage if the values do not match the type.
+    """
     try:
         return msgspec.convert(value, kind, builtin_types=(bytes,))
     except (msgspec.ValidationError, ValueError, RecursionError) as error:

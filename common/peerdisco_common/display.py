@@ -65,7 +65,7 @@ def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
 
 
 def standing_out(stages: Iterable[tuple[int, StageTimes]]) -> list[tuple[int, SlowTaskView]]:
-    """Return the worst straggler tasks as (stage number, task) pairs.
+    """Return the tasks that are unusually slow or large, as (stage number, task) pairs.
 
     Running tasks come first. Within each group, the longest task comes first.
     """
@@ -112,7 +112,9 @@ def outcome(job: JobSummary) -> str:
 
 
 def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
-    """Return a job's state for display, in the web UI's words if `is_terminal` is true.
+    """Return a job's state as text.
+
+    If `is_terminal` is true, the text uses the same words as the web UI.
 
     Otherwise, return the raw state from the API, which scripts parse.
     """
@@ -152,7 +154,10 @@ def rate(per_s: float) -> str:
 
 
 def call_facts(calls: CallsView, job: JobSummary) -> dict[str, str]:
-    """Return the call statistics of a function with call limits, as a label-to-value map."""
+    """Format a function's call statistics for display, as a dict from caption to value.
+
+    These statistics exist for functions that have call limits.
+    """
     facts = {"made": many(calls.made), "remembered": many(calls.remembered - calls.equal)}
     if calls.equal:
         facts["equal to another item"] = many(calls.equal)

@@ -132,7 +132,9 @@ def _base_verdict(
 
 
 def _with_single_copies(verdict: Verdict, tags: Sequence[str]) -> Verdict:
-    """Add a note that an assessment of fault tolerance excludes the tags with only one copy.
+    """Add a note about the tags that have only one copy to a fault tolerance verdict.
+
+    The note says that the verdict does not cover these tags.
 
     The owners of these tags asked for one copy, so the assessment's severity does not change.
     """
@@ -242,7 +244,10 @@ def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
 
 
 def _report_pending_copies(count: str, lacks: Sequence[Lack]) -> Verdict:
-    """Return the fault tolerance verdict when nodes suffice, but data still has to be copied."""
+    """Return the fault tolerance verdict for a cluster that is still copying data.
+
+    The cluster has enough nodes, but cannot lose one until the copies are complete.
+    """
     return Verdict(
         level=Level.WARNING,
         headline=f"{count}; cannot lose a node yet: {_describe(lacks[:1])}",
@@ -259,7 +264,7 @@ def _describe(lacks: Sequence[Lack]) -> str:
 
 
 def _in_doubt(count: str, silent: Sequence[MemberView], suspects: Sequence[MemberView]) -> Verdict:
-    """Return the fault tolerance verdict when availability depends on suspect nodes.
+    """Return the fault tolerance verdict when nodes that are needed may have failed.
 
     A suspect node does not respond, but may only be slow.
     """

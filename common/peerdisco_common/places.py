@@ -1,4 +1,7 @@
-"""Describes a position in a file, for error messages. Pure."""
+"""Describes a position in a file, for error messages.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

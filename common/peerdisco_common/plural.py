@@ -1,4 +1,7 @@
-"""Formats a count with the singular or plural of a noun. Pure."""
+"""Formats a count with the singular or plural of a noun.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Parses and formats sizes and durations, such as `512M` and `1h30m`. Pure.
+"""Parses and formats sizes and durations, such as `512M` and `1h30m`.
+
+Pure: it does no I/O and reads no clock.
 
 Sizes that a user types are in powers of 1024. Listings and the web UI show sizes in powers of 1000.
 """

@@ -1,4 +1,6 @@
-"""The URLs of inputs and results, and the names of the tags that belong to a job. Pure.
+"""The URLs of inputs and results, and the names of the tags that belong to a job.
+
+Pure: it does no I/O and reads no clock.
 
 | URL | names |
 |---|---|

@@ -1,4 +1,6 @@
-"""Opens `http(s)://` URLs with the standard library alone: a job's environment may lack yarl.
+"""Opens `http(s)://` URLs using only the standard library.
+
+The package yarl is avoided because a job's environment may not include it.
 
 The proxy comes from `http_proxy`, `https_proxy` and `no_proxy`, lower case before upper case.
 `all_proxy` is the default for the first two, and `no_proxy` may name networks. `.netrc` is not

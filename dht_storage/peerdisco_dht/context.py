@@ -105,7 +105,7 @@ class StorageContext:
         self.rpc.serve(method.name, handle)
 
     def find_versioning_obstacle(self, tag: str) -> str:
-        """Return the reason why `tag` may not start keeping earlier versions, or "" if it may."""
+        """Explain why version history cannot be enabled for `tag`, or return "" if it can."""
         if self.is_internal_tag(tag):
             return "internal tags keep no earlier versions"
         if not self.config.quarantine_s:

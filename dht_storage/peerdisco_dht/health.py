@@ -92,7 +92,10 @@ class Health:
         return await self._counter.inventory()
 
     async def copies(self, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
-        """Count the copies of `blobs`, and report how many their tag's `attributes` request."""
+        """Count the existing copies of `blobs`, and the copies that there should be.
+
+        The required number comes from `attributes`, the attributes of the blobs' tag.
+        """
         return await count_copies(self._context, blobs, attributes)
 
     async def is_drained(self) -> bool | None:
@@ -144,7 +147,10 @@ class Health:
         return await self._call_all(SCRUB)
 
     async def repair(self) -> tuple[NodeId, ...]:
-        """Ask every storage node to restore missing copies now, and return those that failed."""
+        """Ask every storage node to start restoring missing copies of blobs now.
+
+        Returns the nodes for which the request failed.
+        """
         return await self._call_all(REPAIR)
 
     async def _call_all(self, method: Method[Nothing, Nothing]) -> tuple[NodeId, ...]:

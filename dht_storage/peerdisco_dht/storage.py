@@ -183,7 +183,7 @@ class Storage:
     def _make_tags(
         self, context: StorageContext, router: Router, pinner: Pinner, replica_sets: ReplicaSets
     ) -> None:
-        """Create the interface to tags, their background upkeep, and the accounting of space."""
+        """Create the components that read and write tags, maintain them, and count their space."""
         segment_store = _BlobSegmentStore(self.blobs)
         self._compactor = Compactor(router, context.background, segment_store)
         self._pages = Pages(router, context.background, segment_store)
@@ -294,7 +294,10 @@ class Storage:
         return info
 
     async def admit(self, tag: str, user: str, urls: Iterable[Sequence[str]] = ()) -> None:
-        """Raise OverQuota if creating the tag, or adding these URLs to it, exceeds a quota."""
+        """Check that a write to a tag stays within the quotas, and raise OverQuota otherwise.
+
+        The write adds `urls` to the tag, and creates the tag if it does not exist.
+        """
         quotas = await self.quotas.find_applicable(tag, user)
         if quotas:
             is_new = not await self.tags.exists(tag)
@@ -389,7 +392,7 @@ class Storage:
 
 
 def _get_low_copy_count(data: bytes) -> int | None:
-    """Return how many copies of its blobs a tag requests if that is one or two, or else None.
+    """Return a tag's replication factor if it is only 1 or 2, and None otherwise.
 
     A tag also counts as requesting one copy if its uploads are acknowledged after a single copy.
     """
@@ -408,7 +411,10 @@ def _make_kademlia(context: StorageContext, datagrams: Datagrams | None) -> Kade
 
 
 def _make_throttle(traffic: Traffic, config: StorageConfig) -> Throttle:
-    """Create a bandwidth limit for repair. Sending, receiving and reading each have their own."""
+    """Create a bandwidth limiter for repair traffic.
+
+    Sending, receiving and reading each use a separate limiter.
+    """
     return Throttle(traffic, config.repair_bytes_per_s, config.repair_busy_bytes_per_s)
 
 

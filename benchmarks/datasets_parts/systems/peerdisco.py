@@ -95,7 +95,11 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 def _build_sql_works(data: Path, peers: str) -> dict[str, Work]:
-    """Return three workloads per saved query: as is, with all its stages, and with ties broken."""
+    """Return three workloads for each saved SQL query.
+
+    The first runs the query normally. The second forbids running it as a single task. The third
+    also sorts by all columns, so that no rows tie.
+    """
     texts = read_saved_queries(data)
     paths = find_tables(data) if texts else []
     tables = {path.stem: read(path.as_uri(), peer=peers) for path in paths}

@@ -21,7 +21,9 @@ ALL_SLOTS = program.MACHINES * program.SLOTS
 
 
 def kill_predecessors(master, own_id):
-    """Free the cores of earlier attempts. A master does not notice that a driver is silent.
+    """Kill earlier attempts of this program, to free the cores that they still hold.
+
+    A Spark master does not notice by itself that a driver has stopped responding.
 
     This submits the forms of the web UI, which contain a token. The request fails on a lost master.
     """

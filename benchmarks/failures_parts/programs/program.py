@@ -31,7 +31,10 @@ Pairs = list[tuple[int, int]]
 
 
 class Start(NamedTuple):
-    """A record of when a task or the program started, by the monotonic clock, and where."""
+    """A record of when and on which machine a task or the program started.
+
+    The time comes from the monotonic clock.
+    """
 
     at: float
     machine: str
@@ -51,7 +54,10 @@ def read_starts(folder: str | Path) -> list[Start]:
 
 
 def has_begun(folder: str) -> bool:
-    """Return True if a task has started. Until then, a program may wait for all machines."""
+    """Return True if any task has started.
+
+    Until the first task starts, a program may wait for all machines to join.
+    """
     return any(start.what != PROGRAM for start in read_starts(folder))
 
 
@@ -94,13 +100,19 @@ def compute_expected_rows() -> list[str]:
 
 
 def append_to_store(folder: str, rows: list[str]) -> None:
-    """Add a file atomically to the table in the peers' store, which never fails."""
+    """Atomically add a file of rows to the output table of the competing systems.
+
+    The table is in a folder that the injected faults never affect.
+    """
     draft = Path(folder, "store", uuid.uuid4().hex)
     draft.write_text("".join(rows))
     draft.rename(draft.with_suffix(".csv"))
 
 
 def finish() -> None:
-    """Print the line that stops the clock, and exit without waiting for any library."""
+    """Print the line that ends the time measurement, and exit immediately.
+
+    The process does not wait for any library to shut down.
+    """
     print(LAST_LINE, flush=True)
     os._exit(0)

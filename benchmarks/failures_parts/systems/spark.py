@@ -69,7 +69,10 @@ class Spark(System):
         self._start_worker(machine)
 
     def _start_zookeeper(self) -> None:
-        """Start one server that never fails, and write the settings that refer to it."""
+        """Start a single ZooKeeper server, and configure Spark to use it.
+
+        No fault is ever injected into this server.
+        """
         outside = self.site.outside
         folder = self.site.folder
         # Spark asks for sessions of a minute, so the server must shorten them.

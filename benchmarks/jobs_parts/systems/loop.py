@@ -1,4 +1,7 @@
-"""The job workloads as plain loops in one process, which no Python framework can beat on a core."""
+"""The job workloads as plain Python loops in one process.
+
+They are the baseline: on a single core, no Python framework can be faster.
+"""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from peerdisco_common.rest.messages import Level, MemberView, View
 
 
 class RunningTask(View, frozen=True, kw_only=True):
-    """An attempt that runs on a node.
+    """A task attempt that is running on a node.
 
     Attributes:
         stage: The number of the attempt's stage, from 0.

@@ -1,4 +1,7 @@
-"""The JSON messages of the REST API about stored outputs; see `messages.py` for the rules. Pure."""
+"""The JSON messages of the REST API about cached task outputs.
+
+See `messages.py` for the rules that all messages follow. Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from peerdisco_common.rest.messages import View
 
 
 class KeptFor(enum.StrEnum):
-    """The job option that reuses stored outputs: `cache` or `resume`."""
+    """Whether stored task outputs are kept for the job option `cache` or for `resume`."""
 
     CACHE = "cache"
     RESUME = "resume"

@@ -1,4 +1,7 @@
-"""The messages of deployments: of `/api/v1/deployments`, and the lines of `deploy --json`."""
+"""The messages about deployments, which install nodes on other machines.
+
+They are used by `/api/v1/deployments`, and printed by `deploy --json`.
+"""
 
 from __future__ import annotations
 

@@ -45,7 +45,10 @@ def stored_entry(entry: Sequence[str]) -> tuple[str, ...]:
 
 
 def disco_entry(host: str, entry: Sequence[str]) -> list[str]:
-    """Convert a tag's entry to the form that Disco's programs read, with blobs at `host`."""
+    """Convert a tag entry to the URLs that programs written for Disco expect.
+
+    The URLs of blobs point to `host`.
+    """
     names = {}
     for url in entry:
         alias = ALIAS.fullmatch(url)
@@ -89,7 +92,10 @@ def as_disco(tag: TagView) -> dict[str, object]:
 
 
 def tag_id(tag: TagView) -> str:
-    """Return Disco's id for a tag's version. The id changes exactly when the tag does."""
+    """Return the Disco-style id of a tag's current version.
+
+    The id changes if and only if the tag changes.
+    """
     seconds = int(tag.modified)
     return f"{tag.name}${seconds // 10**6:x}-{seconds % 10**6:x}-{tag.version:x}"
 

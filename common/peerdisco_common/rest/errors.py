@@ -1,4 +1,6 @@
-"""The errors of the REST API, with their HTTP status. Pure.
+"""The errors of the REST API, with their HTTP status.
+
+Pure: it does no I/O and reads no clock.
 
 The API raises these, or OSError, which means "unavailable at the moment". The application converts
 them to `application/problem+json`. Any other exception is a bug: it is logged, and the response is
@@ -90,7 +92,10 @@ class TooLarge(ApiError):
 
 
 class WrongMediaType(ApiError):
-    """A write request lacks a JSON content type, so another website could have forged it."""
+    """A write request was refused because its content type is not JSON.
+
+    Browsers let other websites send such requests, so the request could be forged.
+    """
 
     status = 415
     title = "Unsupported media type"

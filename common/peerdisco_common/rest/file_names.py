@@ -1,4 +1,6 @@
-"""Records the names of files in the entries of tags, both for whole files and for chunks. Pure.
+"""Records the names of files in the entries of tags, both for whole files and for chunks.
+
+Pure: it does no I/O and reads no clock.
 
 An entry has one of Disco's URLs (`disco_urls.py`) after the blob's own. Disco's names allow few
 characters, so the real file name takes the place of Disco's volume:
@@ -43,7 +45,7 @@ _QUOTED = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The part of a file that a chunk holds.
+    """The range of a file's lines or records that one chunk contains.
 
     Attributes:
         unit: What is counted: `lines` or `records`.
@@ -127,7 +129,10 @@ def file_id(file: StoredFile) -> str:
 
 
 def _join_chunks(before: FileName | None, after: FileName | None) -> FileName | None:
-    """Return the combined name of two chunks, or None unless the second continues the first."""
+    """Merge the names of two consecutive chunks of a file into a name that covers both.
+
+    The result is None if the second chunk does not directly follow the first.
+    """
     if before is None or after is None or before.part is None or after.part is None:
         return None
     is_same_file = before.name == after.name and before.part.unit == after.part.unit
@@ -189,7 +194,10 @@ def file_url(blob: str, name: str, now: float) -> str:
 
 
 def written_part_url(blob: str, name: str, now: float) -> str:
-    """Like `file_url`, but record that a job has written this file as a part of a table."""
+    """Build the URL that records the name of a table's file that a job has written.
+
+    The URL is like that of `file_url`, with a marker for job output.
+    """
     safe = disco_name(name)[: DISCO_NAME_MAX - len(WRITTEN)]
     return disco_blob_url(HOST, blob, f"{safe}{WRITTEN}${stamp(now)}", _volume(name))
 

@@ -8,7 +8,10 @@ from peerdisco_common.rest.messages import View
 
 
 class Failing(enum.StrEnum):
-    """The kind of failure: a failed attempt, a lost attempt, or a failed call (item) of a map."""
+    """What has failed: a task attempt, or a single call of a map's function.
+
+    An attempt that was lost is distinguished from one that failed.
+    """
 
     ATTEMPT = "attempt"
     LOST = "lost"

@@ -1,4 +1,7 @@
-"""The JSON messages of the REST API about jobs; see `messages.py`. Pure."""
+"""The JSON messages of the REST API about jobs.
+
+See `messages.py` for the rules that all messages follow. Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ class JobState(enum.StrEnum):
 
 
 class Outcome(enum.StrEnum):
-    """The state of a job, with Disco's `dead` split into failed and killed."""
+    """The state of a job, distinguishing a failed job from a killed one.
+
+    Disco reports both as `dead`.
+    """
 
     ACTIVE = "active"
     READY = "ready"
@@ -48,7 +54,7 @@ def is_owner(wanted: str, owner: str) -> bool:
 
 
 class StageView(View, frozen=True, kw_only=True):
-    """How many tasks of one stage are in which state.
+    """The progress of one stage of a job, with the number of its tasks in each state.
 
     Attributes:
         grouping: How the stage's inputs were grouped into tasks.
@@ -100,7 +106,7 @@ class StageView(View, frozen=True, kw_only=True):
 
 
 class AttemptView(View, frozen=True, kw_only=True):
-    """A running attempt."""
+    """A task attempt that is currently running."""
 
     stage: str
     task: int
@@ -152,7 +158,7 @@ class ErrorView(View, frozen=True, kw_only=True):
 
 
 class JobSummary(View, frozen=True, kw_only=True):
-    """A job in a list.
+    """The summary of a job, as it appears in job listings.
 
     Attributes:
         submitted_at: The time of submission, by the client's clock.
@@ -321,7 +327,9 @@ class ResumableStages(View, frozen=True, kw_only=True):
 
 
 class NewBlock(View, frozen=True, kw_only=True):
-    """A block of pickled items (arguments of calls), stored at `url` or included as `data`.
+    """A block of pickled arguments for function calls.
+
+    The block is either stored at `url`, or included as `data`.
 
     `values` lists further blobs that the items need.
     """
@@ -346,7 +354,7 @@ class NewItems(View, frozen=True, kw_only=True):
 
 
 class DoneBatch(View, frozen=True, kw_only=True):
-    """A batch of finished items (calls of a map) with the `url` of their results.
+    """A batch of finished function calls of a map, with the `url` of their results.
 
     It may instead describe a single item that was lost.
 
@@ -367,7 +375,10 @@ class DoneBatch(View, frozen=True, kw_only=True):
 
 
 class Said(View, frozen=True, kw_only=True):
-    """A warning, or a line that a job's function has printed, with its event number in the job."""
+    """A line that a job's function has printed, or a warning about the job.
+
+    `number` is the line's position among the job's events.
+    """
 
     number: int
     text: str

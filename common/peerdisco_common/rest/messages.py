@@ -1,4 +1,6 @@
-"""The JSON messages of the REST API: every body under `/api/v1` is one of these Structs. Pure.
+"""The JSON messages of the REST API: every body under `/api/v1` is one of these Structs.
+
+Pure: it does no I/O and reads no clock.
 
 The web UI is rendered from the same values, so the API offers everything that it shows. Clients
 ignore unknown fields: append fields with a default, and never rename or remove one.

@@ -1,4 +1,7 @@
-"""The JSON messages of the REST API about Raft groups; see `messages.py` for the rules. Pure."""
+"""The JSON messages of the REST API about Raft groups.
+
+See `messages.py` for the rules that all messages follow. Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ class GroupState(enum.StrEnum):
 
 
 class GroupView(View, frozen=True, kw_only=True):
-    """A Raft group in a list.
+    """The summary of a Raft group, as it appears in listings.
 
     Attributes:
         name: `layout` for the group that maintains the list of storage nodes, or `job/` followed by

@@ -55,7 +55,7 @@ class RunState(enum.StrEnum):
 
 
 class Decision(enum.StrEnum):
-    """What to do about a failed run that blocks its schedule until a person decides."""
+    """A person's decision about a failed run that is blocking its schedule."""
 
     UNDO = "undo"
     ACCEPT = "accept"

@@ -1,4 +1,7 @@
-"""The JSON messages of the REST API about the tasks of a job; see `messages.py`. Pure."""
+"""The JSON messages of the REST API about the tasks of a job.
+
+See `messages.py` for the rules that all messages follow. Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -165,7 +168,10 @@ class Quantiles(View, frozen=True, kw_only=True):
 
 
 class SpreadView(View, frozen=True, kw_only=True):
-    """Quantiles over the tasks of a stage that are done and were not reused."""
+    """The distribution of durations and data sizes over the finished tasks of a stage.
+
+    Tasks whose outputs were reused are not included.
+    """
 
     tasks: int
     duration_s: Quantiles
@@ -198,7 +204,9 @@ class StageTimes(View, frozen=True, kw_only=True):
 
 
 class SpanView(View, frozen=True, kw_only=True):
-    """An attempt in the timeline, or several short ones that a node ran one after the other.
+    """A span of time in a job's timeline, during which a node ran a task attempt.
+
+    Several short attempts that the node ran one after the other may share a span.
 
     Attributes:
         started_at: When the first attempt began.
@@ -229,14 +237,17 @@ class SpanView(View, frozen=True, kw_only=True):
 
 
 class CoordinatorChange(View, frozen=True, kw_only=True):
-    """A node began to coordinate the job."""
+    """A record of when a node became the job's coordinator."""
 
     at: float
     node: str
 
 
 class BuildView(View, frozen=True, kw_only=True):
-    """A node has built the job's environment; `finished_at` is 0 until it is done."""
+    """A record of when a node built the job's Python environment.
+
+    `finished_at` is 0 while the build is still running.
+    """
 
     node: str
     started_at: float

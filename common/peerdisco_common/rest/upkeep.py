@@ -1,4 +1,6 @@
-"""The JSON messages of the REST API about the maintenance of the storage. Pure.
+"""The JSON messages of the REST API about storage maintenance.
+
+Pure: it does no I/O and reads no clock.
 
 They cover garbage collection, the layout, lookups, repair, scrubbing and quotas. As in
 `messages.py`, clients ignore unknown fields, new fields are appended with a default, sizes are in
@@ -28,7 +30,7 @@ class CollectionRequest(View, frozen=True, kw_only=True):
 
 
 class Tally(View, frozen=True, kw_only=True):
-    """The number and size of the blob copies that garbage collection has treated in one way.
+    """The number and total size of the blob copies with one garbage collection outcome.
 
     A copy is kept (`keep`), moved to the trash (`condemn`), restored from the trash (`revive`) or
     deleted (`remove`). `forget` counts copies that were deleted long ago.

@@ -1,4 +1,7 @@
-"""The REST messages about the cluster's webhook, and what it receives. None contains its URL."""
+"""The REST messages about the cluster's webhook, and the notifications sent to it.
+
+No notification or response contains the webhook's URL.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ import msgspec
 
 
 class Event(enum.StrEnum):
-    """What a notification reports."""
+    """The kind of event that a webhook notification reports."""
 
     FAILED = "schedule_failed"
     HELD = "schedule_held"

@@ -96,7 +96,10 @@ class BlobStore:
         self._stored_listeners.append(listener)
 
     def on_claimed(self, listener: Callable[[str], None]) -> None:
-        """Call `listener` with the name of an owner, such as a job, that claims a local blob."""
+        """Call `listener` with an owner's name whenever that owner pins a local blob.
+
+        An owner, such as a job, pins a blob to protect it from deletion.
+        """
         self._claim_listeners.append(listener)
 
     def row(self, blob: str) -> BlobRow | None:
@@ -155,7 +158,10 @@ class BlobStore:
         return [(blob, self._decode_row(blob, data)) for blob, data in named if is_id(blob)]
 
     def owned_by(self, owner: str, after: str, limit: int) -> list[str]:
-        """Return up to `limit` IDs of local blobs that `owner` claims, after the ID `after`."""
+        """List the IDs of the local blobs that `owner` has pinned (protected from deletion).
+
+        The result contains up to `limit` IDs that sort after the ID `after`.
+        """
         first = _owned_key(owner, "")
         rows = self._context.index.scan(
             first + after.encode() + b"\0", first + b"\xff", limit=limit
@@ -227,7 +233,9 @@ class BlobStore:
     async def hold(
         self, blob: str, pins: Pins, lease: float, replicas: int | None = None
     ) -> Stored:
-        """Keep the local copy of a blob as a replica, and merge in another node's metadata for it.
+        """Keep the local copy of a blob as a replica, at another node's request.
+
+        The other node's metadata for the blob is merged into the local metadata.
 
         The copy is deleted instead if no owner claims the blob any more. The result says whether
         this node has the blob.
@@ -275,7 +283,7 @@ class BlobStore:
             return Stored(Copy.HELD, pins, replicas=row.replicas)
 
     async def release(self, blob: str, owner: str) -> None:
-        """Drop the claims of `owner` on a blob, and delete the copy if no claim remains."""
+        """Record that `owner` no longer needs a blob, and delete the copy if nobody else does."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None:
@@ -310,7 +318,9 @@ class BlobStore:
         await self._locks.wait_for_holders()
 
     async def judge(self, blob: str, judgement: Judgement) -> Verdict:
-        """Keep or delete a blob, as the function `judgement` decides from the blob's index entry.
+        """Keep or delete a blob, according to the callback `judgement`.
+
+        The callback receives the blob's ID and its index entry.
 
         The blob stays locked throughout, so that nobody can claim it between the decision and the
         deletion.
@@ -375,7 +385,9 @@ class BlobStore:
         return BlobFile(self._context.rpc.movers, node, file_path(chunks.id), chunks)
 
     async def verify_in_helper(self, blob: str, chunks: ChunkList, steps: Steps) -> range:
-        """Verify a large local blob in a helper process, and return the chunks left unverified.
+        """Verify the hashes of a large local blob in a helper process.
+
+        Returns the range of chunks that the helper has not verified.
 
         The caller must verify the returned chunks itself. A small blob is not worth a helper
         process, so all of its chunks are returned.
@@ -503,7 +515,10 @@ class BlobStore:
             await self._write_row(blob, row, new)
 
     async def _remove(self, blob: str, row: BlobRow, pins: Pins) -> None:
-        """Delete a blob's data, but keep an index entry that says which owners have released it."""
+        """Delete a blob's data, but keep its index entry.
+
+        The entry records which owners no longer need the blob.
+        """
         new = BlobRow(row.size, Where.NOWHERE, row.role, pins, lease=row.lease, touched=row.touched)
         await self._write_row(blob, row, new, _make_content_deletions(blob))
         await self._drop_files(blob, row)

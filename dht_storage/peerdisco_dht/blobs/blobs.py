@@ -122,7 +122,7 @@ class Blobs:
         await self._pinner.pin(blobs, owner)
 
     async def _track_upload(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
-        """Await an upload, and record that its owner has just claimed the new blob.
+        """Await an upload, and record that the new blob is already protected for its owner.
 
         Background transfers, such as repair, slow down while the upload runs.
         """
@@ -276,7 +276,7 @@ class Blobs:
         return bool(holders)
 
     async def delete(self, blob: str, *, owner: str = "") -> None:
-        """Drop the claim of `owner` on a blob, and delete the blob if nobody else claims it.
+        """Record that `owner` no longer needs a blob, and delete the blob if nobody else does.
 
         Unreachable replicas learn of the change later. Raises Unavailable if no replica responds.
         """
@@ -293,7 +293,7 @@ class Blobs:
             raise Unavailable(f"no replica of {blob} is reachable")
 
     async def release_owners(self, owners: Sequence[str], others: Sequence[str] = ()) -> None:
-        """Drop the claims of `owners` on all blobs, and delete the blobs that nobody else claims.
+        """Record that `owners` no longer need any blob, and delete the blobs that nobody needs.
 
         Use this only for owners that have ended for good, such as purged jobs. `others` lists
         further nodes that may have cached copies. Blobs that were stored before version 0.4.0 are
@@ -317,7 +317,10 @@ class Blobs:
         )
 
     async def _look_up_holders(self, blob: str) -> list[NodeId]:
-        """Return the live nodes that have announced a blob in the Kademlia network."""
+        """Find the live nodes that have a blob, using a Kademlia lookup.
+
+        Only nodes that have announced their copy are found.
+        """
         if self._kademlia is None:
             return []
         announced = await self._kademlia.find_holders(key_of_blob(blob))

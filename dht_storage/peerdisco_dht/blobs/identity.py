@@ -36,7 +36,7 @@ def is_id(blob: str) -> bool:
 
 
 def digest_of(blob: str) -> bytes:
-    """Return the 32-byte hash that a blob ID spells in hexadecimal."""
+    """Decode the hexadecimal part of a blob ID into its 32-byte hash."""
     return bytes.fromhex(blob[3:])
 
 
@@ -105,7 +105,7 @@ class Chunker:
             self._add(piece[start:])
 
     def skip(self, size: int, hashes: bytes) -> None:
-        """Account for `size` bytes whose chunks another process has already hashed."""
+        """Append the `hashes` that another process has computed for the next `size` bytes."""
         assert not self.size % CHUNK_BYTES, "they begin at a border"
         assert len(hashes) == -(-size // CHUNK_BYTES) * HASH_BYTES
         self.size += size

@@ -40,7 +40,7 @@ class Leases:
         return row.lease if row.lease >= now + self._lease_s / 2 else now + self._lease_s
 
     def touch(self, row: BlobRow, lease: float) -> BlobRow:
-        """Return a copy of a blob's index entry that protects the blob from garbage collection.
+        """Return a blob's index entry, updated to protect the blob from garbage collection.
 
         The blob is protected until the time `lease`, and from any collection that is already
         running. If it was marked for deletion, the mark is removed.

@@ -21,7 +21,7 @@ class Role(enum.StrEnum):
 
 
 class Where(enum.StrEnum):
-    """Whether a node stores a blob in a file, inside its index, or no longer at all."""
+    """Where a node stores a blob's data: in a file, inside its index, or nowhere."""
 
     FILE = "file"
     INLINE = "inline"
@@ -83,7 +83,9 @@ class Ids(Message, frozen=True, array_like=True):
 
 
 class CheckRequest(Message, frozen=True, array_like=True):
-    """Asks a node which of some blobs it has, and to send copies to nodes that lack them.
+    """Asks a node which of the listed blobs it has.
+
+    The node also sends copies of these blobs to the nodes that lack them.
 
     Attributes:
         report_only: If True, the node sends no copies, and reports only the blobs that it stores as
@@ -131,7 +133,7 @@ class Holds(Message, frozen=True, array_like=True):
 
 
 class Copy(enum.StrEnum):
-    """Whether a node has a blob after being asked to store or keep it, and if not, why."""
+    """The outcome of asking a node to store or keep a blob."""
 
     HELD = "held"
     """The node has a verified, durable copy that counts as a replica."""

@@ -33,7 +33,7 @@ UNPACED = Steps()
 
 @dataclass(slots=True)
 class FileWanted:
-    """A request from an upload's data source for the file that the data is written to.
+    """A request for direct access to the file in which an upload is being stored.
 
     A source normally yields bytes. It may yield this object instead, and the consumer then sets
     `file`, so that the source can write to the file directly. If `file` stays None, the source goes
@@ -45,7 +45,7 @@ class FileWanted:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """A notice from an upload's source that `size` more bytes were written directly to the file.
+    """A notice that `size` more bytes of an upload were written directly to its file.
 
     `hashes` contains the hashes of these chunks. Only the blob's last chunk may be partial.
     """

@@ -36,7 +36,9 @@ RETRIES_MAX = 120
 
 
 class PinReleaser:
-    """Drops the claims that finished owners, such as purged jobs, have on blobs.
+    """Releases the blobs that finished owners, such as purged jobs, no longer need.
+
+    Each owner has a claim (pin) on its blobs, which protects them from deletion.
 
     A blob is deleted when its last claim is dropped.
 
@@ -60,7 +62,7 @@ class PinReleaser:
         context.serve(DISOWN, self._serve)
 
     async def release_owners(self, owners: Sequence[str], others: Sequence[NodeId] = ()) -> None:
-        """Make every node drop the claims that `owners`, such as purged jobs, have on blobs.
+        """Tell every node that `owners`, such as purged jobs, no longer need their blobs.
 
         Storage nodes that do not respond are asked again later. The nodes in `others` have only
         cached copies, which expire anyway, so they are asked only once.
@@ -82,7 +84,7 @@ class PinReleaser:
                 self._missed[node][owner] = None
 
     def forget(self) -> None:
-        """Forget which owners have finished, because new owners may reuse their names."""
+        """Clear the record of finished blob owners, because new owners may reuse their names."""
         self._ended.clear()
         for missed in self._missed.values():
             missed.clear()
@@ -102,7 +104,10 @@ class PinReleaser:
         del self._missed[node], self._retries[node]
 
     async def _serve(self, _peer: NodeId, request: Disown) -> Nothing:
-        """Drop some owners' claims at a peer's request, even if the peer stops waiting."""
+        """Handle a peer's request to release all blobs of some finished owners.
+
+        The work continues even if the peer stops waiting for the response.
+        """
         for owner in request.owners:
             self._ended.setdefault(owner, False)
         with suppress(Unavailable):
@@ -111,7 +116,7 @@ class PinReleaser:
         return NOTHING
 
     def _on_pinned(self, owner: str) -> None:
-        """If a blob has just been claimed for a job that is already purged, drop the claim soon."""
+        """Schedule the release of a blob that was pinned too late, after its job was purged."""
 
         async def release_later() -> None:
             await asyncio.sleep(LATE_S)

@@ -1,4 +1,6 @@
-"""`Pinner`: ensures that a blob exists before a tag references it, and is not collected after.
+"""`Pinner`: protects blobs from garbage collection while they are added to a tag.
+
+This ensures that a blob exists before a tag references it, and is not collected afterwards.
 
 Before a change to a tag commits, the blobs that it adds are pinned on their replicas. A node that
 has the blob renews the lease, takes the copy out of the trash, and only then confirms. So no order
@@ -83,7 +85,7 @@ class Pinner:
         await self.pin(blobs, owner, missing_ok=missing_ok)
 
     async def pin(self, blobs: Sequence[str], owner: str, *, missing_ok: bool = False) -> None:
-        """Claim `blobs` for `owner`, and wait until enough copies are safe from deletion.
+        """Protect `blobs` from deletion for `owner`, and wait until enough nodes confirm it.
 
         Raises NoSuchBlob if all nodes report that a blob is missing, and Unavailable if too few
         nodes respond. With `missing_ok`, a blob that no responding node has is skipped.
@@ -187,7 +189,10 @@ class Pinner:
     async def _pin_on_node(
         self, node: NodeId, blobs: list[str], name: str, *, read: bool
     ) -> list[tuple[str, int]]:
-        """Claim blobs on one node, and return (ID, requested copies) for each blob that it has."""
+        """Ask one node to protect its copies of `blobs` from deletion.
+
+        Returns a pair (ID, requested number of copies) for each blob that the node has.
+        """
         held = []
         for start in range(0, len(blobs), BATCH_MAX):
             batch = blobs[start : start + BATCH_MAX]
@@ -199,7 +204,10 @@ class Pinner:
         return held
 
     async def _serve(self, _peer: NodeId, request: PinRequest) -> StoredItems:
-        """Record a peer's claim on several local blobs at once, so that one disk sync suffices."""
+        """Handle a peer's request to protect several local blobs from deletion.
+
+        The blobs are pinned concurrently, so that one disk sync suffices.
+        """
         async with asyncio.TaskGroup() as group:
             tasks = [
                 group.create_task(self._pin_one(blob, request.pin, read=request.read))

@@ -44,7 +44,10 @@ class Pins(Message, frozen=True, array_like=True):
 
 
 def pin(owner: str, number: str) -> str:
-    """Return the name of a new claim by `owner`. `number` must never have been used before."""
+    """Return the name of a new pin, which records that `owner` needs a blob.
+
+    `number` must never have been used before.
+    """
     return f"{owner}/{number}"
 
 
@@ -54,7 +57,10 @@ def owner_of(pin: str) -> str:
 
 
 def owners_that_end(pins: Pins) -> list[str]:
-    """Return a blob's owners that will finish one day, such as jobs. Tags are not included."""
+    """Return the temporary owners of a blob, such as jobs.
+
+    Tags are not included.
+    """
     owners = map(owner_of, pins.live)
     return [owner for owner in owners if owner not in ("", TAG_OWNER, SEGMENT_OWNER)]
 
@@ -80,7 +86,7 @@ def merge(ours: Pins, theirs: Pins) -> Pins:
 
 
 def release(pins: Pins, owner: str) -> Pins:
-    """Return a blob's claims (pins) with all claims of `owner` marked as dropped."""
+    """Return a copy of a blob's `pins` in which the pins of `owner` are released."""
     released = [name for name in pins.live if name != SHARED and owner_of(name) == owner]
     live = tuple(name for name in pins.live if name not in released)
     gone = sorted({*pins.gone, *released})

@@ -196,7 +196,10 @@ class BlobReader:
             self._note_failure(download, download.error)
 
     def _note_failure(self, download: _Download, error: Exception | None) -> None:
-        """Remember a source whose failure may be transient, to retry it after all others."""
+        """Queue a node for a later retry if its download error may be temporary.
+
+        The node is retried after all other nodes have been tried.
+        """
         if error is None or isinstance(error, OSError):
             self._retry_later.append(download.node)
 

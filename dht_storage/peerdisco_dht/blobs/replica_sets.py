@@ -106,7 +106,7 @@ class ReplicaSets:
         )
 
     def should_adopt_count(self, node: NodeId, peer: NodeId, blob: str) -> bool:
-        """Return True if `node` should accept the number of copies that `peer` reports for a blob.
+        """Return True if `node` should trust `peer` about how many copies a blob needs.
 
         Only the nodes in the blob's replica set know that number reliably.
         """

@@ -159,7 +159,7 @@ class BlobService:
 
     @contextmanager
     def _mark_arriving(self, blob: str) -> Iterator[None]:
-        """Tell other nodes, during a `with` block, that this node is already receiving the blob."""
+        """Mark a blob as being received by this node, for the duration of a `with` block."""
         self._arriving[blob] += 1
         try:
             yield

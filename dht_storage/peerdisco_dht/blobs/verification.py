@@ -1,4 +1,4 @@
-"""`Verifier`: reads a copy of a blob to its end before others rely on it.
+"""`Verifier`: checks a whole copy of a blob for corruption before anything relies on it.
 
 Others rely on a copy when a process opens the file directly, when a tag references the blob, or
 when another node deletes its own copy because this one exists. A copy may have become corrupt

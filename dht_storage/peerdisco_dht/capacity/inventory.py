@@ -1,4 +1,6 @@
-"""Counts what each node stores, by partition, and how much of it must still move away.
+"""Counts the blobs that each node stores in each partition.
+
+It also counts the data that must still move to other nodes.
 
 A node counts its blobs on request, and caches nothing. The totals show how much a change to the
 layout would move, and how far the draining of a node has progressed.
@@ -81,7 +83,10 @@ class Inventory:
         return ""
 
     def sizes(self) -> dict[int, Size]:
-        """Return the blobs and bytes in each partition, using the highest count of any replica."""
+        """Return the number of blobs and bytes in each partition.
+
+        If the replicas of a partition report different numbers, the highest are used.
+        """
         sizes: dict[int, Size] = {}
         for holding in self.holdings.values():
             for partition, blobs, size in holding.partitions:
@@ -133,7 +138,10 @@ class InventoryCounter:
         return tally.holding(since)
 
     async def has_replicas(self) -> bool:
-        """Return True if this node stores any blob that is neither a cache nor in the trash."""
+        """Return True if this node stores a replica of any blob.
+
+        Cached copies and copies in the trash do not count.
+        """
         after = ""
         while rows := self._blob_store.scan(after, PAGE_ROWS):
             after = rows[-1][0]

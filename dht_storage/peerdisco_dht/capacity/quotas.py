@@ -198,7 +198,10 @@ class Quotas:
     async def _fetch_new_sizes(
         self, quotas: Sequence[Quota], named: Sequence[str]
     ) -> dict[str, int]:
-        """Return the sizes of those blobs in `named` that some quota has not counted yet."""
+        """Fetch the sizes of the blobs in `named` that would add to the usage of a quota.
+
+        A blob that all of the quotas have already counted is omitted.
+        """
         counts = [count for quota, count in self._get_counts(quotas) if quota.bytes_max is not None]
         new: dict[str, None] = {}
         async for blob in in_steps(named if counts else ()):
@@ -211,7 +214,10 @@ class Quotas:
         return [(quota, counts[key]) for quota in quotas if (key := _key(quota)) in counts]
 
     async def _count_if_due(self, quotas: Sequence[Quota]) -> None:
-        """Start recounting usage if that is due. Wait for it only if a quota has no count yet."""
+        """Start recounting the usage of quotas in the background, if the last count is old.
+
+        This waits for the result only if some quota has never been counted.
+        """
         now = asyncio.get_running_loop().time()
         counts = self._counts
         is_uncounted = counts is None or any(_key(quota) not in counts.of for quota in quotas)

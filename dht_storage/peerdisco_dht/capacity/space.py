@@ -189,7 +189,10 @@ class Evictor:
             await asyncio.sleep(max(EVICTION_INTERVAL_S, EVICTION_PAUSE * took_s))
 
     async def _find_caches(self, newest: float) -> list[str]:
-        """Return the cached blobs whose leases end by the wall time `newest`, oldest first."""
+        """List the cached blobs that may be evicted, oldest first.
+
+        These are the blobs whose leases expire no later than the wall time `newest`.
+        """
         caches: list[tuple[float, str]] = []
         after = ""
         while rows := self._blob_store.scan(after, PAGE_ROWS):

@@ -1,4 +1,6 @@
-"""`Usage`: counts the space that the tags of a prefix or an owner use, by reading those tags.
+"""`Usage`: counts the disk space that the tags with one prefix or one owner use.
+
+The count is made by reading those tags.
 
 A blob counts once per query, however many tags reference it and however many copies it has. The
 segments of long tags count too. References from one tag to another are not followed.

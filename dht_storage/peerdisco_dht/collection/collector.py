@@ -182,7 +182,10 @@ class Collector:
     # Deciding when to run.
 
     def is_first(self) -> bool:
-        """Return True if this is the first live storage node, which starts periodic maintenance."""
+        """Return True if this node is responsible for starting periodic maintenance.
+
+        The responsible node is the first live node in the list of storage nodes.
+        """
         alive = dict.fromkeys(self._context.members.alive())
         nodes = [node.id for node in self._context.layouts.layout.nodes if node.id in alive]
         return nodes[:1] == [self._context.me]
@@ -402,7 +405,7 @@ class Collector:
         return assignments
 
     async def _has_few_registers(self) -> bool:
-        """Return True if there is so little metadata that one node should read all of it."""
+        """Return True if the cluster's metadata is small enough for one node to read it all."""
         request = NamesRequest(prefix="", after="", limit=SINGLE_MARKER_REGISTERS_MAX)
         page = await list_names(
             self._context.epochs, self._context.layouts, self._context.config, request

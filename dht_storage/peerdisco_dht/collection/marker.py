@@ -75,7 +75,10 @@ class Incomplete(Exception):
 
 @dataclass(slots=True)
 class _Report:
-    """The references that a marker has found but not yet sent, grouped by receiving node."""
+    """The blob references that garbage collection has found, but not yet sent.
+
+    They are grouped by the node that will receive them.
+    """
 
     generation: int
     participants: dict[NodeId, None]

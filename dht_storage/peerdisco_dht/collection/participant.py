@@ -50,7 +50,7 @@ SAMPLE_MAX = 100
 
 @dataclass(slots=True)
 class _OpenGeneration:
-    """What this node has learned in the current garbage collection about the blobs to keep.
+    """This node's state for the current garbage collection, including the blobs to keep.
 
     Attributes:
         since: The version of the assignment of data to nodes when the collection began.
@@ -196,7 +196,7 @@ class Participant:
         return Swept(counts=counts, after=after, sample=tuple(sample[:SAMPLE_MAX]))
 
     def _record_new_owners(self, current: _OpenGeneration) -> None:
-        """Record which of the active jobs did not exist yet in the previous garbage collection."""
+        """Record which active jobs were submitted after the previous garbage collection."""
         if self._last_complete is not None and self._last_complete[0] is not current.generation:
             previous, owners = self._last_complete
             current.owners = {owner: owners.get(owner, previous) for owner in current.owners}
@@ -282,7 +282,11 @@ class Participant:
         )
 
     def _get_open_generation(self, generation: int) -> _OpenGeneration | None:
-        """Return the state of garbage collection number `generation`, or None if it is outdated."""
+        """Return this node's state for the garbage collection with the number `generation`.
+
+        The result is None if that collection is not the current one, or if data has since been
+        reassigned to other nodes.
+        """
         layout = self._context.layouts.layout
         # Marks were sent to the replica sets of the old placement. This node has none for the blobs
         # that have been assigned to it since, and would take them for garbage.

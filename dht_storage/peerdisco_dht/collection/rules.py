@@ -151,7 +151,7 @@ def _decide_unused_copy(trashed: Trashed | None, generation: Generation) -> Deci
 
 
 def may_be_pinned(row: BlobRow, last_absences: Iterable[Generation | None]) -> bool:
-    """Return True if some active job may need a blob, although the blob does not list that job.
+    """Return True if an active job may need a blob whose list of owners is incomplete.
 
     A blob lists only a limited number of owners. Beyond that limit, any job may own it, unless the
     job was submitted after the blob was last stored or claimed.

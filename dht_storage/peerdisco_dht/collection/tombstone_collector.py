@@ -173,7 +173,10 @@ class TombstoneCollector:
         raise Unavailable("the new storage layout has not arrived")
 
     async def _erase(self, names: Sequence[str], epoch: int) -> int:
-        """Remove the named tombstones whose replicas all agree, and return how many that was."""
+        """Remove the named tombstones (records of deletions), and return the number removed.
+
+        A tombstone is removed only if all of its replicas agree on its state.
+        """
         before = self._context.layouts.layout.forgetting.before
 
         async def peek(node: NodeId, batch: Sequence[str]) -> dict[str, AcceptorResponse]:
@@ -197,7 +200,11 @@ class TombstoneCollector:
     async def _erase_on_replicas(
         self, ballots: Mapping[str, Ballot], epoch: int, *, removes: bool
     ) -> list[str]:
-        """Clear or remove tombstones, and return the names that every replica has erased."""
+        """Ask all replicas to erase some tombstones (records of deletions).
+
+        With `removes`, their rows are removed; otherwise they are only cleared. Returns the names
+        that every replica has erased.
+        """
 
         async def erase(node: NodeId, batch: Sequence[str]) -> dict[str, bool]:
             request = Erase({name: ballots[name] for name in batch}, removes)
@@ -220,7 +227,10 @@ class TombstoneCollector:
         epoch: int,
         ask: Callable[[NodeId, Sequence[str]], Awaitable[Mapping[str, T]]],
     ) -> dict[str, list[T]]:
-        """Call `ask` once per node that stores any of `names`, and group the results by name."""
+        """Send one request to each node that stores any of the keys in `names`.
+
+        The function `ask` sends the request. The result maps each name to its replicas' responses.
+        """
         if self._context.layouts.epoch != epoch:
             raise StaleEpoch
         names_by_node: dict[NodeId, list[str]] = {}

@@ -56,7 +56,7 @@ class Tombstones:
         context.epochs.serve(ERASE, self._erase)
 
     async def run(self) -> None:
-        """Discard this node's metadata if the cluster has removed tombstones while it was away.
+        """Discard this node's metadata if the node has missed a cleanup of deleted keys.
 
         The node might otherwise bring deleted values back. This checks after every change to the
         list of storage nodes, and runs until cancelled.

@@ -1,1 +1,1 @@
-"""Kademlia lookups, which find the blobs that are not on their replica sets."""
+"""Kademlia lookups, which find blobs that are not stored on their usual nodes."""

@@ -142,7 +142,10 @@ class Crawl:
                 self._candidates[contact.key] = _Candidate(contact, distance)
 
     def _list_deciding(self) -> list[_Candidate]:
-        """Return the nearest candidates that were not abandoned, which must all respond."""
+        """Return the nearest candidates, whose responses the lookup needs before it can end.
+
+        Candidates that the lookup has given up on are excluded.
+        """
         states = [state for state in CandidateState if state is not CandidateState.SILENT]
         return self._nearest(self._in_states(*states))
 

@@ -1,4 +1,6 @@
-"""Records of which nodes have a displaced blob. This module is pure.
+"""Records which nodes have the blobs that are not stored on their usual nodes.
+
+This module is pure.
 
 A blob is *displaced* if no node of its replica set has it, for example because their disks are
 full. A node that has such a blob announces it to the nodes that are nearest to the blob's key,
@@ -41,7 +43,7 @@ class Locations:
 
 
 def assign_to_nearest(keys: Iterable[bytes], nodes: Sequence[NodeId]) -> dict[NodeId, list[bytes]]:
-    """Return the keys that each node should receive, because it is among the nearest to them."""
+    """Assign each key to its nearest nodes by XOR distance, and return the keys by node."""
     node_at = {int.from_bytes(key_of_node(node), "big"): node for node in nodes}
     assigned: dict[NodeId, list[bytes]] = {}
     for key in keys:

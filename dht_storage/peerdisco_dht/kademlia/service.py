@@ -277,7 +277,10 @@ class Kademlia:
         return self._rng.getrandbits(63)
 
     async def _check_contacts(self) -> None:
-        """Ping the oldest contact of full buckets, and drop those that do not respond."""
+        """Ping the oldest contact of each full routing table bucket.
+
+        A contact that does not respond is removed from the table.
+        """
         while True:
             contact = await self._pings.get()
             responses: asyncio.Queue[_Response] = asyncio.Queue()

@@ -35,7 +35,9 @@ SETS_MAX = 8192
 
 @functools.lru_cache(SETS_MAX)
 def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumSets:
-    """Return the groups of nodes that must each approve a metadata operation by majority.
+    """Return the groups of nodes whose approval an operation on metadata requires.
+
+    Each group approves by majority.
 
     There is normally one group. While metadata moves to new nodes, the old groups must approve too.
     `replica_sets` lists the current group first. The `lost` nodes are taken out of the old groups
@@ -52,7 +54,7 @@ def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumS
 
 
 def remaining_of(replica_set: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> QuorumSets:
-    """Return the groups of nodes that stand for an old replica set once some of its nodes are lost.
+    """Return the voting groups that replace an old replica set that has lost nodes.
 
     An operation needs a majority of every returned group. If a majority of the set remains, the
     result is that set with a placeholder for each lost node. Otherwise, each remaining node forms
@@ -182,7 +184,10 @@ class LayoutCache:
         self._saved_epoch = max(self._saved_epoch, epoch)
 
     def _compute_tables(self) -> None:
-        """Compute the replica sets for a new layout, and drop the oldest unneeded tables."""
+        """Compute the tables that map partitions to nodes, after the layout has changed.
+
+        The oldest tables that are no longer needed are dropped.
+        """
         self._moving = None
         self._zones = {node.id: node.zone for node in self.layout.nodes}
         wanted = [*self.layout.previous, self.layout.placement]

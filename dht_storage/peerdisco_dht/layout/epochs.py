@@ -123,7 +123,10 @@ class EpochRpc:
         self._rpc.serve(method.name, handle)
 
     def _check_epoch(self, request: EpochRequest) -> EpochResponse | None:
-        """Adopt a newer layout from `request`, and return a refusal if the layouts still differ."""
+        """Return a refusal if a request's sender has a different storage layout, or else None.
+
+        If the request includes a newer layout, this node adopts that layout first.
+        """
         if request.epoch > self._layouts.epoch and request.layout:
             self._layouts.adopt(decode_layout(request.layout))
         if request.epoch > self._layouts.epoch:

@@ -205,7 +205,10 @@ class Layout(Message, frozen=True, array_like=True):
 
     @property
     def has_register_sets(self) -> bool:
-        """True if metadata has more copies than blobs, or had more before a pending data move."""
+        """True if metadata has its own replication factor, separate from that of blobs.
+
+        This also holds while data is still moving from an earlier placement that had one.
+        """
         return any(placement.register_replicas for placement in (self.placement, *self.previous))
 
     def node(self, node: str) -> StorageNode | None:
@@ -442,7 +445,10 @@ def _change_placement(
 
 
 def _give_up(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
-    """Remove permanently lost nodes from a storage layout, so that no data move waits for them."""
+    """Remove permanently lost nodes from a storage layout.
+
+    Pending moves of data then no longer wait for these nodes.
+    """
     kept = tuple(node for node in layout.nodes if node.id not in ids)
     # No limit on pending handovers: most likely they are waiting for these very nodes.
     result = _change_placement(layout, kept, previous_max=sys.maxsize)

@@ -111,7 +111,11 @@ def between(before: Table, after: Table, sizes: Mapping[int, Size]) -> Movement:
 
 
 def _count_damaged_partitions(layout: Layout) -> tuple[int, int]:
-    """Count the partitions that lost most of their replicas, and those that lost all."""
+    """Count the metadata partitions that are damaged by the loss of nodes.
+
+    Returns two numbers: the partitions that lost a majority of their replicas, and those that lost
+    all.
+    """
     tables = [placement.register_table() for placement in layout.previous]
     stale = 0
     lost = 0

@@ -156,7 +156,10 @@ class _TableBuilder:
                     return node
 
     def _fall_back(self, turn: int) -> int:
-        """Choose a partition's next replica when no node in an unused zone has room."""
+        """Choose the node for a partition's next replica when the preferred nodes are full.
+
+        The preferred nodes are those in zones that have no replica of the partition yet.
+        """
         # Spreading the first two replicas over two zones matters more than the load limit.
         if len(self._chosen) <= min(ZONES_ALWAYS, self._zones):
             return self._least_loaded(self._in_unused_zones[turn])
@@ -204,7 +207,10 @@ def fair_shares(capacities: Sequence[int], zones: Sequence[int], replicas: int) 
 
 
 def _divide(total: float, weights: Sequence[int], limits: Sequence[int]) -> list[float]:
-    """Divide `total` into parts in proportion to the weights, none above its limit."""
+    """Divide `total` into parts that are proportional to `weights`.
+
+    No part exceeds its entry in `limits`. The excess is divided among the other parts.
+    """
     parts = [0.0] * len(weights)
     takers = list(range(len(weights)))
     while takers:
@@ -227,7 +233,10 @@ def _hash_to_point(text: str) -> int:
 
 
 def _partition_point(partition: int) -> int:
-    """Return a partition's position in the key space: its number, followed by hashed bits."""
+    """Return a partition's position in the key space.
+
+    The high bits are the partition's number, and the remaining bits come from a hash.
+    """
     rest_bits = POINT_BITS - PARTITION_BITS
     return partition << rest_bits | _hash_to_point(f"partition/{partition}") >> PARTITION_BITS
 
@@ -277,7 +286,9 @@ class _Ring:
 
 
 def _find_fork_bits(ids: Sequence[int]) -> int:
-    """Return a mask of the highest bit in which each pair of adjacent sorted `ids` differs.
+    """Return a mask of the bits at which a binary tree of the sorted `ids` branches.
+
+    For each pair of adjacent IDs, this is the highest bit in which they differ.
 
     Only these bits of a point affect how the IDs are ordered by their XOR distance from it.
     """

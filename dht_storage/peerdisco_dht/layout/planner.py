@@ -156,7 +156,9 @@ def _plan_resize(
 
 
 def register_replicas_wanted(layout: Layout) -> int:
-    """Return how many copies metadata should have, or WITH_BLOBS for as many as blobs have.
+    """Return the number of copies that each metadata record should have.
+
+    The special value WITH_BLOBS means the same number as for blobs.
 
     The result depends on the number of storage nodes, their zones, and any operator's request.
     """
@@ -242,7 +244,7 @@ def _choose_nodes_to_remove(
 def _is_tolerable(
     lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode], promised: int
 ) -> bool:
-    """Return True if few enough nodes are `lost` to remove them all automatically.
+    """Return True if the `lost` nodes are few enough to be removed automatically.
 
     Any of these may be lost: `promised` nodes, a fifth of all nodes, or one zone out of three or
     more. A larger loss suggests a network partition, and the other nodes could not store all the

@@ -81,7 +81,7 @@ def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
 
 
 def get_mark_epoch(promised: Ballot) -> int:
-    """Return the storage layout's version at the time when a record was marked for removal.
+    """Return the layout version at which a deleted key was marked for removal.
 
     Such a mark is stored as a special ballot. The result is 0 if `promised` is an ordinary ballot.
     """

@@ -128,7 +128,10 @@ class Batcher(Generic[Q, A]):
         return batch
 
     def _remove_worker(self, peer: NodeId, number: int) -> None:
-        """Remove a worker that has ended; if it was the peer's last, fail the waiting requests."""
+        """Unregister a finished task that was sending batches to `peer`.
+
+        If no other task is sending to that peer, the requests that are still queued fail.
+        """
         workers = self._in_flight.get(peer, {})
         if number not in workers:
             return

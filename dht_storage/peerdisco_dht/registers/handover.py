@@ -117,7 +117,9 @@ class Handover:
         return elapsed_s * self._partitions_left / len(self._done)
 
     def find_blocking_nodes(self) -> tuple[NodeId, ...]:
-        """Return the dead nodes that leave a moving partition without a majority of its replicas.
+        """Return the dead nodes that block the move of metadata to its new nodes.
+
+        A move is blocked if a partition has no majority of live replicas.
 
         The metadata in such a partition can be neither used nor moved.
         """
@@ -137,7 +139,10 @@ class Handover:
         return HandedOver(since=self._since, bits=bits.to_bytes(PARTITIONS // 8, "big"))
 
     async def _move_own_partitions(self) -> bool:
-        """Try once to move this node's partitions. Return True while the handover is under way."""
+        """Make one attempt to move the metadata partitions that this node is responsible for.
+
+        Returns True while the cluster still has partitions to move.
+        """
         layouts = self._context.layouts
         if layouts.layout.since != self._since:
             self._since = layouts.layout.since
@@ -206,7 +211,10 @@ class Handover:
         return [partition for partition, sets in old_sets.items() if is_done.get(sets)]
 
     def _choose_nodes_to_ask(self, old_sets: QuorumSets) -> tuple[NodeId, ...]:
-        """Return the live nodes of `old_sets` if they form a quorum, and otherwise all nodes.
+        """Choose which of the former replicas in `old_sets` to contact.
+
+        If the live replicas form a quorum, only they are chosen. Otherwise, all replicas are
+        chosen.
 
         Dead nodes are avoided because a call to one lasts until its timeout.
         """

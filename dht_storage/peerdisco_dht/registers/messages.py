@@ -203,7 +203,10 @@ class OperationResponse(Message, frozen=True, array_like=True):
 
 
 class SubmitResponse(Message, frozen=True, array_like=True):
-    """The results of the submitted operations in order, or an error message in `unavailable`."""
+    """The results of the submitted operations, in order.
+
+    If the operations could not be committed, `unavailable` contains an error message instead.
+    """
 
     items: tuple[OperationResponse, ...] = ()
     unavailable: str = ""
@@ -270,7 +273,10 @@ class PartitionsRequest(Message, frozen=True, array_like=True):
 
 
 class PartitionsPage(Message, frozen=True, array_like=True):
-    """A page of key names, and the position to continue after, which is empty at the end."""
+    """One page of the names of the keys that a node stores in some partitions.
+
+    `after` is the position at which the next page begins, and is empty on the last page.
+    """
 
     names: tuple[str, ...]
     after: bytes = b""

@@ -388,7 +388,10 @@ class Proposer:
 
 
 def _take_batch(queue: _Queue) -> list[_Submission]:
-    """Remove and return the oldest submissions that fit into one round, but at least one."""
+    """Take the next batch of submissions for one Paxos round from the queue.
+
+    The batch contains the oldest submissions that fit into a round, and always at least one.
+    """
     batch = [queue.waiting.popleft()]
     size = len(batch[0].operations)
     while queue.waiting and size + len(queue.waiting[0].operations) <= BATCH_MAX:

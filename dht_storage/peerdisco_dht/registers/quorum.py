@@ -38,7 +38,9 @@ def is_impossible(lost: Collection[str], sets: QuorumSets) -> bool:
 
 
 def find_newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
-    """Return the response with the highest accepted ballot, whose value a proposer must build on.
+    """Return the acceptor response with the highest accepted Paxos ballot.
+
+    A proposer must base its next value on the value in this response.
 
     Responses with the same ballot have the same value, unless a disk has corrupted it. If they
     differ, the most common intact value wins.

@@ -93,7 +93,10 @@ class AcceptorRows:
 
     @property
     def is_outdated(self) -> bool:
-        """True if this node missed a removal of tombstones, and may still have deleted values."""
+        """True if this node may still store values that the rest of the cluster has erased.
+
+        This happens if the node was away when tombstones (records of deletions) were removed.
+        """
         layout = self._layouts.layout
         if self._written_epoch >= layout.forgetting.epoch:
             return False
@@ -207,7 +210,7 @@ class AcceptorRows:
         await self._commit_with_epoch(writes)
 
     async def wipe_if_outdated(self) -> None:
-        """Delete all of this node's Paxos state if deleted keys were erased while it was away.
+        """Delete all of this node's Paxos state if the node has missed a cleanup of deleted keys.
 
         Its old values could otherwise bring those keys back. If the node has missed no erasure,
         that fact is saved on disk instead.
@@ -407,7 +410,7 @@ def _decode_name(name: bytes) -> str:
 
 
 def _find_next_start(partitions: Sequence[int], after: bytes) -> bytes:
-    """Return the first storage key after `after` that can belong to one of `partitions`.
+    """Return the database key at which a scan of `partitions` continues after the key `after`.
 
     The result is empty if `after` is beyond the last of these partitions.
     """

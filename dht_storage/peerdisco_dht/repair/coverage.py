@@ -95,7 +95,10 @@ class Coverage:
         self._in_one_zone = ScarceBlobs()
 
     def begin_scan(self, now: float, since: int) -> None:
-        """Record that a scan of all blobs begins. `since` identifies the current storage layout."""
+        """Record that a scan of all local blobs begins.
+
+        `since` is the layout version at which data was last reassigned to nodes.
+        """
         self._scanning = True
         self._checked = 0
         self._began = now
@@ -153,7 +156,7 @@ class Coverage:
     def complete(
         self, progress: RepairProgress, now: float, matters: Callable[[str], bool], lost: int = 0
     ) -> RepairProgress:
-        """Return a repair's `progress`, with the state of the scan and the endangered blobs added.
+        """Return a copy of `progress` that includes the scan's state and the blobs at risk.
 
         `lost` is the fewest remaining copies of any blob that this node has lost, or 0 if it has
         lost none. Blobs for which `matters` returns False are no longer tracked.

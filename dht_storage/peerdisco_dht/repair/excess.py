@@ -68,7 +68,11 @@ class ExcessCopies:
         return entry is not None and entry.state is not NodeState.UP
 
     def add(self, blob: str, row: BlobRow, replica: NodeId) -> None:
-        """Queue a local copy to be given up once the node `replica` has verified its own copy."""
+        """Queue a misplaced local copy of a blob for removal.
+
+        The copy is deleted or turned into a cache only after the node `replica` has verified its
+        own copy.
+        """
         if row.role is Role.CACHE and not self.is_leaving:
             return
         waiting = self._waiting.setdefault(replica, {})
@@ -91,7 +95,10 @@ class ExcessCopies:
                     group.create_task(self._remove_all(replica, list(rows.items())))
 
     def _on_layout(self, layout: Layout) -> None:
-        """Record when blobs were last reassigned to nodes, so that copies are verified anew."""
+        """Record the time if a new layout has reassigned blobs to other nodes.
+
+        Copies must be verified again after that time.
+        """
         if layout.since != self._since:
             self._since = layout.since
             self._settled_at = asyncio.get_running_loop().time()

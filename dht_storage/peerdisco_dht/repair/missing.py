@@ -69,13 +69,18 @@ class MissingCopies:
                     await self._due.wait()
 
     def fewest(self) -> int:
-        """Return the fewest remaining copies of any blob lost here, or 0 if all have enough."""
+        """Return the lowest number of surviving copies among the blobs that this node has lost.
+
+        The result is 0 if all of these blobs have enough copies.
+        """
         return self._rarest.fewest(
             lambda blob: blob in self._lost and not self._blob_store.has_good(blob)
         )
 
     async def replicated_elsewhere(self, blobs: Sequence[str]) -> set[str]:
-        """Return those of `blobs` that another node of their replica set has confirmed it stores.
+        """Return the subset of `blobs` that have a confirmed replica on another node.
+
+        Only the nodes in each blob's replica set are asked.
 
         At most BATCH_MAX blobs may be given.
         """
@@ -87,7 +92,7 @@ class MissingCopies:
     async def replicas_among(
         self, nodes_by_blob: Mapping[str, Sequence[NodeId]]
     ) -> dict[str, list[NodeId]]:
-        """Ask the nodes listed for each blob, and return those that have a replica of it.
+        """Find out which of the given nodes have a replica of each blob.
 
         This node is never asked, and blobs without any replica are omitted.
         """
@@ -101,7 +106,10 @@ class MissingCopies:
             self._due.set()
 
     async def _find_copies(self, blobs: Sequence[str]) -> None:
-        """Ask other nodes to send the lost blobs; unresolved ones are tried again later."""
+        """Ask other nodes to send replacements for the blobs that this node has lost.
+
+        A blob whose fate remains unknown is tried again later.
+        """
         replica_sets = {
             blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
@@ -132,7 +140,10 @@ class MissingCopies:
         self.news.set()
 
     def _record_copies(self, blob: str, copies: int) -> bool:
-        """Record how many other nodes have a lost blob, and return True if that is too few."""
+        """Record how many other nodes have a blob that this node has lost.
+
+        Returns True if the blob has dangerously few copies.
+        """
         replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
         self._rarest.note(blob, copies, len(replica_set), self._context.layouts.failures_tolerated)
         return self._rarest.copies(blob) is not None
@@ -140,7 +151,7 @@ class MissingCopies:
     async def _ask(
         self, nodes_by_blob: Mapping[str, Sequence[NodeId]], *, report_only: bool = False
     ) -> tuple[dict[str, list[NodeId]], list[str]]:
-        """Ask the nodes listed for each blob whether they have it.
+        """Ask the nodes in `nodes_by_blob` whether they have their respective blobs.
 
         Returns the nodes that have each blob, and the blobs for which some node did not respond.
         """

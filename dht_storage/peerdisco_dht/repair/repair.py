@@ -352,7 +352,7 @@ class Repair:
     def _announce_displaced(
         self, blobs: Iterable[str], responses: Mapping[NodeId, Mapping[str, Stored]]
     ) -> None:
-        """Announce the local blobs that no node of their replica set is known to have."""
+        """Publish in Kademlia that this node has blobs that are missing from their usual nodes."""
 
         def has_copy(node: NodeId, blob: str) -> bool:
             stored = responses.get(node, {}).get(blob)
@@ -377,7 +377,10 @@ class Repair:
         self._coverage.note_zones(blob, len(zones), wanted)
 
     def _find_stranded(self, rows: Mapping[str, BlobRow]) -> dict[str, None]:
-        """Return the blobs that have at least two dead replicas, and at most one live replica."""
+        """Return the blobs that have lost all or nearly all of their replicas to dead nodes.
+
+        Such a blob has at least two dead replicas, and at most one live replica.
+        """
         layouts = self._context.layouts
         down = set(layouts.list_down_nodes(self._context.members.alive()))
         # If more nodes are down than the layout survives, the network is probably partitioned.
@@ -447,7 +450,7 @@ class Repair:
         responses: Mapping[NodeId, Mapping[str, Stored]],
         stranded: Iterable[str],
     ) -> Mapping[str, Sequence[NodeId]]:
-        """Return the nodes that store each blob in place of its full or dead replicas."""
+        """Find the substitute nodes that store blobs whose usual nodes are full or dead."""
         reported = [item for response in responses.values() for item in response.items()]
         full = dict.fromkeys(blob for blob, stored in reported if stored.copy is Copy.FULL)
         return await self.missing.replicas_among(
@@ -522,7 +525,10 @@ class Repair:
             self._overflowed = True
 
     def _must_recount(self, blob: str) -> bool:
-        """Return True if a blob is still recorded as endangered, but has no transfer pending.
+        """Return True if a blob's copies must be counted again.
+
+        This is the case if the blob is recorded as having too few copies, but no transfer is
+        pending.
 
         Without another check, it would be reported as endangered until the next scan.
         """
@@ -556,7 +562,9 @@ class Repair:
         return min(senders, key=lambda replica: rank(blob, replica), default=self._context.me)
 
     async def _ask_replicas(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
-        """Ask the live replicas of some blobs whether they have them, and tell them the owners.
+        """Ask the other nodes that should store these blobs whether they have them.
+
+        Only live nodes are asked. The request also tells them which owners need each blob.
 
         Returns the responses by node and blob.
         """

@@ -58,7 +58,10 @@ class ReplicaRequests:
         context.serve(REQUEST, self._serve)
 
     def observe(self, register: str, head: TagHead) -> None:
-        """If a changed tag sets its own number of copies, tell its blobs' replicas about it."""
+        """Notify the nodes that store a changed tag's blobs of the tag's replication factor.
+
+        Nothing is sent for a tag that uses the cluster's default factor.
+        """
         if replicas_of(dict(head.attributes)) == USUAL:
             return
         busy = register in self._newest
@@ -71,7 +74,10 @@ class ReplicaRequests:
             del self._newest[register]
 
     async def _notify(self, register: str) -> None:
-        """Send a tag's number of copies to its blobs' replicas, and repeat if the tag changes."""
+        """Send a tag's replication factor to the nodes that store its blobs.
+
+        If the tag changes in the meantime, the notification is repeated.
+        """
         notified = None
         try:
             while (head := self._newest[register]) is not notified:
@@ -86,7 +92,10 @@ class ReplicaRequests:
             del self._newest[register]
 
     def _drop_notified_segments(self, head: TagHead, replicas: int) -> TagHead:
-        """Return a copy of a long tag without the entries whose replicas were already notified."""
+        """Return a copy of a tag without the segments that an earlier notification covered.
+
+        A segment is a blob that stores some of a long tag's entries.
+        """
         sent = dict.fromkeys(blob for blob in segments(head) if (blob, replicas) in self._sent)
         for blob in sent:
             # A forgotten segment would have to be read again.

@@ -12,7 +12,7 @@ RANGES_MAX = 8192
 
 
 async def subtract(old: Sequence[Urls], new: Sequence[Urls]) -> tuple[list[Urls], list[Range]]:
-    """Describe the list of entries `old` as a difference from the list `new`.
+    """Compute the difference that reconstructs the entries `old` from the entries `new`.
 
     Returns two values. The first is the list `removed` of the entries that only `old` has. The
     second lists the slices of `removed + new` that reproduce `old` when they are concatenated.

@@ -432,7 +432,7 @@ class TagKind:
         return isinstance(content, TagHead) and content.deleted
 
     def first_version(self, forgotten: int) -> int:
-        """Return a first version for a new tag that is higher than that of any erased tag.
+        """Return the starting version for a new tag, which is above that of any erased tag.
 
         An erased tag may have had the same name. A conditional write that was meant for that tag
         must not succeed on the new one.
@@ -468,7 +468,11 @@ class TagKind:
 
 
 def _applies_to(head: TagHead, request: Action) -> bool:
-    """Return False if the tag is deleted, and `request` should treat it as nonexistent."""
+    """Return True if `request` can act on the tag.
+
+    Most requests treat a deleted tag as nonexistent. The exceptions restore the tag or discard it
+    permanently.
+    """
     if not head.deleted or isinstance(request, Undelete | EndQuarantine):
         return True
     return isinstance(request, DeleteTag) and request.now
@@ -568,7 +572,9 @@ def _end_quarantine(head: TagHead | None, version: int, request: EndQuarantine) 
 
 
 def is_over(head: TagHead, generation: int) -> bool:
-    """Return True if an earlier garbage collection recently found this deleted tag expired.
+    """Return True if a deleted tag's period for restoring it is confirmed to be over.
+
+    A recent, earlier garbage collection must have recorded that the period has ended.
 
     `generation` is the number of the current collection.
     """
@@ -576,7 +582,10 @@ def is_over(head: TagHead, generation: int) -> bool:
 
 
 def _make_head(claim: Claim) -> TagHead:
-    """Make the initial state of a new tag. Its creator's token protects both reads and writes."""
+    """Create the initial state of a new tag.
+
+    The creator's token becomes both the read token and the write token.
+    """
     return TagHead(owner=claim.name, read_token=claim.secret, write_token=claim.secret)
 
 

@@ -27,7 +27,7 @@ class Quarantine:
     async def find_protected_head(
         self, register: str, value: RegisterValue, generation: int
     ) -> TagHead | None:
-        """Return the tag whose blobs garbage collection must keep, or None if the tag is gone.
+        """Return a tag's state if garbage collection must keep the tag's blobs, or else None.
 
         If a deleted tag is too old to be restored, that fact is written to the tag. Pass a
         `generation` of 0 for a dry run, which writes nothing. Raises Unavailable if the tag cannot

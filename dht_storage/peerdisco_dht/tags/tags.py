@@ -330,7 +330,10 @@ class Tags:
         return await self._write(check_name(name), action, None)
 
     async def record(self, name: str, urls: Sequence[Sequence[str]], *, owner: str) -> TagInfo:
-        """Write a tag that lists the blobs of `owner`, such as a job, even if some are missing."""
+        """Write a tag that lists the blobs of `owner`, such as a job.
+
+        Unlike in other writes, a blob that no longer exists is not an error.
+        """
         return await self.replace(
             name, urls, owner=owner, missing_ok=True, caller=Caller(name=owner)
         )
@@ -536,7 +539,10 @@ class Tags:
         return found
 
     async def entries(self, name: str) -> tuple[int, Sequence[Urls]]:
-        """Return a tag's version and entries, or (0, ()) if it is missing. No token is checked."""
+        """Return a tag's version and entries, without checking any access token.
+
+        The result is `(0, ())` if the tag does not exist.
+        """
         version, head = await self._head(check_name(name), stale_ok=False)
         return (0, ()) if head is None else (version, await self._expand(head.items))
 
