@@ -61,7 +61,10 @@ def write(interface: Any, state: None, part: int, records: Iterable[Any]) -> Non
 
 
 def spread(interface: Any, part: int, links: Links, ranks: Ranks) -> None:
-    """Pass on a partition's links, and divide each page's rank among the pages it links to."""
+    """Divide each page's rank among the pages that it links to.
+
+    The partition's links are also written to the output, for the next round.
+    """
     interface.output(part).add("links", links)
     contributions: Ranks = defaultdict(float)
     for page, targets in links.items():
@@ -75,7 +78,10 @@ def spread(interface: Any, part: int, links: Links, ranks: Ranks) -> None:
 
 
 def collect(records: Iterable[Any]) -> tuple[Links, Ranks]:
-    """Return a partition's links, and the new ranks of its pages from the shares they received."""
+    """Compute the new ranks of a partition's pages from the shares that they received.
+
+    Returns the partition's links and the new ranks.
+    """
     links: Links = {}
     received: Ranks = defaultdict(float)
     for kind, value in records:

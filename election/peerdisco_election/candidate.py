@@ -110,7 +110,7 @@ class Candidate:
             self._request_votes()
 
     def on_persisted(self, number: int, now: float) -> None:
-        """Count this candidate's vote for itself, once a completed disk write has stored it.
+        """Count this candidate's vote for itself, once that vote is safely on disk.
 
         `number` is the sequence number of the completed write.
         """

@@ -330,7 +330,9 @@ class Core:
 
     @property
     def may_start_election(self) -> bool:
-        """True if this node is a voter and has all entries that were committed when it joined.
+        """True if this node is eligible to start an election.
+
+        It must be a voter, and must have all entries that were committed when it joined the group.
 
         A node that rejoins a group replays old configurations while it catches up. Without the
         second condition, it could find itself the only voter in an old configuration, and disrupt
@@ -473,7 +475,9 @@ class Core:
         return self.log.committed, self.log.term(self.log.committed) or 0
 
     def learn_commit(self, index: int, term: int, now: float) -> None:
-        """Advance the commit index to one that a peer has reported, if our log has the same entry.
+        """Adopt the commit index that a peer has reported, if it is ahead of ours.
+
+        Our log must contain the same entry at that index.
 
         Vote messages carry a commit index, so that members learn of a committed configuration
         change even when there is no leader. Members with different configurations could otherwise

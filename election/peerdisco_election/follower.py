@@ -107,7 +107,9 @@ class Follower:
         self.deadline = min(self.deadline or now + wait, now + wait)
 
     def _staggered_delay(self, first: float, last: float) -> float:
-        """Return a delay between `first` and `last` seconds before this voter starts an election.
+        """Choose how long this voter waits before it starts an election.
+
+        The delay is between `first` and `last` seconds.
 
         All voters notice a failed leader at about the same time. Each has its own time slot, so
         that they do not split the vote. The order of the slots differs between groups and terms.

@@ -83,7 +83,9 @@ class Leader:
         self._quorum_check_at = now + core.config.election_timeout
 
     def start(self, now: float) -> None:
-        """Begin the term by appending an empty entry, whose commit also commits all older entries.
+        """Begin this leader's term by appending an empty log entry.
+
+        Committing that entry also commits all older entries.
 
         A group's first leader has no older entries, so it waits briefly for a real command instead.
         """
@@ -219,7 +221,7 @@ class Leader:
         self._advance_commit(now)
 
     def protects_leader(self, now: float) -> bool:  # noqa: ARG002 - as the other roles
-        """Return True if this leader ignores vote requests, as the option `check_quorum` asks."""
+        """Return True if this leader ignores vote requests, which it does with `check_quorum`."""
         return self._core.config.check_quorum
 
     def on_peer_unreachable(self, peer: str) -> None:
@@ -453,7 +455,7 @@ class Leader:
 
     @property
     def _disk_deadline(self) -> float | None:
-        """The time at which this leader steps down unless its pending disk write ends, or None.
+        """The time at which this leader will step down because its disk write is stuck, or None.
 
         The leader steps down only if a follower has stored more than it has. If all disks are
         equally slow, a new leader would not help.
@@ -496,7 +498,10 @@ class Leader:
         self._broadcast()
 
     def _advance_commit(self, now: float) -> None:
-        """Commit the entries that a majority has stored, if the last of them is from this term."""
+        """Commit the log entries that a majority of the voters has stored.
+
+        Entries are committed only if the newest of them is from the current term.
+        """
         core = self._core
         log = core.log
         old_commit = log.committed
@@ -532,7 +537,10 @@ class Leader:
     # Members.
 
     def _update_followers(self, now: float) -> list[str]:
-        """Track the replication progress of exactly the current members; return the added ones."""
+        """Start tracking the replication progress of new members, and stop for removed members.
+
+        Returns the IDs of the new members.
+        """
         core = self._core
         members = [peer for peer in quorum.all_members(core.configuration) if peer != core.me]
         new_peers = [peer for peer in members if peer not in self._progress]
@@ -697,7 +705,10 @@ class Progress:
         self.next = self.match + 1
 
     def become_snapshot(self, snapshot: Snapshot) -> None:
-        """Start sending `snapshot` to the follower, and keep to it even if a newer one is taken."""
+        """Start sending `snapshot` to the follower.
+
+        The transfer continues with this snapshot even if a newer one is taken.
+        """
         self._reset(Phase.SNAPSHOT)
         self.snapshot = snapshot
 

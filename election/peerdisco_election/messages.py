@@ -276,7 +276,9 @@ class Envelope(Message, frozen=True, array_like=True, tag="to"):
 
 
 class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
-    """One heartbeat for all the Raft groups in which the sending node leads the receiving node.
+    """A combined heartbeat from a leader node to a follower node.
+
+    It covers all Raft groups in which the sender is the receiver's leader.
 
     Attributes:
         generation: How many times the sender has started.
@@ -290,7 +292,7 @@ class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
 
 
 class NodeHeartbeatResponse(Message, frozen=True, array_like=True, tag="pair"):
-    """The answer to a heartbeat that covers all Raft groups in which one node leads another.
+    """The response to a `NodeHeartbeat`, which covers several Raft groups at once.
 
     `agreed` is false if the follower has a different list of those groups. The leader then sends
     its full list, `LedGroups`.
@@ -301,7 +303,7 @@ class NodeHeartbeatResponse(Message, frozen=True, array_like=True, tag="pair"):
 
 
 class LedGroups(Message, frozen=True, array_like=True, tag="leads"):
-    """The full list of Raft groups in which the sending node leads the receiving node.
+    """A message that lists all Raft groups in which the sender is the receiver's leader.
 
     Attributes:
         groups: The name and the term of each group.

@@ -42,7 +42,7 @@ def _hash(group: str, term: int) -> int:
 
 @dataclass(slots=True)
 class GroupSet:
-    """The set of Raft groups in which one node is another node's leader, with a hash of the set."""
+    """The Raft groups that one node leads and another node follows, with their combined hash."""
 
     groups: dict[str, int] = field(default_factory=dict)
     digest: int = 0
@@ -84,7 +84,7 @@ class PeerState:
 
     @property
     def missing_since(self) -> float:
-        """The time from which the timeout for this peer's next heartbeat is measured.
+        """The time at which the current wait for this peer's next heartbeat began.
 
         That is the time of its last heartbeat, or of the last timeout if one has occurred since.
         """
@@ -93,7 +93,7 @@ class PeerState:
 
 @dataclass(frozen=True, slots=True)
 class GroupRole:
-    """Whom this node leads or follows in one Raft group, and in which term.
+    """This node's term in one Raft group, and its followers or its leader there.
 
     Attributes:
         led: The other members, if this node is the leader.
@@ -132,7 +132,9 @@ class PeerMonitor:
         self._heartbeat_at: float | None = None
 
     def set_role(self, group: str, role: GroupRole | None, now: float) -> list[str]:
-        """Record whom this node leads or follows in a Raft group. `role` is None if it is deleted.
+        """Record this node's followers or leader in a Raft group.
+
+        `role` is None if the group has been deleted.
 
         If this node leads the group, this returns the members that have already timed out.
         """

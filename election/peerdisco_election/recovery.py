@@ -73,7 +73,9 @@ def force(core: Core, now: float) -> list[Effect]:
 
 
 def resign(core: Core, now: float) -> list[Effect]:
-    """Stop leading or standing for election, because another node has taken over the group alone.
+    """Step down permanently, because another node has become the group's only member.
+
+    This node stops leading, and starts no more elections.
 
     That happens in a forced recovery that does not include this node.
     """

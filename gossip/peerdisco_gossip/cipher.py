@@ -76,7 +76,10 @@ class ReplayWindow:
 
 @dataclass(slots=True)
 class _SenderState:
-    """The cached cipher and the replay window for one sender, since its last start."""
+    """The cached cipher and replay protection for the packets from one sender.
+
+    The state applies only until that sender restarts.
+    """
 
     key: GossipKey
     cipher: AESGCM

@@ -196,7 +196,7 @@ class Detector:
         self._send_probe(probe, record)
 
     def ping_dead_member(self, record: Record) -> None:
-        """Tell a member that it was declared dead, so that it can object if it is running."""
+        """Ping a member that was declared dead, so that it can object if it is still running."""
         ping = self._build_ping(self._new_sequence(), record)
         self._outbox.send(record.address, ping, record.claims_to_refute())
 
@@ -266,7 +266,7 @@ class Detector:
         self.stats["unexpected"] += 1
 
     def on_push_pull_response(self, sender: str, now: float) -> None:
-        """Restart a failing probe of `sender`, which has just proved over TCP that it is running.
+        """Restart a probe of `sender` that is timing out, because `sender` has responded over TCP.
 
         The UDP packets may simply have been lost. A probe is restarted only once, because a node
         that can never be reached over UDP cannot take part in the cluster.

@@ -53,7 +53,7 @@ def may_continue(our_known_s: float, their_known_s: float) -> bool:
 
 
 def known_s(start: StartInfo | None) -> float:
-    """Return how many seconds the cluster has known another node that has the same ID as ours.
+    """Return how many seconds the cluster has known a node that duplicates this node's ID.
 
     `start` is that node's own report. Older releases send none, and `KNOWN_S` is assumed for them.
     """

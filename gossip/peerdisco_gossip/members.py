@@ -1,4 +1,6 @@
-"""`MemberTable`: what this node knows about each member, and how claims about members are ordered.
+"""`MemberTable`: what this node knows about each member of the cluster.
+
+This module also decides which of two conflicting reports about a member wins.
 
 A claim is a statement about a member's state, such as "C is suspect". Claims are ordered by
 (generation, incarnation, state), and the greatest wins. The generation counts the member's starts,
@@ -76,7 +78,9 @@ class MemberChanged:
 
 
 def precedence_of(claim: Claim) -> Precedence:
-    """Return a sort key for a claim about a member's state, such as "alive" or "suspect".
+    """Return a sort key that decides which of two reports about a member's state wins.
+
+    Such a report, called a claim, says for example that the member is alive or suspect.
 
     Of two claims about the same member, the one with the greater key overrides the other.
     """
@@ -162,7 +166,9 @@ class Record:
                 return Left(self.id, self.generation, self.incarnation)
 
     def claims_to_refute(self) -> tuple[Claim, ...]:
-        """Return the message that declares this member suspect, dead or gone, if it is not alive.
+        """Return the message that declares this member suspect, dead or gone, as a tuple.
+
+        The tuple is empty if the member is considered alive.
 
         Packets to the member carry this message first, so that the member can refute it as early as
         possible (Lifeguard, section IV.C).
@@ -306,7 +312,9 @@ class MemberTable:
         return [self._records[node_id] for node_id in self._absent]
 
     def first_absent(self, excluding: Record) -> Record | None:
-        """Return the member that this node recorded as dead or gone the longest ago, or None.
+        """Return the member that has been dead or gone for the longest time, or None.
+
+        The order is that in which this node recorded the absences.
 
         The member `excluding` is skipped.
         """

@@ -1,4 +1,4 @@
-"""`ClaimMerger`: decides which claims about members this node accepts, and refutes false ones.
+"""`ClaimMerger`: decides which gossip about members to accept, and refutes false gossip.
 
 Every change to a member passes through here, whether it comes from gossip, from this node's own
 probes or from a push-pull. A claim that is greater than the known one, in the order that
@@ -174,7 +174,7 @@ class ClaimMerger:
             self._queue.put(claim)
 
     def _admit(self, claim: Claim, now: float) -> None:
-        """Add a previously unknown member to the table, if the claim says that it is alive."""
+        """Add a previously unknown member to the table, if the gossip reports it as alive."""
         if not isinstance(claim, Alive):
             return  # only an Alive claim carries the address that a record needs
         if self._add(_new_record(claim, MemberState.ALIVE, now)):
@@ -281,7 +281,7 @@ class ClaimMerger:
             self._queue.put(update)
 
     def is_refuted(self, update: Update) -> bool:
-        """Return True if `update` is an outdated claim about this node's own state."""
+        """Return True if `update` is gossip about this node's own state that is out of date."""
         return (
             not isinstance(update, Metadata)
             and update.id == self.me.id
@@ -289,7 +289,9 @@ class ClaimMerger:
         )
 
     def _raise_incarnation(self, generation: int, incarnation: int) -> None:
-        """Increase the version of this node's own state beyond (`generation`, `incarnation`).
+        """Raise this node's incarnation number, so that it can override gossip about itself.
+
+        The node's new version is higher than the pair (`generation`, `incarnation`).
 
         Its next claim to be alive then overrides any gossip about it that has the given version.
         """
@@ -498,7 +500,9 @@ class ClaimMerger:
             self._apply_metadata(_to_update(row, entry))
 
     def _remember_absent(self, alive: Alive, row: Row, sender: str, now: float) -> None:
-        """Add an unknown member that a peer lists as dead or left, so that we can try to reconnect.
+        """Record a previously unknown member that a peer reports as dead or gone.
+
+        This node can then try to reconnect to that member.
 
         The record keeps the peer's time of death. If the absence were counted from now, two nodes
         could keep reminding each other of a member that both nodes should forget.

@@ -180,7 +180,7 @@ class PingRequest(Message, frozen=True, array_like=True, tag=3):
 
 
 class Nack(Message, frozen=True, array_like=True, tag=4):
-    """Tells a node that asked us to ping a member that the member has not answered yet."""
+    """A negative reply to a `PingRequest`: the target has not answered the ping yet."""
 
     sequence: Count
 

@@ -320,7 +320,7 @@ class _AioudpPort:
                 self._sessions.pop(address, None)
 
     def _authenticate(self, address: Address, queue: asyncio.Queue[bytes | None]) -> bool:
-        """Deliver the queued datagrams from `address` until one is authentic.
+        """Deliver the queued datagrams from `address`, stopping after the first authentic one.
 
         Returns True if one was. aioudp would keep a task and a queue for every remote address
         forever. They are kept only after an authentic datagram, so that forged addresses use no

@@ -47,7 +47,7 @@ class Probe:
 
     @property
     def may_repeat(self) -> bool:
-        """True if this probe may start again because its target has responded over TCP.
+        """True if this probe may be restarted when its target responds over TCP.
 
         That requires a periodic probe whose direct ping has timed out, and that is not already a
         repeat.

@@ -264,7 +264,10 @@ def prune(backups: Backups, ids: tuple[str, ...], output: Printer, **options: An
 
 @contextmanager
 def _reporting(output: Printer, verb: str) -> Iterator[Progress]:
-    """Show progress and warnings. If some tags fail, print the partial report before raising."""
+    """Show the progress and the warnings of a backup command during a `with` block.
+
+    If some tags fail, the partial report is printed before the error is raised.
+    """
     from peerdisco.client.errors import Incomplete
 
     try:

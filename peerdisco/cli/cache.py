@@ -70,7 +70,10 @@ def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: P
 
 
 def _purposes(stages: Sequence[CachedStage]) -> Iterator[str]:
-    """Yield what each stage is kept for. The stages must be sorted by last use, latest first."""
+    """Yield the reason why each stage's outputs are kept, such as `cache` or `resume`.
+
+    The stages must be sorted by last use, latest first.
+    """
     seen: set[tuple[str, str, str]] = set()
     for stage in stages:
         users = {(stage.owner, job, stage.stage) for job in stage.jobs}
@@ -135,7 +138,10 @@ def drop(
 
 
 def _resolve_name(cluster: Cluster, name: str) -> str:
-    """Resolve a job name. A name without `@` is returned as is, and covers even purged jobs."""
+    """Resolve a job name that contains `@` to a full name, and return other names unchanged.
+
+    A name without `@` covers all jobs of that name, including purged jobs.
+    """
     return resolve_job(cluster, name) if "@" in name else name
 
 

@@ -68,7 +68,9 @@ _PARTS: dict[str, Callable[[str], str]] = {
 def command_lines(
     words: Sequence[str], files: Sequence[str], *, null: bool, quote: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield a line for `sh -c` and a label that identifies it, for each combination of arguments.
+    """Yield one shell command line for each combination of arguments.
+
+    Each item is a pair: the line for `sh -c`, and a label that identifies the line.
 
     Raises BadInput, both when called and during iteration.
 
@@ -124,7 +126,7 @@ def _read(file: str, *, null: bool) -> list[str]:
 
 
 class _Replacement(NamedTuple):
-    """A replacement string, such as `{}` or `{1.}`, in a command.
+    """A placeholder for an argument in a command, such as `{}` or `{1.}`.
 
     Attributes:
         within: The quotes and brackets that are open at its position, outermost first.
@@ -156,7 +158,10 @@ class _Replacement(NamedTuple):
 
 
 def _parse(command: str, sources: int) -> list[str | _Replacement]:
-    """Split a command at its replacement strings; if it has none, append `{}`."""
+    """Split a command at its placeholders.
+
+    If the command has no placeholder, `{}` is appended.
+    """
     if unsupported := _UNSUPPORTED.search(command):
         raise BadInput(f"{unsupported[0]} of GNU parallel is not supported")
     pieces: list[str | _Replacement] = []

@@ -51,7 +51,9 @@ class ConfiguredGroup(LazyGroup):
 
 
 def chosen_overrides(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, ...]:
-    """Return all values of `--set`, those from files first, so that the command line wins.
+    """Return all values of `--set`, from configuration files and from the command line.
+
+    The values from files come first, so that the command line overrides them.
 
     Raises ConfigurationError, with the name of the file, if a file has an invalid setting.
     """
@@ -71,7 +73,10 @@ def chosen_overrides(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, .
 
 
 def _as_typed(value: str | float) -> str:
-    """Convert a value from a file to text, since click checks only text against its type."""
+    """Convert a value from a configuration file to a string, as if the user had typed it.
+
+    This is needed because click checks only strings against an option's type.
+    """
     return str(value).removesuffix(".0") if isinstance(value, float) else str(value)
 
 

@@ -249,7 +249,10 @@ def _extras(text: str | None) -> tuple[str, ...] | None:
 
 
 def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
-    """Accept only package names: a stored path would go stale, and a URL might leak a login."""
+    """Validate the packages given in an option, which must be names and not paths or URLs.
+
+    A stored path would go stale, and a URL might leak credentials.
+    """
     from peerdisco.deploy.build import package_name
 
     lines = tuple(re.sub(r" *([<>=!~,]+) *", r"\1", text.strip()) for text in given)
@@ -288,7 +291,10 @@ def _private_key(file: str) -> str:
 
 
 def _summarize(rollout: Rollout, failed: Sequence[str], output: Printer) -> None:
-    """Print the cluster's health and how to use it, but no token: the output may go to a log."""
+    """Print the deployed cluster's health, and how to use the cluster.
+
+    No token is printed, because the output may go to a log.
+    """
     from peerdisco.deploy import default_cluster
 
     summary: dict[str, object] = {"failed": failed}

@@ -1,4 +1,7 @@
-"""Recognizes Disco's form of `peerdisco run`, which means the same as `peerdisco job submit`."""
+"""Recognizes when `peerdisco run` is called with the syntax of Disco's `run` command.
+
+Such a call means the same as `peerdisco job submit`.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,10 @@ class RunOrSubmit(click.Command):
         return True
 
     def _names_module(self, name: str, args: list[str]) -> bool:
-        """Return True if `-m NAME` is meant as in Python. In Disco's form, it names a function."""
+        """Return True if `-m NAME` names a module to run, as in `python -m`.
+
+        In Disco's syntax, the same option names a function instead.
+        """
         values = _parse(self, args)
         if values is None or values.get("program") != name or ":" in name:
             return False
@@ -119,7 +125,10 @@ def _parse(command: click.Command, args: list[str]) -> dict[str, Any] | None:
 
 
 def _has_stdin() -> bool:
-    """Return True if standard input lists inputs. The text stays readable for `job submit`."""
+    """Return True if standard input contains a list of job inputs.
+
+    The text that was read is put back, so that `job submit` can read it again.
+    """
     listed = "" if sys.stdin.isatty() else sys.stdin.read()
     sys.stdin = io.StringIO(listed)
     return bool(listed.strip())

@@ -178,7 +178,9 @@ def submit(
 
 
 def _resolve_resume(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
-    """Resolve the job name of `--resume`, and reject `@` if it selects an unrelated job.
+    """Resolve the value of `--resume` to a full job name.
+
+    The shorthand `@` (the newest job) is rejected if that job has another name or owner.
 
     This check is needed because resuming does not compare the functions of the two jobs.
     """
@@ -635,7 +637,10 @@ def _check_named(*names: str) -> None:
 
 
 def _by_plain_name(cluster: Cluster, name: str, *, only_reads: bool) -> str:
-    """Resolve a name without `@` if exactly one job has it and the command only reads."""
+    """Resolve a job name that lacks its `@` suffix to the full name.
+
+    This is allowed only if exactly one job has that name, and the command changes nothing.
+    """
     from peerdisco.client.errors import NotFound, Refused, Unavailable
     from peerdisco.client.jobs.plain_names import ask_for_full_name
 

@@ -48,7 +48,7 @@ def insight_keys(view: JobView, timeline: JobTimeline) -> dict[str, object]:
 
 
 def print_remark(line: str) -> None:
-    """Print a line to the terminal, or to standard error if the output is piped.
+    """Print a line to standard output if that is a terminal, and otherwise to standard error.
 
     This keeps the piped output identical to that of earlier releases, which scripts parse.
     """
@@ -147,7 +147,11 @@ def show_stacks(
 
 
 def show_run(view: JobView, cluster: Cluster) -> None:
-    """Print a run's program and jobs, or the run that has submitted a job."""
+    """Print how a job relates to a program that was started with `peerdisco run`.
+
+    For the run itself, this prints its program and its jobs. For a job that a run has submitted,
+    this prints the run's name.
+    """
     if view.parent_run:
         click.echo(f"submitted by the run {escape_line(view.parent_run)}")
     if view.program:

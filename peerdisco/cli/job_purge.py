@@ -49,7 +49,10 @@ class JobFilter:
 
 
 def _matches(name: str, pattern: str) -> bool:
-    """Match a job name against a glob, ignoring the suffix from `@` unless the glob has one."""
+    """Return True if a job's name matches a glob pattern.
+
+    The name's `@` suffix is ignored, unless the pattern contains `@` too.
+    """
     return fnmatchcase(name if "@" in pattern else name.partition("@")[0], pattern)
 
 
@@ -92,7 +95,10 @@ def _purge(names: Sequence[str], cluster: Cluster, output: Printer) -> None:
 
 
 def report_purge(name: str, cluster: Cluster, output: Printer) -> None:
-    """Print that a job was purged. On a terminal, say so if the purge waits for the job's run."""
+    """Print that a job was purged.
+
+    If the purge must wait for the program that submitted the job, a terminal shows that instead.
+    """
     from peerdisco.client.errors import NotFound, Unavailable
 
     text = f"purged {name}"

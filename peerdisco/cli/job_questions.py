@@ -39,7 +39,10 @@ def confirm_rerun(cluster: Cluster, name: str) -> None:
 
 
 def _is_interactive() -> bool:
-    """Return False if any stream is redirected, as in a script's `new=$(peerdisco job rerun @)`."""
+    """Return True if standard input, output and error are all terminals.
+
+    This is false in scripts such as `new=$(peerdisco job rerun @)`.
+    """
     return all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
 
 

@@ -38,7 +38,10 @@ class CommandError(click.ClickException):
 
 
 class Group(click.Group):
-    """A group of commands, whose LEADING options may precede the command, as in Disco."""
+    """A command group that also accepts some options before the subcommand, as Disco does.
+
+    These options are listed in LEADING.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Move the LEADING options from before the subcommand to after it."""
@@ -99,7 +102,11 @@ class LazyGroup(Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find a command; for an unknown one, suggest its replacement or the group that has it."""
+        """Look up a subcommand by its name.
+
+        For an unknown name, the error suggests the command that replaced it, or the group that
+        contains it.
+        """
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError:
@@ -122,7 +129,10 @@ class LazyGroup(Group):
         click.Command.format_options(self, ctx, formatter)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands in `--help` without importing them; plugins show their docstring."""
+        """List the subcommands in `--help`, without importing their modules.
+
+        A plugin's command is described by the first line of its package's docstring.
+        """
         del ctx
         rows = [(name, text) for name, (_, text) in self._lazy.items()]
         for name, point in sorted(self._plugins().items()):

@@ -58,7 +58,10 @@ _WORDS = "peerdisco.map.words"
 
 
 class _Command(click.Command):
-    """A command that exits with 255 on its own errors, since lower codes count failed commands."""
+    """A click command that exits with the code 255 when peerdisco itself fails.
+
+    Lower exit codes are reserved for the number of shell commands that failed.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         given = list(args)
@@ -108,7 +111,10 @@ def _own_exit_codes() -> Iterator[None]:
 
 
 def _flush_or_drop() -> None:
-    """Flush the output, or discard it: a failed flush at exit would change the exit code."""
+    """Flush standard output, and discard the output if flushing fails.
+
+    Otherwise, the flush at exit would fail again and change the exit code.
+    """
     try:
         sys.stdout.flush()
     except OSError:
@@ -128,7 +134,10 @@ def _size(text: str) -> int:
 
 
 def _full_name(_context: click.Context, _option: click.Parameter, name: str | None) -> str | None:
-    """Require a full job name, because successful maps are purged and `@` may mean another."""
+    """Reject a job name that is not a full name, such as `@`.
+
+    Successful maps are purged, so a shorthand could select a different map than the user means.
+    """
     if name is not None and name.find("@") < 1:
         raise click.BadParameter(
             f"{name!r} could be a map of other commands: give the full name, which the map has "
@@ -309,7 +318,10 @@ def map_command(
 
 
 def _check_commands(cluster: Cluster, name: str) -> None:
-    """Refuse a job that ran no shell commands; its results alone may not show that."""
+    """Raise an error unless the named job is a map of shell commands.
+
+    This inspects the job pack, because the job's results alone may not reveal its kind.
+    """
     if not is_named(Shell.__module__, (cluster.job_pack(name),)):
         raise _not_commands(name)
 
@@ -365,7 +377,10 @@ def _cancel_on_interrupt(commands: mapping.Map[Outcome], *, is_embedded: bool) -
 def _print_resumably(
     commands: mapping.Map[Outcome], output: Printer, words: str, *, keep_order: bool
 ) -> int:
-    """Print the outcomes and, unless all commands succeeded, how to run only the others."""
+    """Print the outcomes of the shell commands, and return the map's exit code.
+
+    If some commands did not succeed, this also prints how to rerun only those commands.
+    """
     exit_code = 0
     try:
         exit_code = _print_outcomes(commands, output, keep_order=keep_order)
@@ -417,7 +432,11 @@ def _print_outcomes(commands: mapping.Map[Outcome], output: Printer, *, keep_ord
 
 
 def _outcome(value: Any, name: str) -> Outcome:
-    """Convert an item's result. Raises BadInput for an error that all commands would share."""
+    """Convert the result of one shell command to an `Outcome`.
+
+    Raises BadInput for an error that would affect every command, such as a missing working
+    directory.
+    """
     if isinstance(value, NotADirectoryError):
         raise BadInput(
             f"{value}: name a directory that all nodes have with --workdir, or pass --scratch for "

@@ -47,7 +47,10 @@ class Printer:
     def records(
         self, urls: Iterable[Sequence[str]], reader: Reader | None = None, peer: Peer = None
     ) -> None:
-        """Print the records of results or blobs, one per line; lines of text stay as they are."""
+        """Print the records of job results or blobs, one per line.
+
+        Lines of plain text are printed unchanged.
+        """
         from peerdisco.client.results import (
             ExactLine,
             exact_records_or_lines,
@@ -154,7 +157,9 @@ def _draw(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
 
 
 def _widths(lines: Sequence[Sequence[str]], width: int) -> list[int]:
-    """Return column widths; in a table that is too wide, columns shrink to their longest word.
+    """Return the width of each column of a table.
+
+    If the table is too wide, columns shrink, down to the length of their longest word.
 
     Only ids may be cut: commands take the names of nodes too, and pipes get whole ids.
     """
@@ -176,7 +181,10 @@ def _widths(lines: Sequence[Sequence[str]], width: int) -> list[int]:
 
 
 def client_command(function: Callable[..., None]) -> Callable[..., None]:
-    """Add `--peer` and `--json` to a command, and pass its function `cluster` and `output`."""
+    """Decorate a command that talks to a cluster, adding the options `--peer` and `--json`.
+
+    The decorated function receives the arguments `cluster` and `output`.
+    """
 
     @peer_command
     @wraps(function)
@@ -189,7 +197,10 @@ def client_command(function: Callable[..., None]) -> Callable[..., None]:
 
 
 def peer_command(function: Callable[..., None]) -> Callable[..., None]:
-    """Like `client_command`, for a function that gets `peer` and finds the cluster itself."""
+    """Decorate a command that connects to the cluster by itself, adding `--peer` and `--json`.
+
+    Unlike with `client_command`, the function receives `peer` instead of `cluster`.
+    """
 
     @click.option(
         "--peer",

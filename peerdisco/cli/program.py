@@ -30,7 +30,9 @@ if TYPE_CHECKING:
 def load(
     program: str, name: str | None, cluster: Cluster, given: Container[str] = ()
 ) -> tuple[Job, dict[str, Any]]:
-    """Load a program; return its job, not yet run, and the arguments for `run` that it defines.
+    """Import a program, and return the job that it defines, without running the job.
+
+    The result is a pair of the job and the program's arguments for `Job.run`.
 
     A program is `FILE.py`, `FILE.py:CLASS` or `MODULE.CLASS`. `given` are the options on the
     command line. Raises BadJob.

@@ -174,7 +174,10 @@ def _follow(run: Run, output: Printer, *, timestamps: bool) -> int:
 
 
 def _add_times(data: bytes, time: int, *, is_at_line_start: bool) -> bytes:
-    """Put a time before each line that begins in `data`. Nodes of 0.6.0 have stored no times."""
+    """Prefix each line that begins in `data` with a timestamp.
+
+    A dash is shown for output that nodes of 0.6.0 have stored, which has no times.
+    """
     shown = f"{datetime.fromtimestamp(time, UTC):%Y-%m-%dT%H:%M:%SZ}" if time else "-"
     prefix = f"{shown} ".encode()
     return (prefix if is_at_line_start else b"") + prefix.join(data.splitlines(keepends=True))

@@ -285,7 +285,7 @@ def _describe_run(view: ScheduleView, run: ScheduledRunView) -> tuple[str, ...]:
 
 
 def _describe_choices(view: ScheduleView) -> list[str]:
-    """Return the lines that explain a hold, and the commands that resolve it."""
+    """Return the lines that explain why a schedule is on hold, and how to resolve the hold."""
     if not view.held:
         return []
     command = f"  peerdisco schedule resolve {view.name}"

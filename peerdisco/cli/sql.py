@@ -196,7 +196,7 @@ def _read_query(text: str | None, file: BinaryIO | None) -> str:
 
 @contextmanager
 def _advice_for_shell() -> Iterator[None]:
-    """Make errors and warnings name this command's options, and not the arguments of Python."""
+    """Reword errors and warnings to mention command-line options instead of Python arguments."""
     try:  # Datasets need optional packages, and the command's help must work without them.
         from peerdisco.dataset.query.advice import advise_for_shell
     except ImportError as error:

@@ -27,7 +27,10 @@ def hide_argument(_: click.Context, __: click.Parameter, secret: str | None) -> 
 
 
 def tag_command(function: Callable[..., None]) -> Callable[..., None]:
-    """Like `client_command`, with `--token`; the function gets `files` and `output`."""
+    """Decorate a `ddfs` command, adding the options `--peer`, `--json` and `--token`.
+
+    The decorated function receives a `DDFS` client as `files`, and a Printer as `output`.
+    """
 
     @wraps(function)
     def command(*args: Any, token: str | None, cluster: Cluster, **options: Any) -> None:
@@ -93,7 +96,10 @@ def expand_prefixes(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[s
 
 
 def entries(urls: Iterable[str]) -> list[list[str]]:
-    """Convert arguments to entries of a tag; several URLs in one argument are replicas."""
+    """Convert command-line arguments to tag entries.
+
+    An argument with several URLs, separated by spaces, becomes one entry with several replicas.
+    """
     split = [(url, url.split()) for url in urls]
     return [parts if all(map(has_scheme, parts)) else [url] for url, parts in split]
 

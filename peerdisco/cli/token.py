@@ -117,7 +117,11 @@ def revoke(which: str, cluster: Cluster, output: Printer) -> None:
 
 
 def _id(token_id: str, *, is_strict: bool) -> dict[str, str]:
-    """Include the token's id only if an option was given, to keep the JSON of earlier releases."""
+    """Return the token's id as a JSON field if `is_strict` is set, and no field otherwise.
+
+    `is_strict` means that an option was given. Without options, the JSON stays as in earlier
+    releases.
+    """
     return {"id": token_id} if is_strict else {}
 
 

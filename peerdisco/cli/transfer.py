@@ -124,7 +124,10 @@ def push(
 
 
 def _named_by_path(file: Any) -> Any:
-    """Pair a local file with its path as its name, without a leading `/` or `..`, as in tar."""
+    """Pair a local file with the name to store it under, which is derived from its path.
+
+    As in tar, a leading `/` or `..` is removed from the name.
+    """
     if not isinstance(file, str | Path) or has_scheme(str(file)):
         return file
     parts = os.path.splitdrive(os.path.normpath(file))[1].split(os.sep)
@@ -301,7 +304,10 @@ def cat(
 
 
 def _text(file: BinaryIO, *, is_file: bool) -> tuple[BinaryIO, bool]:
-    """Return the stream that `cat` prints for a blob, and whether it is the text of a chunk."""
+    """Return the stream that `cat` prints for a blob, and whether the blob is a chunk.
+
+    A chunk is decoded to text. Any other blob is printed unchanged.
+    """
     from peerdisco.dataflow.formats import ReadOptions, identify
 
     if is_file:

@@ -26,7 +26,10 @@ CODE_BYTES = 16
 
 
 def limits_of(function: Any, options: Mapping[str, Any]) -> CallLimits | None:
-    """Return the call limits that the options request, or None if there are none. Raises BadJob."""
+    """Build a function's `CallLimits` from options, or return None if no limit applies.
+
+    Raises BadJob if an option is invalid.
+    """
     try:
         fields = checked_limits(options)
     except BadOption as error:
@@ -39,7 +42,9 @@ def limits_of(function: Any, options: Mapping[str, Any]) -> CallLimits | None:
 
 
 def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object) -> CallLimits:
-    """Return the limits with a hash of the function and its `files`, if results are memoized.
+    """Return the call limits with a hash of the function's code added, for memoization.
+
+    The hash also covers `files`. If results are not memoized, the limits are returned unchanged.
 
     Raises BadJob if the function cannot be pickled, or may not use the results stored under its
     `remember` name.
@@ -95,7 +100,10 @@ def with_env(files: object, env: object) -> object:
 
 
 def files_sent(required_files: object, env: object = None) -> object:
-    """Validate `required_files` and `env`, and return them as `with_env` does. Raises BadJob."""
+    """Validate the options `required_files` and `env`, and combine them for hashing.
+
+    The result is that of `with_env`. Raises BadJob if an option is invalid.
+    """
     try:
         values = checked({"required_files": required_files, "env": env})
         return with_env(values.get("required_files"), values.get("env"))
@@ -104,14 +112,17 @@ def files_sent(required_files: object, env: object = None) -> object:
 
 
 def spent_by(cluster: Cluster, job: str) -> dict[int, int]:
-    """Return how many of its `max_calls` each step has used in a job and its predecessors."""
+    """Return how many calls each step of a job has already counted against `max_calls`.
+
+    This includes the calls of the earlier jobs that the job has resumed.
+    """
     with suppress(NotFound):  # resuming says so better
         return {calls.step: max(calls.spent, calls.made) for calls in cluster.job(job).calls}
     return {}
 
 
 def listing_of(cluster: Cluster, name: str) -> Listing:
-    """Return the listing of the memoized results stored under a `remember` name."""
+    """Return a `Listing` of the files that hold the memoized results for a `remember` name."""
     if cluster.ends_with_us:
         from peerdisco.host.storage.folder_memo_store import FolderMemoStore  # it needs asyncio
 

@@ -918,7 +918,10 @@ class Cluster:
             self.session.command("PUT", path, value=TokenValue(token=value), headers=headers)
 
     def _locate_job(self, name: str) -> str:
-        """Return the path of a job's routes. A job that ran in this process is published first."""
+        """Return the REST path of a job.
+
+        If the job ran in this process, it is first made known to the embedded node.
+        """
         self._publish([name])
         return job_path(name)
 
@@ -933,7 +936,10 @@ class Cluster:
             return self._sequence
 
     def _change_headers(self, token: str | None, sequence: int | None = None) -> dict[str, str]:
-        """Return the headers of a tag change, whose operation id makes retries idempotent."""
+        """Return the HTTP headers for a request that changes a tag.
+
+        They include an operation id, which makes retries idempotent.
+        """
         return {
             **token_header(token),
             **own_user_header(),

@@ -38,7 +38,10 @@ def decompressed(file: BinaryIO, name: str, *, archives: bool = False) -> Iterat
 
 @contextmanager
 def spooled(file: BinaryIO) -> Iterator[tuple[bytes, BinaryIO]]:
-    """Yield a file's first bytes and the whole file; an unseekable zip is copied to disk first."""
+    """Provide a file's first bytes, and a stream of the whole file, for a `with` block.
+
+    A zip archive that is not seekable is first copied to a temporary file.
+    """
     head, whole = peek(file)
     if not compression.must_be_copied(head, whole):
         yield head, whole

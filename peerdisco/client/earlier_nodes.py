@@ -16,7 +16,7 @@ _UNKNOWN_ROUTE = ("page not found", "there is nothing at this address")
 
 @contextmanager
 def newer_release(feature: str) -> Iterator[None]:
-    """Report a 404 as a feature that the node's release lacks.
+    """Turn any 404 error in the block into a message that the node is too old for `feature`.
 
     Use it for routes with no other 404.
     """
@@ -28,7 +28,10 @@ def newer_release(feature: str) -> Iterator[None]:
 
 @contextmanager
 def newer_route(feature: str) -> Iterator[None]:
-    """Report an unknown route as a feature that the node lacks, but pass on other 404s."""
+    """Turn an "unknown route" error into a message that the node is too old for `feature`.
+
+    Other 404 errors pass through unchanged.
+    """
     try:
         yield
     except NotFound as error:

@@ -1,4 +1,6 @@
-"""The exceptions that clients raise. Pure.
+"""The exceptions that clients raise.
+
+Pure: it does no I/O and reads no clock.
 
 The base class and the exit codes are in `peerdisco.errors`.
 """
@@ -42,7 +44,10 @@ class JobError(PeerdiscoError):
         return escape_text("\n".join(filter(None, [self._text(), self.hint])))
 
     def _render_traceback_(self) -> list[str]:
-        """Return the traceback for IPython: the user's frames on the node, not the client's."""
+        """Return the traceback lines for IPython to display.
+
+        They show the user's code as it ran on the node, instead of the client's frames.
+        """
         if self.error is None or not self.error.traceback:
             return f"{type(self).__name__}: {self}".splitlines()
         heading = f"Job {self.args[0]} failed"

@@ -82,7 +82,10 @@ _shows_folders = ContextVar("shows_folders", default=True)
 
 @contextmanager
 def _showing_folders(*, shown: bool) -> Iterator[None]:
-    """Set whether fsspec's inherited methods see the Parquet files inside tags, for this block."""
+    """Show or hide the Parquet files inside tags, for the duration of a `with` block.
+
+    This affects what the methods inherited from fsspec see.
+    """
     before = _shows_folders.set(shown)
     try:
         yield
@@ -91,7 +94,10 @@ def _showing_folders(*, shown: bool) -> Iterator[None]:
 
 
 class _PinsCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec has no types
-    """A metaclass that fills in the default `peer`, as fsspec caches and pickles by arguments."""
+    """A metaclass that passes the default cluster to the constructor as an explicit `peer`.
+
+    This is needed because fsspec caches and pickles a file system by its arguments.
+    """
 
     def __call__(cls, *args: Any, **kwargs: Any) -> Any:
         given = kwargs | dict(zip(("peer", "token"), args, strict=False))
@@ -264,7 +270,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return []
 
     def _file_of_folder(self, path: str) -> TagView | None:
-        """Return a view of a tag that contains only the Parquet file at `path`, or None."""
+        """Look up a Parquet file inside a tag, and return None if `path` is not such a file.
+
+        The result is a view of the tag with that file as its only entry.
+        """
         *folders, name = path.split("/")
         while folders and is_partition(folders[-1]) and is_part(name.rpartition("/")[2]):
             name = f"{folders.pop()}/{name}"
@@ -590,7 +599,10 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
         super().__del__()
 
     def _dealloc_warn(self, _source: object) -> None:
-        """Note that the file was never closed; `io` calls this before it flushes such a file."""
+        """Record that the file is being garbage collected without having been closed.
+
+        The `io` module calls this method before it flushes such a file.
+        """
         self._is_leaked = True
 
     def _abort(self, reason: str) -> None:
@@ -612,7 +624,10 @@ def path_of(tag: str) -> str:
 
 
 def _file_name(part: str) -> str:
-    """Return the most readable file name that is safe and maps back to this part of a tag."""
+    """Convert one component of a tag's name to a file name.
+
+    The result is the most readable name that is safe and converts back to the same component.
+    """
     for name in (_ESCAPES.sub(_unescape, part).replace("@", "."), part.replace("@", ".")):
         is_safe = name not in _NO_NAMES and "\0" not in name and "/" not in name
         if is_safe and tag_of(name) == part:

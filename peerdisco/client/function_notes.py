@@ -23,7 +23,10 @@ PARTS_MAX = 100
 
 
 def describe(function: object, sent: object, whole: LastingFingerprint) -> dict[str, str]:
-    """Return a version or short hash for each part of a function. `sent` comes from `with_env`."""
+    """Fingerprint each part of a memoized function, such as its files and libraries.
+
+    The result maps each part to a version or a short hash. `sent` is the result of `with_env`.
+    """
     notes = {FILE + name: digest for name, digest in file_hashes(whole.paths).items()}
     notes |= {VERSION + name: version for name, version in whole.versions().items()}
     for label, value in islice(_parts(function, sent, whole), PARTS_MAX):

@@ -26,7 +26,10 @@ _OUTPUT = re.compile(r"(dir|disco)://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[\w\-
 
 
 def expand_indexes(cluster: Cluster, entries: Iterable[list[str]]) -> Iterator[list[str]]:
-    """Yield the entries, with each index replaced by the outputs that it lists. Raises BadInput."""
+    """Yield the entries, replacing each `dir://` index URL with the outputs that it lists.
+
+    Raises BadInput if an index cannot be read.
+    """
     for entry in entries:
         if entry and entry[0].startswith(DIR):
             yield from ([url] for _, url, _ in read_index(cluster, entry[0]))
@@ -35,7 +38,11 @@ def expand_indexes(cluster: Cluster, entries: Iterable[list[str]]) -> Iterator[l
 
 
 def read_index(cluster: Cluster, url: str) -> list[tuple[int, str, int]]:
-    """Return the label, URL and size of each output that a `dir://` URL lists. Raises BadInput."""
+    """Read the index at a `dir://` URL, which lists task outputs.
+
+    Returns the label (partition number), URL and size of each output. Raises BadInput if the index
+    cannot be read.
+    """
     from peerdisco.client.transport import web  # slow to import, and rarely needed
 
     try:

@@ -538,7 +538,9 @@ class Job(Future):
             page = self.cluster.done_batches(self.name, after=page.next)
 
     def _show_messages(self) -> None:
-        """Print the job's reader and combiner warnings and its shell commands' errors, only once.
+        """Print the warnings and error output of the job's tasks, unless already printed.
+
+        This covers the warnings of readers and combiners, and the errors of shell commands.
 
         Errors would go unnoticed otherwise: a shell pipeline can succeed although one of its
         programs is missing.

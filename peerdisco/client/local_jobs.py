@@ -20,7 +20,10 @@ JOBS_MAX = 256
 
 
 class LocalJobs:
-    """Remembers the jobs that ran in this process, and publishes each of them on demand."""
+    """Remembers the jobs that ran in this process.
+
+    Each job is published to the embedded node only when a request needs it there.
+    """
 
     def __init__(self) -> None:
         self._views: dict[str, JobView] = {}
@@ -64,7 +67,10 @@ class LocalJobs:
                 self._in_progress.remove(name)
 
     def restore_statistics(self, published: JobView) -> JobView:
-        """Return a job's status with the stages that computed its rows, instead of the copy's."""
+        """Return a published job's status, with the statistics of its original run in this process.
+
+        The published job is only a copy, whose own stages did not compute the rows.
+        """
         original = self._views.get(published.name)
         if original is None or self.is_unpublished(published.name):
             return published

@@ -84,7 +84,10 @@ def _with_failover(
     items_of: Callable[[str], AbstractContextManager[Iterable[T]]],
     name: str = "",
 ) -> Iterator[T]:
-    """Yield each item once, from the first replica that delivers it; `name` is for messages."""
+    """Read items from the first replica that works, switching to the next one after a failure.
+
+    No item is yielded twice. `name` is used in error messages.
+    """
     yielded = 0
     failures: list[str] = []
     replicas = readable(replicas)

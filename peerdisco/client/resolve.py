@@ -144,7 +144,10 @@ def find(peer: Peer = None) -> Cluster:
 
 
 def configured_peer() -> str:
-    """Return the peer from the environment or configuration, or '' if unset or `:embedded:`."""
+    """Return the peer that the environment or a configuration file names.
+
+    The result is '' if no peer is set, or if the setting is `:embedded:`.
+    """
     return "" if (text := _read_peer_setting()) == EMBEDDED else text
 
 
@@ -183,7 +186,10 @@ def is_node(address: Address, context: ssl.SSLContext | None = None) -> bool:
 
 
 def _with_own_token(target: Target) -> Target:
-    """Add this user's saved token to a target that has none, if its first node is local."""
+    """Add this user's saved access token to a connection target that lacks a token.
+
+    This applies only if the target's first node runs on this machine.
+    """
     if target.token:
         return target
     first = target.addresses[0]
@@ -195,7 +201,10 @@ def _with_own_token(target: Target) -> Target:
 
 
 def _own_node() -> Target | None:
-    """Find a running local node for which this user has a client string. Raises TimeoutError."""
+    """Find a node on this machine for which this user has saved a client string.
+
+    Returns None if no such node is running. Raises TimeoutError if a node does not respond in time.
+    """
     for own in _read_saved_targets(LOCAL[1]):
         named = own.addresses[0]
         for address in ((LOCAL[0], named[1]), named):

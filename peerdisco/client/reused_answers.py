@@ -18,7 +18,10 @@ _answers: ContextVar[dict[Hashable, Any] | None] = ContextVar("reused_answers", 
 
 @contextmanager
 def reused_answers() -> Iterator[None]:
-    """Cache the results of `ask_once` in this block, which must not poll for changes."""
+    """Cache the results of `ask_once` for the duration of a `with` block.
+
+    The code in the block must not poll for changes, because it would receive the cached results.
+    """
     token = _answers.set({})
     try:
         yield
@@ -27,7 +30,10 @@ def reused_answers() -> Iterator[None]:
 
 
 def ask_once(question: Hashable, ask: Callable[[], T]) -> T:
-    """Return `ask()`, or the earlier answer to the same question within `reused_answers`."""
+    """Call `ask` and return its result, caching the result under the key `question`.
+
+    The result is cached only inside a `reused_answers` block.
+    """
     answers = _answers.get()
     if answers is None:
         return ask()

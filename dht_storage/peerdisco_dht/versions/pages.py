@@ -47,7 +47,10 @@ class Pages:
         self._busy: dict[str, None] = {}
 
     async def read(self, log: VersionLog, page: LogPage) -> list[KeptVersion]:
-        """Read a blob of a tag's earlier versions. Return those still retained, newest first."""
+        """Read one blob of a tag's version history.
+
+        Returns the versions in the blob that are still retained, newest first.
+        """
         try:
             data = await self._store.read(page.blob, limit_bytes=SEGMENT_BYTES_MAX)
             content = decode(data, PageContent)
@@ -85,7 +88,7 @@ class Pages:
             del self._busy[register]
 
     async def _merge(self, log: VersionLog) -> tuple[list[KeptVersion], int]:
-        """Choose the versions of a tag to write to a new blob of earlier versions.
+        """Choose the versions to write to a new blob of a tag's version history.
 
         The new blob may absorb some small existing ones. Returns the versions, and the number of
         blobs that are absorbed.

@@ -1,4 +1,6 @@
-"""`Retention`: expires the earlier versions of tags, and finds the blobs that the others need.
+"""`Retention`: drops the expired earlier versions of tags.
+
+It also finds the blobs that the remaining versions need.
 
 Versions are dropped when they are too old or exceed the space budget. Dropping a version is a
 change of the tag's register. Garbage collection stops marking the version's blobs only after it has
@@ -98,7 +100,7 @@ class Retention:
         return found
 
     async def find_downgrade_obstacle(self) -> str:
-        """Return the reason why releases before 0.6.0 must not collect garbage, or "" if they may.
+        """Explain why nodes older than 0.6.0 must not collect garbage, or return "" if they may.
 
         Those releases would delete the blobs that only earlier versions of tags still need.
         """
@@ -116,7 +118,10 @@ class Retention:
         )
 
     async def _find_tag_with_versions(self, *, deleted: bool) -> str:
-        """Return any tag whose earlier versions need extra blobs, or "" if there is none."""
+        """Find a tag whose earlier versions use blobs that its current version does not.
+
+        Returns the tag's name, or "" if there is no such tag.
+        """
         after: str | None = ""
         while after is not None:
             page = await self._tags.list(after=after, deleted=deleted)
@@ -161,7 +166,9 @@ class Retention:
         return before
 
     async def _find_budget_limit(self, head: TagHead, generation: int) -> int:
-        """Return the version number below which versions must go to meet the space budget.
+        """Find the oldest version that a tag can keep within its space budget.
+
+        All versions with lower numbers must be dropped.
 
         Returns 0 if all of the tag's earlier versions fit.
         """
@@ -206,5 +213,8 @@ class Retention:
 
 
 def _make_removed_head(kept: KeptVersion) -> TagHead:
-    """Return a temporary tag with the entries that the change after the version `kept` removed."""
+    """Wrap the entries that a change has removed from a tag in a temporary `TagHead`.
+
+    The change is the one that replaced the version `kept`.
+    """
     return TagHead(kept.delta.items if kept.delta is not None else ())

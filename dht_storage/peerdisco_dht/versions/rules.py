@@ -151,7 +151,7 @@ class VersionedKind(TagKind):
 
 
 def latest_versions(head: TagHead, version: int, until: float) -> list[KeptVersion]:
-    """Return records of the versions of a tag that have the tag's current entries.
+    """Build the history records for a tag's current state, which a change is about to replace.
 
     For a live tag, this is only the current version. For a deleted tag, it is the deletion and the
     version before it. `until` is the time at which a change replaces these versions.
@@ -188,7 +188,10 @@ def _item_bytes(item: Item) -> int:
 def _extend_log(
     head: TagHead, version: int, changed: TagHead, request: Action | Revert
 ) -> VersionLog:
-    """Return the tag's log of earlier versions, extended for a change from `head` to `changed`."""
+    """Return a tag's version history with the state `head` added as its newest version.
+
+    `changed` is the new state that replaces `head`.
+    """
     delta: Delta | None
     if head.deleted and isinstance(request, Append | Replace):
         # A new tag takes the name. The deleted tag's tokens must go on protecting its entries.

@@ -82,7 +82,9 @@ class VersionedTags(Tags):
     async def versions(
         self, name: str, *, before: int = 0, caller: Caller = ANONYMOUS
     ) -> VersionListing:
-        """List a tag's latest changes. With `before`, list the kept versions below that number.
+        """List a tag's latest changes.
+
+        If `before` is given, list the retained versions with lower numbers instead.
 
         The tag may have been deleted and created again. Versions from before the deletion are
         listed only if the caller has the token of the deleted tag.
@@ -299,7 +301,7 @@ def _list_latest(head: TagHead, version: int) -> VersionListing:
 
 
 def _find_origin(path: Sequence[KeptVersion]) -> DeletedTag | None:
-    """If the oldest version in `path` is from before a deletion, return the deleted tag.
+    """Return the deleted tag that the oldest version in `path` belongs to, if there is one.
 
     Returns None if that version belongs to the current tag of this name.
     """

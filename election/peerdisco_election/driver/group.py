@@ -205,7 +205,9 @@ class Group:
     async def change_voters(
         self, voters: Sequence[str], *, timeout: float, learners: Sequence[str] = ()
     ) -> None:
-        """Replace the group's members, and wait until the removed members are no longer needed.
+        """Change the group's members, and wait until the change is complete.
+
+        After that, the removed members are no longer needed.
 
         Each new member must first call `Groups.create` with no voters, and with this leader's
         `known_commit` as `floor`. Raises NotLeader or Dropped if the change will not happen, and
@@ -438,7 +440,9 @@ class Group:
         self._hub.update_timer(self)
 
     def _start_snapshot_if_due(self) -> None:
-        """Start a snapshot if the entries applied since the last one reach that snapshot's size.
+        """Start a new snapshot if the log has grown enough since the previous snapshot.
+
+        The entries applied since then must be at least as large as that snapshot.
 
         This keeps the cost of snapshots proportional to the log's growth, however large the state
         is.
@@ -479,7 +483,10 @@ class Group:
         self._hub.persist(self, effect.number, writes)
 
     def _track_proposals(self, proposed: Proposed) -> None:
-        """Remember the log index of each accepted proposal, and fail the remaining proposals."""
+        """Record the log index of each proposal that the leader has appended.
+
+        The proposals that did not fit into the log fail with Dropped.
+        """
         submitted = self._submitted_changes or self._submitted_proposals
         for index, outcome in enumerate(submitted[: proposed.count], proposed.index):
             replaced = self._appended_proposals.get(index)

@@ -252,7 +252,7 @@ class Groups:
             group.on_peer_unreachable(peer)
 
     def failure_hint(self, peer: str, suspected: bool) -> None:
-        """Report that `peer` seems to have failed, or, if `suspected` is false, that it is alive.
+        """Tell this node's Raft groups whether `peer` is suspected of having failed.
 
         The groups that the peer leads schedule an early election, or cancel it.
         """
@@ -332,7 +332,7 @@ class Groups:
         self._schedule_wake_up()
 
     def _excuse_stall(self, stall: float) -> None:
-        """Extend the peer and disk timeouts by `stall`, the seconds for which this node stalled.
+        """Extend the peer and disk timeouts, because this node was frozen for `stall` seconds.
 
         Otherwise a busy node would blame its own delay on healthy leaders, and start needless
         elections.
@@ -479,7 +479,7 @@ class Groups:
             self._wake_up.set()
 
     def _update_monitor(self) -> None:
-        """Update whom to exchange heartbeats with, for groups whose leader or members changed."""
+        """Tell the heartbeat monitor about the groups whose leader or members have changed."""
         while self._changed_groups:
             changed = self._changed_groups
             self._changed_groups = {}

@@ -51,7 +51,7 @@ class RecoverResponse(Message, frozen=True, array_like=True):
 
     @property
     def recovery(self) -> Recovery:
-        """The log entries kept and the members removed by the forced recovery, as a `Recovery`.
+        """The outcome of the forced recovery: the log entries kept, and the members removed.
 
         The result is meaningful only if the request was not refused.
         """
@@ -243,7 +243,7 @@ class Inspector:
         return least, [name for name, number in spare.items() if number == least]
 
     def needs_zone(self, zone_of: Callable[[str], str]) -> bool:
-        """Return True if one zone's failure would break the quorum of a group that we lead."""
+        """Return True if a Raft group that this node leads would not survive losing one zone."""
         alive = set(self.alive())
         groups = filter(None, map(self._groups.get, self._groups.names()))
         for core in (group.status().core for group in groups if group.is_leader):
@@ -279,7 +279,9 @@ class Inspector:
         )
 
     async def recover(self, name: str, kept: str, *, confirmed: bool) -> Recovery:
-        """Force the node `kept` to become the only member of a group, and return what is lost.
+        """Force the node `kept` to become the only member of a Raft group.
+
+        The result describes which log entries are kept, and which members are removed.
 
         Unless `confirmed` is true, this is a dry run. Raises Dropped if the node refuses, and
         OSError if it cannot be reached.

@@ -226,7 +226,11 @@ class Backups:
         return pruned
 
     def _check_foreign(self, chosen: str, own: str, *, overwrite: bool) -> None:
-        """Warn, or refuse to overwrite, if a backup is another cluster's and ours may exist."""
+        """Guard against restoring another cluster's backup by mistake.
+
+        This applies if the chosen backup belongs to another cluster, and some other backup may
+        belong to this one. With `overwrite`, it raises BadInput, and otherwise it warns.
+        """
         if (theirs := Manifest(self._target, chosen).backup().cluster) in ("", own):
             return
         history = self._history()
@@ -249,7 +253,10 @@ class Backups:
         return history
 
     def _own_cluster(self) -> str:
-        """Return the id of the cluster last backed up, or else of the default cluster, or ''."""
+        """Return the id of the user's own cluster, or '' if it is unknown.
+
+        This is the cluster that was last backed up, or else the default cluster.
+        """
         with suppress(PeerdiscoError):
             return self._cluster or _id_of(_files(None))
         return ""
@@ -285,7 +292,10 @@ class Backups:
         must_know: bool = False,
         warns: bool = True,
     ) -> str:
-        """Return the id of the backup to use; warn if the default may be the wrong one."""
+        """Return the id of the backup to use, which by default is the newest.
+
+        This warns if the default may not be the backup that the user wants.
+        """
         if backup is not None:
             return choose(self._target, backup)
         history = self._history()
@@ -344,7 +354,11 @@ def _id_of(files: DDFS) -> str:
 
 
 def _files(peer: Peer) -> DDFS:
-    """Connect without starting an embedded node, which would lose restored data at exit."""
+    """Return a DDFS client for an existing cluster.
+
+    An embedded node is never started, because it would lose the restored data when the program
+    exits.
+    """
     return DDFS(find(peer))
 
 

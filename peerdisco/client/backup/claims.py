@@ -27,7 +27,7 @@ EXPIRY_S = 1200.0
 
 
 class Work(enum.StrEnum):
-    """The kind of operation that a claim announces."""
+    """The kind of operation that is running in a backup target: a backup or a prune."""
 
     BACKUP = "backup"
     PRUNE = "prune"
@@ -64,7 +64,10 @@ class BackupClaim:
             )
 
     def check(self) -> None:
-        """Raise PeerdiscoError if other programs may consider this claim expired."""
+        """Raise PeerdiscoError if other programs may think that this operation has ended.
+
+        That happens if its claim, the file that marks it as running, was not renewed in time.
+        """
         if self._has_lapsed or _now() - self._renewed_at > EXPIRY_S / 2:
             raise PeerdiscoError(
                 f"this program was suspended, or could not write to {self._target.name}, for more "
@@ -77,7 +80,9 @@ class BackupClaim:
                 self._renew()
 
     def _renew(self) -> None:
-        """Write a new claim file, because some stores cannot replace a file.
+        """Renew the claim, which is the file that marks this operation as running.
+
+        A new file is written each time, because some stores cannot replace a file.
 
         The previous file is kept too, so that a concurrent listing finds at least one of them.
         """
@@ -95,7 +100,10 @@ class BackupClaim:
 
 
 def is_running(target: BackupTarget, work: Work, *, tidy: bool = False) -> bool:
-    """Return True if a program holds a claim for this work. With `tidy`, delete expired claims."""
+    """Return True if any program is running this kind of operation in the backup target.
+
+    With `tidy`, the expired claim files of earlier operations are deleted.
+    """
     is_claimed = False
     for name, _ in list(target.files(RUNNING)):
         if claim := re.fullmatch(r"([a-z]+)-[0-9a-f]{16}-([0-9]{1,12})", name):

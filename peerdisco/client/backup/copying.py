@@ -180,7 +180,7 @@ class Copier:
         return None
 
     def _copy_all(self, blobs: list[str]) -> str:
-        """Copy blobs, and return '' or the reason for a failure.
+        """Copy blobs to the backup target, and return an error message, or '' on success.
 
         One tag must not abort a backup.
         """

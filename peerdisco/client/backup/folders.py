@@ -105,7 +105,10 @@ class BackupTarget:
                 writing.close()
 
     def touch(self, path: str) -> None:
-        """Create an empty file. This is the first write to a target, so it checks the bucket."""
+        """Create an empty file.
+
+        This is always the first write to a target, so it also checks that the bucket exists.
+        """
         with self.errors("write", path):
             if isinstance(self._folder, Store) and (bucket := self._folder.missing_bucket()):
                 raise BadInput(f"{bucket} does not exist: create it first")

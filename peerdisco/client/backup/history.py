@@ -71,7 +71,11 @@ class BackupHistory:
         return matches[0]
 
     def of(self, cluster: str) -> list[Backup]:
-        """Return a cluster's backups; "" means the clusters of the newest backup of each series."""
+        """Return the backups of one cluster.
+
+        If `cluster` is "", return the backups of every cluster that made the newest backup of some
+        series. A series consists of the backups with the same tag patterns.
+        """
         newest = {backup.series: backup for backup in self.backups}
         wanted = {cluster} if cluster else {self._owners[backup.id] for backup in newest.values()}
         return [backup for backup in self.backups if self._owners[backup.id] in wanted]
@@ -125,7 +129,10 @@ class BackupHistory:
 
 
 def is_much_larger(earlier: Backup, later: Backup) -> bool:
-    """Return True if an earlier backup is so much larger that a later one does not supersede it."""
+    """Return True if the backup `earlier` is much larger than the backup `later`.
+
+    The later backup then does not count as a replacement for the earlier one.
+    """
     return earlier.tags > SHRINKAGE_MAX * later.tags or earlier.bytes > SHRINKAGE_MAX * later.bytes
 
 
@@ -137,7 +144,9 @@ def describe_backup(backup: Backup) -> str:
 def find_expired(
     backups: Sequence[Backup], keep: int | None, older_than_s: float | None
 ) -> tuple[list[Backup], list[Backup]]:
-    """Return the expired backups to remove, and the expired backups to keep because of their size.
+    """Find the expired backups, and return them as two lists: to remove, and to keep.
+
+    An expired backup is kept if it is much larger than the backups that would replace it.
 
     A backup expires if it exceeds both limits. Backups with different patterns do not supersede
     each other, and an incomplete backup does not supersede the last complete backup.
@@ -171,5 +180,8 @@ def _order(backup: Backup) -> tuple[str, int]:
 
 
 def _content_hashes(tag: SavedTag) -> list[int]:
-    """Hash a tag's name with each of its blobs or entries, to recognize it in another backup."""
+    """Return hashes that identify a tag's contents, for recognizing them in another backup.
+
+    Each hash covers the tag's name and one blob, or one entry if the tag has no blobs.
+    """
     return [hash((tag.name, data)) for data in tag.blobs or tag.urls]

@@ -63,7 +63,10 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def series(self) -> tuple[frozenset[str], frozenset[str]]:
-        """A key that is equal for backups with the same patterns, which supersede each other."""
+        """A key that groups the backups that were made with the same tag patterns.
+
+        Within such a series, a newer backup supersedes an older one.
+        """
         return frozenset(self.patterns), frozenset(self.exclude)
 
     @property
@@ -153,7 +156,10 @@ class ManifestWriter:
 
 
 class Manifest:
-    """The manifest of a backup. Methods raise Damaged, and Missing if it was removed."""
+    """Reads the manifest of a backup, which lists the saved tags.
+
+    The methods raise Damaged if the manifest cannot be read, and Missing if it was removed.
+    """
 
     def __init__(self, target: BackupTarget, backup: str) -> None:
         self._target = target
@@ -165,7 +171,10 @@ class Manifest:
             return self._head(next(lines, b""))
 
     def tags(self) -> Iterator[SavedTag]:
-        """Yield the saved tags. Damage may be detected only after the last one."""
+        """Yield the saved tags.
+
+        A damaged manifest may raise an error only after the last tag has been yielded.
+        """
         with self._lines() as lines:
             remaining = self._head(next(lines, b"")).tags
             for line in lines:

@@ -64,7 +64,10 @@ class TagRestorer:
     """The blobs known to be in the cluster, each with the number of replicas that was requested."""
 
     def run(self) -> None:
-        """Restore all tags that can be restored; none if the manifest is damaged."""
+        """Restore every tag that can be restored.
+
+        If the manifest is damaged, nothing is restored.
+        """
         if not re.fullmatch(r"[A-Za-z0-9_\-@:]*", self.prefix):
             raise BadInput(f"invalid prefix {self.prefix!r}: use A-Z a-z 0-9 _ - @ :")
         names = self._select_names()
@@ -155,7 +158,10 @@ class TagRestorer:
         return None, False
 
     def _token(self, tag: SavedTag) -> str | None:
-        """Return the token to give a tag. A read token is never used as a write token."""
+        """Return the access token with which to protect a restored tag.
+
+        A read token is never used as a write token.
+        """
         ref = TagRef(tag.name)
         given = token_of(tag.name.removeprefix(self.prefix), self.tokens)
         if tag.read_protected and not tag.write_protected:
@@ -203,7 +209,10 @@ class TagRestorer:
         return sum(self._blob_pool.map(partial(self._send_once, tag, ask), tag.blobs))
 
     def _send_once(self, tag: SavedTag, ask: bool, blob: str) -> bool:
-        """Send a blob unless it was sent for another tag; copies of a tag share their blobs."""
+        """Upload a blob, unless it was already uploaded for another tag.
+
+        This is common, because copies of a tag share their blobs.
+        """
         with self._locks.of(blob):
             if _stored_key(tag, blob) in self._stored:
                 return False
@@ -237,7 +246,10 @@ class TagRestorer:
         *,
         is_begun: bool,
     ) -> bool:
-        """Write the missing batches of entries, last first; return whether any were missing."""
+        """Write the batches of entries that the restored tag still lacks.
+
+        The last batch is written first. Returns True if any entries were missing.
+        """
         cluster = self.files.cluster
         if existing is None and not _is_protected(tag):
             token = None  # a token would protect the new tag
@@ -261,7 +273,10 @@ class TagRestorer:
         return change()
 
     def _protect(self, tag: SavedTag, token: str | None, *, is_overwritten: bool) -> None:
-        """Give a tag the kinds of tokens that it had; never remove a token that a user has set."""
+        """Restore a tag's read and write protection, as recorded in the backup.
+
+        A token that a user has set on the tag is never removed.
+        """
         cluster = self.files.cluster
         current = cluster.tag(tag.name, token=token)
         events = cluster.tag_history(tag.name, token=token).events
@@ -296,7 +311,10 @@ def _is_protected(tag: SavedTag) -> bool:
 
 
 def _is_begun(existing: TagView, tag: SavedTag, batches: list[list[list[str]]]) -> bool:
-    """Return True if a tag in the cluster is a complete or partial restore of the saved tag."""
+    """Return True if the `existing` tag results from an earlier restore of the saved `tag`.
+
+    That restore may have been complete or partial.
+    """
     return (
         len(existing.urls) in _batch_ends(batches)
         and existing.urls == tag.urls[len(tag.urls) - len(existing.urls) :]

@@ -27,7 +27,10 @@ ATTRIBUTE = "schedule"
 
 
 def list_by_tag(cluster: Cluster) -> dict[str, ScheduleView]:
-    """Return the schedules by their program tags. A node of an earlier release has none."""
+    """Return the cluster's schedules, keyed by the tag that stores each schedule's program.
+
+    The result is empty if the node's release does not support schedules.
+    """
     with suppress(NotFound):
         page = cluster.session.call("GET", PATH, SchedulePage)
         return {schedule.program_tag: schedule for schedule in page.schedules}
@@ -37,7 +40,9 @@ def list_by_tag(cluster: Cluster) -> dict[str, ScheduleView]:
 def hold_if_run_overlaps(
     before: Mapping[str, ScheduleView], after: Mapping[str, ScheduleView]
 ) -> dict[str, ScheduleView]:
-    """Return the schedules from before a backup, holding any whose run may have appended during it.
+    """Put the saved schedules on hold if they may have appended rows during the backup.
+
+    The result is a copy of `before`, the schedules as they were when the backup began.
 
     The saved tags of such a schedule may contain rows that are newer than its saved position.
     """
@@ -58,7 +63,10 @@ def hold_if_run_overlaps(
 
 
 def attach_settings(tag: SavedTag, schedule: ScheduleView) -> SavedTag:
-    """Add the request that restores a schedule to its saved program tag."""
+    """Return a schedule's saved program tag, with the schedule's settings as an attribute.
+
+    The settings are stored as the request that recreates the schedule.
+    """
     request = NewSchedule(
         pack=blob_id(tag.urls[0][0]),
         cron=schedule.cron,
@@ -81,7 +89,9 @@ def is_schedule(tag: SavedTag) -> bool:
 
 
 def restore_schedule(cluster: Cluster, tag: SavedTag, *, overwrite: bool) -> bool:
-    """Add a paused schedule whose blobs are uploaded, and return whether anything has changed.
+    """Recreate a saved schedule in a paused state, and return True if anything changed.
+
+    The schedule's blobs must already be uploaded.
 
     Raises ValueError if the settings are damaged, or if a different schedule has the same name.
     """

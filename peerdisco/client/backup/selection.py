@@ -56,7 +56,10 @@ class TagSelection:
 
 
 def is_asked_for(name: str, pattern: str) -> bool:
-    """Return True if a matching pattern selects a tag. Jobs' own tags need a `disco:` pattern."""
+    """Return True if a tag whose name matches `pattern` should be selected.
+
+    The internal tags of jobs are selected only by patterns that begin with `disco:`.
+    """
     is_of_job = name.startswith(OF_JOBS) and not name.startswith(SAVED_BY_PROGRAMS)
     return pattern.startswith(ASKS_FOR_JOBS) or not is_of_job
 

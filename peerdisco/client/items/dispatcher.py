@@ -124,7 +124,10 @@ class Dispatcher:
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Reset all state. In a forked child, the existing calls and jobs belong to the parent."""
+        """Reset all state.
+
+        A forked child does this, because the existing calls and jobs belong to its parent.
+        """
         self._changed = threading.Condition()
         """This lock is reentrant, because the garbage collector may call `close` in any thread."""
         self._queue: deque[_Waiting] = deque()
@@ -138,7 +141,10 @@ class Dispatcher:
         self._counted_at = -math.inf
 
     def put(self, promise: Promise, kind: Hashable, call: Call) -> None:
-        """Queue a call. Raises BrokenExecutor if broken, or RuntimeError after `close`."""
+        """Queue a call for sending to the cluster.
+
+        Raises BrokenExecutor if the dispatcher has failed, and RuntimeError after `close`.
+        """
         with self._changed:
             self.check()
             is_first = self._sender is None
@@ -172,7 +178,10 @@ class Dispatcher:
             promise.set_running_or_notify_cancel()
 
     def join(self) -> None:
-        """After `close`, wait for all calls and threads. Ctrl-C stops the calls."""
+        """Wait until all calls and threads have finished.
+
+        Call `close` first. If the user presses Ctrl-C, the calls are stopped.
+        """
         if threading.current_thread() in self._threads:
             return  # in a callback, which would wait for itself
         try:
@@ -300,7 +309,7 @@ class Dispatcher:
         return taken
 
     def _keep_first_generation(self, taken: list[_Waiting]) -> list[_Waiting]:
-        """Return the leading calls with the same code generation, and requeue the others.
+        """Return the first calls that use the same version of the code, and requeue the rest.
 
         Calls can share worker processes only if no code was redefined between them.
         """
@@ -311,7 +320,10 @@ class Dispatcher:
         return first
 
     def _send(self, job: _Job, alone: set[int]) -> None:
-        """Send `job.adding`. Each call at a position in `alone` gets its own batch."""
+        """Send the calls in `job.adding` to the cluster.
+
+        `alone` contains the positions of the calls that must each run in a separate batch.
+        """
         calls = job.adding
         numbers = range(0)
         try:
@@ -333,7 +345,9 @@ class Dispatcher:
             self._changed.notify_all()
 
     def _handle_send_error(self, job: _Job, error: Exception) -> None:
-        """Requeue a failed request's calls if the job was merely closed, or else fail them.
+        """Handle a failure to send calls to a job.
+
+        If the job has merely stopped accepting calls, they are queued again. Otherwise, they fail.
 
         Only the first job gives up during an outage. Later jobs retry until the cluster is back.
         """
@@ -368,7 +382,10 @@ class Dispatcher:
             _purge(job)
 
     def _wait_for_pending_calls(self, job: _Job) -> bool:
-        """Wait until a job has calls without results. Return False if it will get no more calls."""
+        """Wait until a job has unfinished calls, and return True.
+
+        Returns False instead if the job has none, and will receive no more calls.
+        """
         with self._changed:
             deadline = time.monotonic() + IDLE_S
             while self.broken or not job.pending:

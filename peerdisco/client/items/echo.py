@@ -66,7 +66,10 @@ class Echo:
         self.show_events(page.said, lacks_lines=page.lacks_lines)
 
     def show_events(self, events: Sequence[Said], *, lacks_lines: bool) -> None:
-        """Show the new events. With `lacks_lines`, earlier printed lines have been dropped."""
+        """Show the warnings and printed lines that have not been shown yet.
+
+        `lacks_lines` means that some earlier printed lines were dropped.
+        """
         if not events:
             return
         with self._lock:
@@ -138,5 +141,8 @@ def _is_ignored(warning: CallWarning, category: type[Warning]) -> bool:
 
 
 def _matches(pattern: Any, text: str) -> bool:
-    """Match a warning filter's pattern; Python's default filters hold plain strings instead."""
+    """Return True if the pattern of a warning filter matches `text`.
+
+    The pattern may be a regular expression, None, or a plain string as in Python's default filters.
+    """
     return pattern in (None, text) or bool(not isinstance(pattern, str) and pattern.match(text))

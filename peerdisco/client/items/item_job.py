@@ -195,7 +195,10 @@ class ItemJob:
         return self
 
     def _reattach(self, name: str, count: int) -> None:
-        """Use the job that an earlier attempt of this run has submitted for the same items."""
+        """Attach to the job that this program already submitted before it was restarted.
+
+        That job has the same items, so no new job is needed.
+        """
         if self._has_tag:
             self.job.cluster.delete_tag(input_tag(self.job.name), now=True)
         self.job.name = name
@@ -207,7 +210,10 @@ class ItemJob:
     def _complete_limits(
         self, limits: CallLimits, function: Function, maker: BlockMaker, resume: str | None
     ) -> CallLimits:
-        """Fill in a map's call limits, and cap its number of tasks at its `concurrency`."""
+        """Return a map's call limits, completed with its code hash and the calls already made.
+
+        This also limits the number of concurrent tasks to the map's `concurrency`.
+        """
         cluster = self.job.cluster
         values = maker.values
         if concurrency := limits.concurrency:
@@ -277,7 +283,9 @@ class ItemJob:
         return self, maker
 
     def add(self, calls: Sequence[Call], alone: Container[int] = ()) -> range:
-        """Add calls of the same code generation to the job, and return their numbers.
+        """Add calls to the job, and return their numbers.
+
+        All of the calls must use the same version (generation) of the program's code.
 
         Each call at a position in `alone` gets its own task. Raises Closed, or the errors of
         `of_items`. After any error, the job accepts no more calls, because their numbers would be
@@ -304,7 +312,10 @@ class ItemJob:
         return range(first, self.count)
 
     def _check_libraries(self, maker: BlockMaker) -> None:
-        """Raise Closed if new calls need a new library: nodes check a job's libraries only once."""
+        """Raise Closed if new calls need a library that the job's earlier calls did not.
+
+        Nodes check a job's libraries only once, so such calls need a new job.
+        """
         before = self._imports
         self._imports = maker.imports()
         if self._imports == before:
@@ -372,7 +383,10 @@ class ItemJob:
 
     @contextmanager
     def _submitting(self) -> Iterator[None]:
-        """Wrap a submission, and delete the input tag if it fails and the job cannot exist."""
+        """Clean up if the submission in the `with` block fails.
+
+        The tag with the uploaded inputs is deleted, unless the job may exist despite the error.
+        """
         self._may_exist = self._exists
         try:
             yield
@@ -461,7 +475,10 @@ class ItemJob:
         return blob.url
 
     def _retain_blobs(self, urls: list[str]) -> list[str]:
-        """Add another job's blobs to the input tag to keep them alive. Return the lost URLs."""
+        """Protect another job's blobs from deletion, by adding them to this job's input tag.
+
+        Returns the URLs of the blobs that no longer exist.
+        """
         self._tag_new_blobs()
         lost = []
         for start in range(0, len(urls), UNLISTED_BLOBS_MAX):

@@ -30,12 +30,17 @@ _DEFINITION = "definition"
 
 
 class _Unreadable(Exception):
-    """Wraps an error from reading a blob, which must not be mistaken for an item without a key."""
+    """Wraps an error that occurred while reading a blob.
+
+    The wrapper keeps the error from being mistaken for an item whose key cannot be computed.
+    """
 
 
 @dataclass(slots=True, eq=False)
 class _Parcel(Loaded):
-    """A separately pickled value, loaded with stand-ins.
+    """A shared object (a "parcel") that was pickled separately from the calls that use it.
+
+    It is loaded with stand-ins instead of real objects, so no code runs.
 
     Attributes:
         within: This parcel and the parcels nested in it, by the ids of their values.
@@ -70,7 +75,10 @@ class ItemKeys:
         self._cache: _Cache = {}
 
     def of_block(self, data: bytes, setup: ItemSetup) -> list[bytes | None]:
-        """Return each item's key, or None if it has none. Raises ZstdError and errors of `read`."""
+        """Return the key (hash) of each item in a block, with None for an unhashable item.
+
+        Raises ZstdError if the block cannot be decompressed, and propagates the errors of `read`.
+        """
         content = BlockContent.of(data, self.plain)
         self._table, self._function = setup.table | content.table, setup.function
         self._cache = {
@@ -107,7 +115,9 @@ class ItemKeys:
             return None
 
     def _make_call_loader(self, item: _Parcel, holders: list[Any]) -> Callable[[Any], Any]:
-        """Return the function that loads one call's persistent ids, skipping the map's function.
+        """Return the unpickler's `persistent_load` callback for one call.
+
+        The callback skips the reference to the map's own function.
 
         If the call refers to a member of its function's parcel or of a parcel in a blob, that whole
         parcel becomes part of the key and is added to `holders`. A blob is then hashed once instead
@@ -182,7 +192,9 @@ class ItemKeys:
 
 
 class _Walk(ValueHash):
-    """Hashes a value independently of where it occurs, so that each parcel is hashed only once.
+    """Computes a hash of a value that does not depend on where the value occurs.
+
+    Each shared object (parcel) therefore has to be hashed only once.
 
     To achieve this, a repeated object is identified by its distance from the last new object.
     """
@@ -212,7 +224,11 @@ class _Walk(ValueHash):
         return self._known.get(id(value))
 
     def _hash_parcel(self, parcel: _Parcel, value: object) -> bytes | None:
-        """Return a parcel's hash, or None if this walk has already seen some of its objects."""
+        """Return the cached hash of a shared object (parcel), computing it if necessary.
+
+        The result is None if the value being hashed has already included some of the parcel's
+        objects.
+        """
         if parcel.walked is None:
             walk = _Walk(
                 {
@@ -238,7 +254,11 @@ class _Walk(ValueHash):
         )
 
     def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
-        """Encode a sequence at once if all items are small, or else yield the items one by one."""
+        """Yield the pieces to hash for a sequence.
+
+        If all items are small, the sequence is encoded as one piece. Otherwise, each item is a
+        piece.
+        """
         if SCALARS.issuperset(map(type, items)) or all(map(_is_small, items)):
             yield from (True, encoded(items))
         else:
@@ -261,7 +281,10 @@ def _is_small(value: Any) -> bool:
 
 
 def _without_long_text(value: Any) -> Any:
-    """Replace a long string or bytes object with a stand-in for its hash. Keep other values."""
+    """Replace a long string or bytes object with a small object that holds its hash.
+
+    Other values keep their content.
+    """
     kind = type(value)
     if kind not in (str, bytes) and not (kind is memoryview and value.readonly):
         return value

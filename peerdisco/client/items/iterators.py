@@ -33,7 +33,9 @@ class Counted(Generator[T, None, None]):
 
 
 async def in_threads(values: Iterator[T]) -> AsyncIterator[T]:
-    """Iterate asynchronously by fetching each value in a new thread. No value may be None.
+    """Iterate over `values` asynchronously, fetching each value in a new thread.
+
+    The iterator must not yield None, which marks its end.
 
     The event loop's thread pool is not used, because a program could then not exit after cancelling
     the wait.

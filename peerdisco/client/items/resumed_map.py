@@ -51,7 +51,10 @@ def _check_resumable(name: str, pack: bytes) -> None:
 
 
 def _wait_for_batches(cluster: Cluster, name: str) -> list[DoneBatch]:
-    """Wait for a map to end, and return its finished batches. A failed item does not end a map."""
+    """Wait for a map to end, and return its finished batches.
+
+    A map keeps running after one of its items has failed.
+    """
     done: list[DoneBatch] = []
     count = 0
     wait_s = 0.0

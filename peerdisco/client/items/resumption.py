@@ -118,7 +118,9 @@ class Resumption:
         store: Store,
         keep: Callable[[list[str]], Collection[str]],
     ) -> tuple[list[Block], Resumed]:
-        """Replace the new map's blocks with pieces that reuse earlier results, and count the items.
+        """Rewrite the new map's blocks of items so that they reuse earlier results.
+
+        Returns the new blocks, and the numbers of items that are reused or must run.
 
         `keep` protects blobs from garbage collection for the new job, and returns those already
         lost.
@@ -140,7 +142,11 @@ class Resumption:
     def _read_keys_and_places(
         self, blocks: Sequence[Block], setup: ItemSetup
     ) -> tuple[list[Any], list[int]]:
-        """Return each item's key, and the place of the result that its job planned to reuse."""
+        """Read the key of each item, and the location of any result that it was to reuse.
+
+        A location ("place") is a number that identifies a blob of results and a position in that
+        blob.
+        """
         keys: list[bytes | None] = []
         places: list[int] = []
         keys_of = self._item_keys.of_block
@@ -163,7 +169,7 @@ class Resumption:
         return keys, places
 
     def _register_results(self, url: str, size: int) -> int:
-        """Register a blob of results, and return the place of its first value."""
+        """Assign a number to a blob of results, and return the location of its first value."""
         if url not in self._results:
             self._results[url] = len(self._sizes)
             self._sizes.append(size)
@@ -183,7 +189,10 @@ class Resumption:
                 places[number] = _FAILED
 
     def _match_items(self, keys: list[bytes | None]) -> list[int]:
-        """Return the place of an earlier result for each new item, using no result twice."""
+        """Match each new item with an earlier result, and return the results' locations.
+
+        No result is used for more than one item.
+        """
         places = [_NEW] * len(keys)
         unmatched: dict[bytes, list[int]] = {}
         # Among equal items, each keeps the value at its index; the others come in their order.
@@ -244,7 +253,11 @@ class Resumption:
     def _iter_piece_bounds(
         self, blocks: Sequence[Block], places: list[int], factor: int
     ) -> Iterator[tuple[Block, int, range, dict[int, int]]]:
-        """Yield each piece's block, offset in that block, item numbers and blobs of results."""
+        """Divide the blocks of items into pieces that each read only a few blobs of results.
+
+        For each piece, this yields its block, its offset in that block, its item numbers and the
+        blobs.
+        """
         borders = _find_run_bounds(places)
         first = 0
         for block in blocks:
@@ -270,13 +283,17 @@ class Resumption:
 
 
 def _place_in_piece(place: int, blobs: dict[int, int]) -> int:
-    """Convert a place among all blobs to a place among the blobs of one piece."""
+    """Convert a result's location from the global numbering of blobs to that of one piece."""
     blob, position = located(place)
     return RUN if place < 0 else blobs[blob] * jobpack.BLOCK_ITEMS_MAX + position
 
 
 def _find_run_bounds(places: list[int]) -> list[int]:
-    """Return the bounds of long runs of reused or of recomputed items, and the end of the map."""
+    """Return the item numbers at which to split a resumed map into pieces.
+
+    These are the start and end of each long stretch of reused items or of items that must run,
+    followed by the end of the map.
+    """
     borders: list[int] = []
     start = 0
     for _, stretch in groupby(place >= 0 for place in places):

@@ -83,7 +83,11 @@ class Snapshots:
         *,
         is_alone: bool,
     ) -> None:
-        """Pickle and queue a call. Set `is_alone` if user code may change values between calls."""
+        """Pickle one call, and queue it.
+
+        Set `is_alone` if the user's code may modify the arguments before or after this call is
+        pickled.
+        """
         self._dispatcher.check()
         try:
             with self._lock:
@@ -110,7 +114,10 @@ def _name_function(sent: Function | Pinned, function: Function) -> NamedFunction
 
 
 def _prepare_error(error: Exception) -> Exception:
-    """Prepare an error for a future by dropping its traceback, which keeps the arguments alive."""
+    """Return an error without its traceback, to be stored in a future.
+
+    The traceback would keep the call's arguments in memory.
+    """
     if not isinstance(error, Unpicklable):
         return error.with_traceback(None)
     refusal = BadJob(str(error))

@@ -83,7 +83,10 @@ class StandIns:
     def load(
         self, data: Any, outside: Callable[[Any], Any] = repr, buffers: Any = None
     ) -> tuple[Any, Any]:
-        """Return the value of a pickle, and its memo. `outside` loads persistent ids."""
+        """Unpickle `data` using stand-ins, and return the value and the unpickler's memo.
+
+        The function `outside` is called to load each persistent id.
+        """
         unpickler = _Unpickler(data, buffers, self._named, outside)
         outer = self._pairs
         self._pairs = []

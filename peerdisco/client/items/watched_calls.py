@@ -25,7 +25,7 @@ class WatchedCalls:
             self.excuse()
 
     def excuse(self) -> None:
-        """Record that the program has received an error from these calls, and so has handled it."""
+        """Mark the failure of these calls as handled, because the program has seen the error."""
         self._is_excused = True
         Steps.current.work.excuse_call(self)
 

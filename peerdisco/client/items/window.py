@@ -27,7 +27,10 @@ CALL_MIN_S = 1e-7
 
 
 class Window:
-    """Limits the number of calls in flight, separately for each function since durations differ."""
+    """Limits the number of calls that have been sent to the cluster but have not finished.
+
+    Each function has its own limit, because the durations of functions differ.
+    """
 
     def __init__(self, ahead_s: float = AHEAD_S) -> None:
         self._ahead_s = ahead_s
@@ -35,7 +38,10 @@ class Window:
         self._ahead: dict[Hashable, int] = {}
 
     def record(self, kinds: Sequence[Hashable], work_s: float) -> None:
-        """Adjust the window after a batch, given each call's function key and the total time."""
+        """Adjust the limits on calls in flight after a batch of calls has finished.
+
+        `kinds` identifies the function of each call, and `work_s` is the batch's total run time.
+        """
         if len(self._ahead) > KINDS_MAX:
             self.reset()
         for kind, count in Counter(kinds).items():
@@ -44,11 +50,14 @@ class Window:
             self._ahead[kind] = min(grown, enough, AHEAD_CALLS_MAX)
 
     def reset(self) -> None:
-        """Discard the measurements, because the same function may get other work after a pause."""
+        """Forget the measured durations of calls.
+
+        After a pause, the same function may be called with work that takes a different time.
+        """
         self._ahead.clear()
 
     def size(self, kind: Hashable) -> int:
-        """Return how many calls may be in the cluster after a call of this kind is sent."""
+        """Return the maximum number of calls in flight when sending a call of this function."""
         return CALLS_PER_WORKER * self.workers + self._ahead.get(kind, 0)
 
     def is_short(self, kind: Hashable) -> bool:
@@ -56,7 +65,10 @@ class Window:
         return self._ahead.get(kind, 0) >= self.workers
 
     def needs_refill(self, kind: Hashable, sent: int) -> bool:
-        """Return True if the window has emptied enough that one request can fill whole batches."""
+        """Return True if so few calls are in flight that it is time to send more.
+
+        Waiting until then lets one request fill whole batches.
+        """
         return 2 * sent < CALLS_PER_WORKER * self.workers + self.size(kind)
 
 

@@ -28,7 +28,9 @@ _PARAMS_POSITIONS = {"map": 1, "map_init": 1, "reduce_init": 1, "partition": 2, 
 
 
 def bind_options(functions: dict[str, Any], params: Any) -> None:
-    """Bind the default value of a reader's or stream's fourth argument if the job has no params.
+    """Keep readers and streams from receiving empty params in place of a default value.
+
+    If the job has no params, each function's fourth argument is bound to its default.
 
     This applies to fourth arguments that look like options, and modifies `functions` in place. A
     task could not make this decision, because its functions may fill the empty `Params` object.
@@ -57,7 +59,10 @@ def bind_options(functions: dict[str, Any], params: Any) -> None:
 
 
 def warn_of_none_params(functions: Mapping[str, Any]) -> None:
-    """Warn if a function compares `params` with None, which only release 0.1.0 passed."""
+    """Warn if a function compares `params` with None.
+
+    Only release 0.1.0 passed None. A job without params now receives an empty `Params` object.
+    """
     for name, function in functions.items():
         if _expects_none(name, function):
             warn(
@@ -98,7 +103,10 @@ def _params_argument(name: str, function: Callable[..., Any]) -> str | None:
 
 
 def required_wire_version(functions: Mapping[str, Any]) -> int:
-    """Return the lowest wire version whose nodes call these functions as this release does."""
+    """Return the oldest protocol (wire) version that calls these functions correctly.
+
+    Nodes with an older version would call them differently than this release does.
+    """
     if is_total(functions.get("sort")):
         return Feature.FUNCTION_OPTIONS.since
     with suppress(TypeError):  # a reduce without a signature fails on any node
@@ -117,7 +125,9 @@ def required_wire_version(functions: Mapping[str, Any]) -> int:
 def reads_partitions(
     functions: Mapping[str, Any], inputs: Sequence[str], stored: Iterable[str] = ()
 ) -> bool:
-    """Return True if a job may read a Parquet table's folder, with partition columns and markers.
+    """Return True if a job's inputs may include a partitioned Parquet table.
+
+    The folder of such a table encodes partition columns in its paths, and contains marker files.
 
     `stored` contains the names of the files in the job's input tags.
     """
@@ -133,7 +143,10 @@ def reads_partitions(
 
 
 def reads_row_groups(functions: Mapping[str, Any], stage: str) -> bool:
-    """Return True if a stage reads with only a Parquet reader that has no `split` yet."""
+    """Return True if a stage's input files can be split by Parquet row group.
+
+    The stage's only reader must be a Parquet reader that has not been given a `split` yet.
+    """
     stage_functions = functions.get("stages", {}).get(stage, {})
     streams = stage_functions.get("input_stream") or (
         *functions.get(f"{stage}_input_stream", ()),
@@ -156,7 +169,7 @@ def _function_name(stream: Any) -> str:
 
 
 def _iter_stream_entries(functions: Mapping[str, Any]) -> Iterator[tuple[Any, str]]:
-    """Yield the dictionary and the key that hold each reader and each chain of streams."""
+    """Yield a (dictionary, key) pair for each reader and stream chain among a job's functions."""
     for holder in (functions, *functions.get("stages", {}).values()):
         for name, value in holder.items():
             if name.endswith(("_reader", "put_stream")) and value is not None:

@@ -59,7 +59,11 @@ class FirstRows:
         self._reading: Future[Preview] | None = None
 
     def get(self) -> Preview:
-        """Return the preview, or a caption that explains its absence. Only the first call waits."""
+        """Return the preview of the first rows.
+
+        If the rows are not available, the preview has only a caption that says why. Only the call
+        that starts the read waits for it.
+        """
         if (reading := self._reading) is None:
             reading = self._reading = Future()
             thread = threading.Thread(target=self._read, args=[reading], daemon=True)

@@ -105,7 +105,11 @@ class Outages:
     is_silent: bool = False
 
     def retry(self, request: Callable[[], T], deadline: float = math.inf) -> T:
-        """Repeat a request during an outage; raise after the deadline, or if the job is unknown."""
+        """Call `request`, and retry it while the cluster is unreachable.
+
+        The error is raised once the deadline has passed, or at once if the job is not known to
+        exist.
+        """
         while True:
             try:
                 return request()
@@ -402,7 +406,10 @@ class _Completion:
         """Held while a watcher calls the callbacks, so that the program's exit can wait for it."""
 
     def add_callback(self, callback: Callable[[], object], *, ask: bool = False) -> None:
-        """Register a callback for the job's end. With `ask`, check first whether it has ended."""
+        """Register a callback that runs when the job ends.
+
+        With `ask`, first ask the cluster whether the job has already ended.
+        """
         with self._lock:
             self._callbacks.append(callback)
         if self.state == FINISHED or (ask and self._has_ended()):
@@ -445,7 +452,7 @@ class _Completion:
         return is_over is not None
 
     def acquire(self) -> None:
-        """Lock the state, and bring it up to date."""
+        """Acquire the lock, and check whether the job has ended in the meantime."""
         self._lock.acquire()
         if self.state == FINISHED:
             return

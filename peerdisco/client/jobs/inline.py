@@ -278,7 +278,10 @@ def _run_stage(runner: LocalRunner, stage: int, tasks: Sequence[_LocalTask]) -> 
 def run_again(
     cluster: Cluster, view: JobView, task: str, arguments: dict[str, Any] | None, *, trusted: bool
 ) -> ResultUrls:
-    """Rerun a job's task in this process, with the functions in `arguments` or in its job pack."""
+    """Run one task of a job again in this process, for debugging.
+
+    The task uses the functions in `arguments` if given, and otherwise those in the job pack.
+    """
     job = view.name
     if view.items:
         raise BadJob(
@@ -414,7 +417,10 @@ def _load_functions(data: bytes, pack: Pack) -> dict[str, Any]:
 
 
 class _Workspace(LazyCluster):
-    """A cluster with a temporary folder, which is deleted once no result URL refers to it."""
+    """A cluster client with a temporary folder for the files of inline jobs.
+
+    The folder is deleted once no result URL refers to it.
+    """
 
     def __init__(self, peer: Peer) -> None:
         super().__init__(peer)

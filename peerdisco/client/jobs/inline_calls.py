@@ -16,7 +16,10 @@ from peerdisco.worker.process.event_loop import EventLoop
 
 
 class InlineCalls:
-    """Takes the coordinator's role of granting calls, for inline tasks that run one at a time."""
+    """Enforces call limits for tasks that run in the client's process, one at a time.
+
+    On a cluster, the job's coordinator grants the calls instead.
+    """
 
     def __init__(self, spec: JobSpec) -> None:
         self._gates = {
@@ -26,7 +29,10 @@ class InlineCalls:
 
     @contextmanager
     def task(self) -> Iterator[CallHost]:
-        """Provide an event loop for one task, then close it and the `per_process` objects."""
+        """Provide an event loop for one task, for the duration of a `with` block.
+
+        Afterwards, the loop and the `per_process` objects are closed.
+        """
         loop = EventLoop(self._ask)
         try:
             yield loop

@@ -75,15 +75,24 @@ OnTableFile = Callable[[str], object]
 
 
 class TableFile(str):
-    """The path or URL of a file in a table's folder, whose partition columns must be kept."""
+    """The path or URL of one file of a partitioned table.
+
+    The type tells the job to keep the partition columns that are encoded in the path.
+    """
 
 
 class TablePattern(str):
-    """A path, pattern or URL whose files all keep their partition columns."""
+    """A path, pattern or URL that selects files of a partitioned table.
+
+    The type tells the job to keep the partition columns of all those files.
+    """
 
 
 class ProtectedEntry(list[str]):
-    """The URLs of an entry in a read-protected tag. The job must record the name in `tag`."""
+    """The URLs of an entry that was read from a tag with a read token.
+
+    `tag` is the name of that tag, which the job must record.
+    """
 
     def __init__(self, urls: Iterable[str], tag: str) -> None:
         super().__init__(urls)
@@ -179,7 +188,10 @@ def stored_names(cluster: Cluster, locations: Sequence[Location]) -> Iterator[st
 
 
 def count_inputs(locations: Sequence[Location], *, split: bool) -> int:
-    """Return a lower bound on the job's number of inputs. For `split`, see `push_inputs`."""
+    """Return a lower bound on the number of inputs that the job will have.
+
+    The argument `split` has the same meaning as in `push_inputs`.
+    """
     empty = (split and isinstance(entry, Path) and not entry.stat().st_size for entry in locations)
     return len(locations) - sum(empty)
 
@@ -378,7 +390,10 @@ def _resolve_input(
 
 
 def _readable_by_nodes(cluster: Cluster, url: str) -> str:
-    """Convert a URL for the nodes to read. A blob's URL is kept, since it has the file name."""
+    """Convert an input URL to a form that the nodes can read.
+
+    A blob's URL is returned unchanged, because it contains the file's name.
+    """
     return url if blob_of(url) or url.startswith(BLOB) else over_http(cluster, url)
 
 

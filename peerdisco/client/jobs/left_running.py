@@ -28,7 +28,10 @@ def how_to_stop(job: str, *, is_embedded: bool) -> str:
 
 
 def announce_interrupt(interrupt: KeyboardInterrupt) -> None:
-    """At a prompt, print an interrupt's notes first, and let IPython omit the traceback."""
+    """Print the notes of a KeyboardInterrupt, and suppress its traceback in IPython.
+
+    This has an effect only at an interactive prompt or in a notebook.
+    """
     if not is_at_prompt():
         return
     sys.stderr.write("".join(f"{note}\n" for note in interrupt.__notes__))

@@ -61,7 +61,11 @@ RACES_MAX = 16
 
 
 def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[StageSpec, ...]:
-    """Append the commit stage if there is an `output`, and fill in its format. Raises BadJob."""
+    """Return a job's stages, plus a final stage that commits its `output`, if it has one.
+
+    A missing `output_format` in `values` is inferred from the output's extension. Raises BadJob if
+    the output options are invalid.
+    """
     if (output := values.get("output")) is None:
         for name in values.keys() & {"output_format", "output_columns"}:
             raise BadJob(f"{name} needs an output: pass output='tag://name' or a URL")
@@ -128,7 +132,9 @@ def _check_tag(cluster: Cluster, target: WriteTarget) -> None:
 def store_parts(
     cluster: Cluster, spec: JobSpec, parts: Sequence[Input], paths: Input | None
 ) -> None:
-    """Upload the output parts of an inline job, and update its output tag. Raises BadJob.
+    """Upload the output files of an inline job, and update its output tag.
+
+    Raises BadJob if the output cannot be written.
 
     If the job has an `output_change`, `paths` is the file in which the commit lists the parts'
     paths.
@@ -172,7 +178,10 @@ def _read_tag(cluster: Cluster, name: str) -> tuple[int, Sequence[Sequence[str]]
 
 
 def parts_in(cluster: Cluster, target: WriteTarget) -> dict[str, Sequence[str]]:
-    """Return the URLs of each committed part of a target, by path. Raises BadInput or BadJob."""
+    """Return the committed data files of an output table, as a map from path to URLs.
+
+    Raises BadInput or BadJob if the table cannot be read.
+    """
     if target.is_tag:
         entries = _read_tag(cluster, target.tag)[1]
         return {file.name: entry for entry in entries if (file := file_name(entry))}
@@ -189,7 +198,7 @@ def _parts_in_folder(output: str) -> dict[str, Sequence[str]]:
 
 
 def is_external(entry: object) -> bool:
-    """Return True if this program is a run and `entry` is an input outside DDFS.
+    """Return True if `entry` is an input outside DDFS, and this program runs on the cluster.
 
     A run must record its listings of such inputs, which are object stores, `file://` URLs, and
     tables that jobs have written to folders.
@@ -205,14 +214,20 @@ def is_external(entry: object) -> bool:
 
 
 def committed_parts(folder: str) -> list[str]:
-    """Return the paths of the parts that form the table in a folder. Raises BadInput."""
+    """Return the paths of the committed data files of the table in a folder.
+
+    Raises BadInput if the table cannot be read.
+    """
     if not is_external(folder):
         return _load_ledger(folder).parts
     return read_recorded(f"list {shown(folder)}", folder, lambda: _load_ledger(folder).parts)
 
 
 def parts_by_table(names: Iterable[str]) -> dict[str, list[str]]:
-    """Group the paths or URLs of output parts by their table's folder, ignoring other files."""
+    """Group the paths or URLs of jobs' output files by the folder of their table.
+
+    Other files are ignored.
+    """
     has_ledger = cache(lambda root: WRITES in _list_folder(root)[0])
     tables: dict[str, list[str]] = {}
     for name in names:
@@ -225,14 +240,19 @@ def parts_by_table(names: Iterable[str]) -> dict[str, list[str]]:
 
 
 def _possible_roots(name: str) -> list[str]:
-    """Return the folders above a part that could be the root of its table, outermost first."""
+    """Return the parent folders of an output file that could be its table's root.
+
+    The outermost folder comes first.
+    """
     folders = name.split("/")[:-1]
     depths = range(len(folders) - len(partition_folders(name)), len(folders) + 1)
     return ["".join(f"{folder}/" for folder in folders[:depth]) for depth in depths]
 
 
 def written_table(entry: str | Path) -> list[str] | None:
-    """Return the paths or URLs of the committed parts in a folder. Raises BadInput.
+    """Return the paths or URLs of the committed data files of a table that jobs have written.
+
+    Raises BadInput if the table cannot be read, or contains Parquet files that no job has written.
 
     Return None if the folder has no ledger, which is the manifest of its commits.
     """
@@ -298,7 +318,10 @@ def _warn_of_uncommitted(folder: str, paths: Sequence[str]) -> None:
 
 
 def _find_uncommitted(names: Iterable[str]) -> set[str]:
-    """Return the paths or URLs of parts that are in a table's folder but not in its ledger."""
+    """Return those output files in `names` that are not part of their table's committed state.
+
+    Such a file is in the table's folder, but not in the ledger, the table's list of commits.
+    """
     files = cache(lambda root: _list_folder(root)[0])
     ledgers = cache(_load_ledger)
     tables = cache(lambda root: set(ledgers(root).parts))
@@ -324,7 +347,10 @@ def _find_uncommitted(names: Iterable[str]) -> set[str]:
 
 
 def only_committed(inputs: Sequence[L], named: Container[L]) -> list[L]:
-    """Filter out the files in a job's output folder that are not committed parts. Raises BadInput.
+    """Remove the files that a job has not committed from a list of inputs.
+
+    This applies to the files in a job's output folder. Raises BadInput if the folder is incomplete
+    or unreadable.
 
     Files in `named`, which the user listed explicitly, are kept, except for a `_SUCCESS` marker in
     a folder with parts.
@@ -366,7 +392,10 @@ def only_committed(inputs: Sequence[L], named: Container[L]) -> list[L]:
 
 
 def check_ended(entry: object) -> None:
-    """Raise BadInput if a folder, or the folder of a pattern, contains only uncommitted parts."""
+    """Raise BadInput if an input folder contains only the temporary files of an unfinished job.
+
+    For a pattern, the folder that the pattern searches is checked.
+    """
     if isinstance(entry, str | Path):
         folder = re.sub(r"(/[^/]*\*[^/]*)*/?\Z", "", with_slashes(entry), count=1) + "/"
         if {name for name in _list_folder(folder)[0] if name[0] != "."} == {TEMPORARY}:
@@ -399,7 +428,11 @@ def _list_folder(folder: str) -> tuple[set[str], Callable[[], bytes]]:
 
 
 def _read_listed_parts(folder: str) -> set[str]:
-    """Return the parts listed in a folder's ledger or `_SUCCESS` file, or else an empty set."""
+    """Return the names of the committed output files in a folder.
+
+    They are read from the folder's ledger (its list of commits) or `_SUCCESS` file. The set is
+    empty if the folder has neither.
+    """
     files, read = _list_folder(folder)
     if WRITES in files:
         return {WRITES, *_load_ledger(folder).parts}

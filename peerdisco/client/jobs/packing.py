@@ -142,7 +142,10 @@ def _warn_about_inputs(plan: JobPlan, sources: Sequence[_Source]) -> None:
 
 
 def _check_visible(spec: JobSpec, sources: Sequence[_Source]) -> None:
-    """Refuse `file://` URLs with a Windows drive or share, which a node would take for a folder."""
+    """Raise BadJob for a `file://` URL that names a Windows drive or network share.
+
+    A node would mistake the drive or share for a folder.
+    """
     if not is_windows():
         return
     entries = (
@@ -190,7 +193,7 @@ def _with_reuse(
     sources: Sequence[_Source],
     resumed: ResumedJob | None,
 ) -> tuple[JobSpec, tuple[Cut, ...]]:
-    """Add the fingerprints that let a job reuse cached or resumed tasks to its spec.
+    """Return the job's spec with the fingerprints that `cache` and `resume` need.
 
     Also return how the earlier jobs split their inputs, oldest job first.
     """
@@ -273,7 +276,10 @@ def _push_all(
     resumed: ResumedJob | None,
     cuts: Sequence[Cut],
 ) -> list[PackInputs]:
-    """Upload the local files of all inputs. Small inputs share one round trip."""
+    """Upload the local files of all of a job's inputs.
+
+    Small inputs are uploaded concurrently, so that their round trips overlap.
+    """
     uploads = [partial(_push, cluster, job, source, resumed, cuts) for source in sources]
     paths = [[entry for entry in source.locations if isinstance(entry, Path)] for source in sources]
     # A run must repeat its requests in the same order, and a thread cannot be interrupted.
@@ -310,7 +316,11 @@ def _push(
 
 
 def _choose_cut(source: _Source, cuts: Sequence[Cut]) -> Cut:
-    """Choose how to split an input, preferring the `cuts` of earlier jobs so that tasks match."""
+    """Choose the sizes of the pieces into which an input is split.
+
+    The sizes that earlier jobs used (`cuts`) are preferred, so that those jobs' tasks can be
+    reused.
+    """
     values = source.plan.values
     cut = CACHED_CUT if "cache" in values and "runner" not in values else Cut()
     for earlier in cuts:
@@ -346,7 +356,10 @@ def _with_tasks(
     pushed: Sequence[tuple[_Source, PackInputs]],
     resumed: ResumedJob | None,
 ) -> JobSpec:
-    """Return the spec with the grouping of small files and the splits of large files added."""
+    """Return the job's spec, with its input files assigned to tasks.
+
+    Small files are grouped into one task, and large files are split among several tasks.
+    """
     groups = [_choose_file_groups(cluster, source, inputs, resumed) for source, inputs in pushed]
     divided = [
         _choose_splits(cluster, source, inputs, grouped)
@@ -381,7 +394,10 @@ def _choose_file_groups(
 def _choose_splits(
     cluster: Cluster, source: _Source, pushed: PackInputs, groups: FileGroups | None
 ) -> tuple[list[tuple[str, str, Split]], Cut]:
-    """Choose the Parquet files to split among tasks, and return them with the input's cut."""
+    """Choose which Parquet files of an input to split among several tasks.
+
+    Returns the splits, and the input's updated `Cut`, which records the size of a split.
+    """
     plan = source.plan
     cut = pushed.cut
     size = plan.values.get("split_size")
@@ -402,7 +418,7 @@ def _choose_splits(
 
 
 def _input_labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
-    """Return each input's label.
+    """Return the label (partition number) of each input.
 
     Outputs of earlier jobs keep their labels, and files have label 0.
     """

@@ -154,7 +154,10 @@ def options_in(holder: object, source: Source, given: Mapping[str, Any]) -> dict
 
 
 def warn_of_ignored(holder: object, given: Container[str]) -> None:
-    """Warn about job attributes or module globals named after options that must be arguments."""
+    """Warn about attributes or globals that look like job options, but are ignored.
+
+    These options take effect only when they are passed as arguments.
+    """
     for name in PASSED_ONLY:
         value = getattr_static(holder, name, None)
         if name in given or not isinstance(value, str | int | list | tuple | dict):
@@ -178,7 +181,10 @@ def _check_attribute(name: str, value: Any) -> None:
 
 
 def plan_job(arguments: Mapping[str, Any]) -> JobPlan:
-    """Validate a job's arguments, which may omit options, and return its plan. Raises BadJob."""
+    """Validate the arguments of a job, and return the job's plan.
+
+    Options may be missing from `arguments`. Raises BadJob if an argument is invalid.
+    """
     try:
         named = arguments_by_input(arguments)
         plan = _plan_named(named) if named else _plan(arguments, {})

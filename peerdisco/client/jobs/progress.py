@@ -80,7 +80,10 @@ def display(show: Show, host: object = None) -> Iterator[Display | None]:
 
 
 def new_display(show: Show, host: object = None, *, default: bool = False) -> Display | None:
-    """Create the display that `show` selects. None defers to the environment, then to `default`."""
+    """Create the progress display that `show` selects, or return None for no display.
+
+    If `show` is None, the environment variables decide, or else `default`.
+    """
     if isinstance(show, Display):
         return show
     configured = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", default))
@@ -137,7 +140,10 @@ def write_warnings(warnings: Iterable[str]) -> None:
 
 
 def show_forecasts(job: JobView, shown: Container[str]) -> None:
-    """Write the new warnings of a job's status, whether or not its progress is shown."""
+    """Write the warnings in a job's status to standard error, except those in `shown`.
+
+    This happens even if the job's progress is not displayed.
+    """
     forecasts = () if job.state.value == "ready" else job.forecasts
     show_new(job.name, (*forecasts, *job.warnings), shown)
 
@@ -310,7 +316,10 @@ class _Bar(NamedTuple):
 
 
 def _build_bars(job: JobView, pace: _Pace) -> list[_Bar]:
-    """Return a bar for each stage, or one for the job's items, plus one while nodes prepare."""
+    """Return a job's progress bars: one for each stage, or a single bar for a map's items.
+
+    An extra bar appears while nodes prepare the job's environment.
+    """
     step = escape_line(job.preparing.removeprefix(PREPARING))
     preparing = [_Bar("environment", 0, 0, [step])] if step else []
     if job.items:
@@ -429,7 +438,10 @@ def _failure_hint(job: JobView) -> str:
 
 
 def _warn_by_colour(progress: Progress) -> None:
-    """Change the bars' colour, since a full green bar would suggest that nothing has failed."""
+    """Turn the progress bars yellow, to show that some of the work has failed.
+
+    A full green bar would suggest that everything has succeeded.
+    """
     from rich.progress import BarColumn, TextColumn
 
     for column in progress.columns:

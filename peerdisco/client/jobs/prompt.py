@@ -90,6 +90,9 @@ class PromptDisplay(Display):
 
 
 def choose_display(show: Show, cluster: Cluster, job: str) -> Show:
-    """Return the display for a job that a user waits for at a prompt. Elsewhere, return `show`."""
+    """Choose the progress display for a job that the user waits for at an interactive prompt.
+
+    Outside a prompt or notebook, `show` is returned unchanged.
+    """
     progress = new_display(show, cluster, default=True) if is_at_prompt() else None
     return show if progress is None else PromptDisplay(cluster, job, progress)

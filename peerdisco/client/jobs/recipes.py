@@ -107,7 +107,9 @@ def with_recipes(spec: JobSpec, plan: JobPlan) -> JobSpec:
 
 
 def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, ...]]:
-    """Reuse the partitioning of the last resuming job that wrote to this job's cache.
+    """Partition a job's data in the same way as its cached outputs, so that they can be reused.
+
+    The partitioning is that of the last job that used `resume` and wrote to this cache.
 
     Return the spec with that job's number of labels, and the way in which that job split its
     inputs.
@@ -233,7 +235,10 @@ class _Recipes:
         return values
 
     def _later_classes(self) -> tuple[type, ...]:
-        """Return the classes used only by later stages, which may occur in the job's input."""
+        """Return the classes that later stages use, but the first stage does not.
+
+        Instances of these classes may still occur in the job's input.
+        """
         first, *later = (
             _sent_classes(self._fingerprint(*item) for item in self._collect_values(number).items())
             for number in range(len(self._stages))
@@ -313,7 +318,10 @@ class _Recipes:
 
 
 def find_spare_attributes(plan: JobPlan) -> Spare:
-    """Return the job attributes to omit from hashes if a job's functions are its own methods."""
+    """Return the attributes of a `Job` object that must not affect its cache keys.
+
+    This matters only if the job's functions are methods of the job itself.
+    """
     functions = plan.functions
     for holder in (functions, *functions.get(STAGES, {}).values()):
         for job in (

@@ -200,7 +200,10 @@ class Records:
 
 
 def _exact_integer_column(values: list[Any]) -> Any:
-    """Return a pandas column that keeps large integers exact, or None if floats suffice."""
+    """Build a pandas column for integers that are too large to store exactly as floats.
+
+    Returns None if floats can represent all of the integers.
+    """
     import pandas as pd
 
     integers = [int(value) for value in values if isinstance(value, Integral)]

@@ -18,7 +18,9 @@ from peerdisco_common.urls import split_chain
 
 
 def remote_files(url: str, in_table: Callable[[str], object] = lambda _: None) -> list[str]:
-    """Return the URL itself, or for a pattern the URLs of its matches. Raises BadInput.
+    """Expand a URL pattern or a table's folder into the URLs of its files.
+
+    Any other URL is returned as the only item. Raises BadInput if the files cannot be listed.
 
     `in_table` is called with each URL that is found in the folder of a table.
     """

@@ -104,7 +104,11 @@ class ResumedJob:
         return replace(spec, reuse=reuse, wire=wire)
 
     def _explain_version_mismatch(self, needed: int) -> str:
-        """Return why a job with wire version `needed` cannot reuse this job's tasks, or ''."""
+        """Explain why the new job's protocol version rules out reusing this job's tasks.
+
+        `needed` is the protocol (wire) version that the new job requires. Returns '' if reuse is
+        possible.
+        """
         previous = outputs_wire(self.spec.wire, self._view.wire)
         if previous >= outputs_wire(
             needed, self._view.wire
@@ -114,7 +118,10 @@ class ResumedJob:
 
     @cached_property
     def uploaded(self) -> set[str]:
-        """The URLs of the job's uploaded blobs, or none if a blob may have caused its failure."""
+        """The URLs of the blobs that were uploaded for the job, and can be used again.
+
+        The set is empty if one of the blobs may have caused the job's failure.
+        """
         error = self._view.error
         tag = self.spec.temporary_tag
         if tag and (error is None or error.kind == ErrorKind.USER):
@@ -123,7 +130,10 @@ class ResumedJob:
         return set()
 
     def _ranges(self) -> str | None:
-        """Return the key ranges that the job's maps used; None if they must be sampled anew."""
+        """Return the URL of the key ranges by which the job's map tasks partitioned their output.
+
+        Returns None if the ranges are lost, so that the keys must be sampled again.
+        """
         ranges = (self.spec.reuse or Reuse()).ranges if self._view.sampling else self._view.ranges
         try:
             if ranges:

@@ -46,7 +46,9 @@ def findings_of(job: KnownJob, key: str) -> tuple[bytes, ...] | None:
 
 
 class SideResultReader:
-    """Reads the side results in one status of a job, and caches the last blob read.
+    """Reads a job's side results, the values that its tasks stored with `put`.
+
+    The reader uses one snapshot of the job's status, and caches the last blob that it has read.
 
     Attributes:
         is_final: Whether the job has ended, so that its side results cannot change any more.

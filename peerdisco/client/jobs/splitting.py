@@ -52,7 +52,10 @@ def choose_splits(
     default: int | None = None,
     fraction: float = 1.0,
 ) -> tuple[dict[str, Split], int | None]:
-    """Return the first `Split` of each file to divide, by URL, and the split size, if chosen.
+    """Choose which Parquet files to split among several tasks.
+
+    Returns a map from the URL of each such file to its first `Split`, and the split size, if one
+    was chosen.
 
     `size` is the option `split_size`; without it or a `default`, the size suits the cluster. URLs
     with one of `schemes` are not split, since the job's own functions open them. If tasks read
@@ -89,7 +92,10 @@ def choose_splits(
 
 
 class _FileInspector:
-    """Finds the sizes of files, and the versions of Parquet files above `small_bytes`."""
+    """Finds the size of each input file, and identifies the contents of large Parquet files.
+
+    A file is large if it exceeds `small_bytes`.
+    """
 
     def __init__(self, cluster: Cluster, small_bytes: int) -> None:
         self._cluster = cluster
@@ -98,7 +104,10 @@ class _FileInspector:
         """Servers to skip: only the nodes may reach them, and each file could cost a timeout."""
 
     def inspect(self, url: str) -> tuple[int, tuple[str, str] | None]:
-        """Return the size (0 if unknown), and for a splittable file its checksum and validator."""
+        """Return a file's size, and the values that identify its version if it can be split.
+
+        The size is 0 if it is unknown. The second value is the pair (checksum, validator), or None.
+        """
         server = "/".join(url.split("/")[:3])
         if server in self._unreachable:
             return 0, None

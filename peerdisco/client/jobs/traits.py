@@ -36,7 +36,7 @@ OF_QUERY_TIMES = -2
 
 
 def recorded_query_times(spec: JobSpec) -> tuple[str, ...]:
-    """Return the `query_times` of a job that can be resumed."""
+    """Return the `query_times` that a resumable job has recorded in its spec."""
     return tuple(name for stage, name, _ in spec.traits if stage == OF_QUERY_TIMES)
 
 
@@ -151,7 +151,10 @@ def _join_names(streams: Any) -> str:
 
 
 def _hash(value: object, own_modules: list[ModuleType] | None = None) -> str:
-    """Hash a value, or return '' if that fails. Callers then use the job's unique name instead."""
+    """Hash a value, or return '' if it cannot be hashed.
+
+    In that case, callers use the job's unique name in place of the hash.
+    """
     from peerdisco.program.fingerprint import Fingerprint  # few jobs need it
 
     try:
@@ -162,7 +165,10 @@ def _hash(value: object, own_modules: list[ModuleType] | None = None) -> str:
 
 
 def _with_attributes(method: MethodType) -> dict[str, object]:
-    """Return a method's function and the attributes of `self` that it reads, directly or not."""
+    """Return a method's function, and the attributes of `self` that the method depends on.
+
+    This includes the attributes that it reads indirectly, through other methods or properties.
+    """
     from inspect import getattr_static
 
     attributes: dict[str, object] = {"": method.__func__}

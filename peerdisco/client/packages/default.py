@@ -13,7 +13,10 @@ VARIABLE = "PEERDISCO_PACKAGES"
 
 
 def read_default_packages() -> tuple[str, str]:
-    """Return the default `packages`, "same" or "", and its origin. Raises ConfigurationError."""
+    """Return the configured default of the option `packages`, and where it was set.
+
+    The default is "same" or "". Raises ConfigurationError for any other value.
+    """
     value: object = ""
     origin = "default"
     if VARIABLE in os.environ:

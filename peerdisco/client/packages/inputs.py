@@ -65,7 +65,10 @@ class Inputs:
     warnings: list[str] = field(default_factory=list)
 
     def without_workers(self) -> Inputs:
-        """Return a copy in which the workers' requirements are only constraints."""
+        """Return a copy that does not request the packages that only peerdisco's workers need.
+
+        Their requirements remain as version constraints.
+        """
         worker_lines = list(_worker_requirements())  # the lines of each try end with these
         tries = [
             (lines[: -len(worker_lines)], [*constraints, *worker_lines])
@@ -75,7 +78,10 @@ class Inputs:
 
 
 def build_inputs(request: Request, tools: Tools, scratch: Path) -> Inputs:
-    """Convert a request to the input of uv. Raises BadJob and ToolError."""
+    """Convert a job's package request to the input of `uv pip compile`.
+
+    Raises BadJob if the request is invalid, and ToolError if an external tool fails.
+    """
     if request.libraries:
         tries = _pin_installed_versions(request.libraries)
         return Inputs(
@@ -118,7 +124,10 @@ def build_inputs(request: Request, tools: Tools, scratch: Path) -> Inputs:
 
 
 def without_ours_in_builds(scratch: Path) -> tuple[str, str]:
-    """Return a uv option that makes builds that require peerdisco fail without asking an index."""
+    """Return a uv option that stops package builds from downloading peerdisco itself.
+
+    A build that requires peerdisco then fails without contacting a package index.
+    """
     file = scratch / "build.txt"
     file.write_text(f"{OURS} @ {scratch.as_uri()}/{OURS}-0-py3-none-any.whl", "utf-8")
     return "--build-constraints", str(file)
@@ -247,7 +256,10 @@ def _lock_to_requirements(lock: Mapping[str, Any], folder: str) -> Iterator[str]
     groups = lock.get("default-groups", ())
 
     def evaluate_selection(match: re.Match[str]) -> str:
-        """Replace a marker about extras or groups with one that is always true or false."""
+        """Evaluate an environment marker that tests for an extra or a dependency group.
+
+        The result is a replacement marker that is always true or always false.
+        """
         is_in = match[3] != "extras" and match[1] in groups
         return f"python_version {'>' if is_in != bool(match[2]) else '<'} '3.0'"
 
@@ -284,7 +296,9 @@ def _format_requirement(package: Mapping[str, Any], folder: str) -> str:
 
 
 def _pin_installed_versions(libraries: Sequence[Library]) -> Iterator[tuple[list[str], list[str]]]:
-    """Yield requirements and constraints that pin this program's versions, strictest first.
+    """Yield alternative ways to pin the package versions that this program has installed.
+
+    Each alternative is a pair of requirements and constraints. The strictest comes first.
 
     Looser pins are needed because indexes lack local builds such as `+cpu`.
     """

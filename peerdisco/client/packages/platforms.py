@@ -61,7 +61,11 @@ def parse_platform(announced: str) -> Platform | None:
 
 
 def platforms_to_serve(announced: Iterable[str]) -> list[Platform]:
-    """Choose the oldest platform of each kind, as its wheels run on newer ones. Raises BadJob."""
+    """Choose the platforms for which to resolve packages, given those of the nodes.
+
+    Only the oldest platform of each kind is chosen, because its wheels also run on newer ones.
+    Raises BadJob if uv supports none of the platforms.
+    """
     oldest: dict[tuple[object, ...], Platform] = {}
     for platform in filter(None, map(parse_platform, announced)):
         if platform.options is not None:  # nodes of other platforms check the lock themselves

@@ -18,7 +18,7 @@ from peerdisco.program.modules import installed_among
 
 
 def provided_among(modules: Sequence[Provided]) -> frozenset[str]:
-    """Return the modules that must not be sent.
+    """Return the modules that the job's packages provide, which must not be sent with the job.
 
     Warn if the user has a different module of that name.
     """

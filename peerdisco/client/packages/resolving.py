@@ -34,7 +34,10 @@ _Packages = list[dict[str, Any]]
 
 
 def resolve_request(request: Request, announced: Sequence[str]) -> Resolution:
-    """Resolve a request for nodes of these platforms. Raises BadJob."""
+    """Resolve a job's packages for the platforms that the nodes have announced.
+
+    Raises BadJob if the packages cannot be resolved or fetched.
+    """
     platforms = platforms_to_serve(announced)
     pins: dict[Platform, list[Pin]] = {}
     asked: set[str] = set()
@@ -94,7 +97,9 @@ def _resolve_with_workers(
     preferred: Sequence[str],
     run_compile: Callable[[Inputs, Sequence[str]], _Packages],
 ) -> tuple[_Packages, _Packages]:
-    """Resolve all packages, and the subset that nodes must not replace with their own copies.
+    """Resolve the job's packages together with those that peerdisco's workers need.
+
+    Returns all packages, and the subset for which nodes must not substitute their own copies.
 
     Packages that only the workers need are also locked if possible, for nodes with another Python
     version or an older release.
@@ -126,7 +131,10 @@ def _run_compile(
     inputs: Inputs,
     preferred: Sequence[str],
 ) -> _Packages:
-    """Run uv for a platform, trying the preferred versions first; return pylock.toml's packages."""
+    """Run `uv pip compile` for one platform, and return the packages that it has chosen.
+
+    The `preferred` versions are tried first. The packages are entries of a pylock.toml file.
+    """
     if not inputs.files and not inputs.tries[0][0]:
         return []
     (scratch / "excluded.txt").write_text(OURS, "utf-8")

@@ -55,7 +55,9 @@ _nodes: weakref.WeakKeyDictionary[Cluster, _Nodes] = weakref.WeakKeyDictionary()
 
 
 class Packages:
-    """Resolves and submits the packages of one job, given its validated options. Raises BadJob.
+    """Resolves the packages that a job requires, and submits the job with them.
+
+    The job's options must already be validated. Problems with the packages raise BadJob.
 
     A job without `packages` gets a minimal environment if no node has this program's Python
     version. This is detected only when a node rejects the job, so other jobs need no extra request.
@@ -118,7 +120,10 @@ class Packages:
 
     @property
     def are_asked_for(self) -> bool:
-        """Whether the job has an environment regardless of the nodes' Python version."""
+        """Whether packages were requested for the job.
+
+        Such a job has its own environment even if the nodes run the same Python version.
+        """
         return self._wanted is not None
 
     @property
@@ -131,13 +136,19 @@ class Packages:
         return self._resolution.environment.lock if self._resolution else ""
 
     def as_libraries(self) -> AbstractContextManager[None]:
-        """Return a context for packing the job, in which `provided` modules count as libraries."""
+        """Return a context manager in which the `provided` modules are treated as libraries.
+
+        Use it while packing the job, so that these modules are not sent as the user's own code.
+        """
         from peerdisco.program.modules import as_libraries  # slow to import
 
         return as_libraries(self.provided)
 
     def note_urls(self, urls: Iterable[str]) -> None:
-        """Record the URLs that workers open with fsspec, so that "same" adds their libraries."""
+        """Record the URLs that the job's tasks will open with fsspec.
+
+        With `packages="same"`, the libraries for their URL schemes are then added to the job.
+        """
         if self.follows_imports:
             from peerdisco.program.libraries import libraries_of_schemes  # slow to import
 

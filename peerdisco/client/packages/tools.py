@@ -187,7 +187,10 @@ class Tools:
         return f"Basic {pair}" if user or password else ""
 
     def _all_logins(self) -> Iterator[tuple[str, str]]:
-        """Yield (site, `user:password`) from URLs and from the variables of named indexes."""
+        """Yield the credentials for package indexes, as pairs of a site and `user:password`.
+
+        They come from URLs, and from the environment variables of named indexes.
+        """
         for text in self._texts:
             for scheme, login, host in _LOGIN.findall(text):
                 yield scheme + host.lower(), login

@@ -49,7 +49,9 @@ class Pin(NamedTuple):
 
 
 class Wheels:
-    """Fetches and builds wheels, into the cache folder. Methods raise ToolError and OSError.
+    """Downloads and builds wheels, and stores them in the cache folder.
+
+    The methods raise ToolError and OSError on failure.
 
     Attributes:
         is_complete: Whether the wheels of all packages are sent.
@@ -76,7 +78,10 @@ class Wheels:
         self._built: dict[str, Path] = {}
 
     def pin(self, package: Table, platform: Platform) -> Pin:
-        """Pin a package that uv chose for a platform, and get its wheel if that must be sent."""
+        """Return the exact version and file hashes of a package that uv chose for a platform.
+
+        The package's wheel is also downloaded or built if it must be sent to the nodes.
+        """
         name = package["name"]
         if "directory" in package or "vcs" in package:
             return self._pin_built(package, platform)

@@ -1,4 +1,4 @@
-"""`Advisor`: warns in a run's output about habits whose harm would show only later."""
+"""`Advisor`: warns about code in a run's program that would cause problems later."""
 
 from __future__ import annotations
 
@@ -56,7 +56,10 @@ class Advisor:
                     )
 
     def warn(self, kind: str, text: str) -> None:
-        """Print a warning with the program's current line, unless that line has had this kind."""
+        """Print a warning that names the program's current source line.
+
+        Each `kind` of warning is printed only once for each line.
+        """
         place = ""
         for frame, line in find_program_frames(self._folder)[-1:]:
             place = f"{os.path.relpath(frame.f_code.co_filename, self._folder)}, line {line}: "
@@ -66,7 +69,10 @@ class Advisor:
 
 
 def _list_forms(secret: str) -> list[bytes]:
-    """Return a secret, and its password if it is a URL."""
+    """Return the byte strings that would reveal a secret if they appeared in stored data.
+
+    These are the secret itself and, if it is a URL, its password. Very short strings are left out.
+    """
     try:
         password = urlsplit(secret).password or ""
     except ValueError:

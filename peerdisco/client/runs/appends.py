@@ -1,4 +1,4 @@
-"""Announces the appends of a scheduled run in its journal, before they can take effect.
+"""Records a scheduled run's appends in its journal, before they can take effect.
 
 If the run fails, its schedule reads these markers to decide whether the next run would double rows.
 Next: `peerdisco/node/schedules/outcomes.py`.
@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 def announce_job(spec: JobSpec) -> None:
-    """Announce the append of a job that is about to be submitted, if the job appends."""
+    """Record in the run's journal that a job is about to append rows, if it does so."""
     change = spec.output_change
     if change is None or not (change.mode == APPEND or change.keeps_all_rows):
         return
@@ -39,7 +39,7 @@ def announce_job(spec: JobSpec) -> None:
 
 
 def append_to_tag(tag: str, operation: str, send: Callable[[], T]) -> T:
-    """Announce that the program itself appends entries to a tag, and then call `send`."""
+    """Record in the run's journal that the program will append to a tag, and then call `send`."""
     _announce(TableAppend(tag_url(tag), operation=operation))
     try:
         return send()

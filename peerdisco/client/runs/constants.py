@@ -1,4 +1,6 @@
-"""Lists the strings, numbers and times within a job, so that a message can name one of them.
+"""Finds the strings, numbers and times in a job's functions and options.
+
+Warnings and errors use these constants to point out a specific value.
 
 Requests are compared by their hashes (`job_requests.py`). Constants only explain, so the list may
 be incomplete.
@@ -57,7 +59,7 @@ class Constant(NamedTuple):
 
 
 class PartsWithConstants(dict[str, str]):
-    """The parts of a request, together with the values that they summarize."""
+    """A summary of each part of a request, which also keeps the original values."""
 
     def __init__(self, parts: Mapping[str, str], values: Mapping[str, Any]) -> None:
         super().__init__(parts)
@@ -143,7 +145,7 @@ def _is_own(module: str, attempt: Attempt) -> bool:
 
 
 def to_texts(constants: Iterable[Constant], attempt: Attempt) -> Texts:
-    """Convert constants to the form in which they are stored and compared, without secrets."""
+    """Convert constants to strings for storing and comparing, with secrets removed."""
     texts = []
     room = ALL_CHARACTERS_MAX
     for path, value in constants:
@@ -164,7 +166,7 @@ def _printable(text: str) -> str:
 
 
 def name_constant(path: Path) -> str:
-    """Return the last names on the way to a constant, such as `settings.started`."""
+    """Format the end of the path that leads to a constant, such as `settings.started`."""
     names = [key for key in path if isinstance(key, str) and key != f"{_OURS}text"]
     own = list(takewhile(lambda name: not name.startswith(_OURS), reversed(names)))
     if not own:

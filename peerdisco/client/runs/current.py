@@ -84,7 +84,10 @@ _is_peeking = ContextVar("is_peeking", default=False)
 
 @contextmanager
 def peeking() -> Iterator[None]:
-    """Mark the status requests within the block as ones whose outcome the program does not see."""
+    """Mark the job status requests in a `with` block as internal.
+
+    The user's program does not see their results, so it has not learned how a job has ended.
+    """
     token = _is_peeking.set(True)
     try:
         yield
@@ -106,7 +109,10 @@ class JobCluster(Protocol):
 
 
 class Work:
-    """Ignores what becomes of a program's jobs and calls. A scheduled run has `UnawaitedWork`."""
+    """The hooks that track the outcomes of a program's jobs and calls.
+
+    This base class does nothing. A scheduled run uses the subclass `UnawaitedWork`.
+    """
 
     is_watched = False
 
@@ -120,7 +126,10 @@ class Work:
         """Note that the program has cancelled a job, or has received its error."""
 
     def excuse_items(self, job: str, index: int | None = None) -> None:
-        """Note that the program accepts the failure of one item of a map, or of any item."""
+        """Note that the program has handled the failure of a map's item number `index`.
+
+        If `index` is None, this applies to every item of the map.
+        """
 
     def add_failed_call(self, key: object, function: str, error: BaseException) -> None:
         """Note that a call of an Executor has failed."""
@@ -129,7 +138,10 @@ class Work:
         """Note that the program has received the error of a call."""
 
     def find_failure(self) -> str:
-        """Wait for the remaining jobs, and describe a failure that was not excused, if any."""
+        """Wait for the remaining jobs, and describe a failure that the program has not handled.
+
+        Returns "" if there is no such failure.
+        """
         return ""
 
 
@@ -147,7 +159,10 @@ class Steps:
 
     @property
     def is_in_step(self) -> bool:
-        """Whether this thread is performing a step, whose own requests are not recorded."""
+        """Whether this thread is in the middle of a recorded cluster operation (a step).
+
+        The requests that a step makes are not recorded separately.
+        """
         return False
 
     def read(self, action: str, describe: Callable[[], Parts], perform: Callable[[], T]) -> T:
@@ -212,7 +227,10 @@ class Steps:
         return send()
 
     def add_marker(self, marker: str) -> None:
-        """Durably add one of the markers in `run_logs.py` to the journal, unless it is there."""
+        """Durably add a marker to the run's journal, unless the journal already contains it.
+
+        `run_logs.py` defines the markers.
+        """
         attempt = current_attempt()
         if attempt is not None and attempt.schedule and marker == run_logs.INTERVAL_USED:
             Path(attempt.folder, INTERVAL_FILE).touch()

@@ -80,7 +80,10 @@ def run_interval() -> Interval:
 
 
 def _refuse_in_job_of_run() -> None:
-    """Raise PeerdiscoError in a task that would mistake its run's interval for all of history."""
+    """Raise PeerdiscoError if a task of a run's job asks for the run's time interval.
+
+    Only the run's program knows the interval. A task would wrongly receive all of history.
+    """
     from peerdisco import jobpack
 
     pack = os.environ.get(PACK_VARIABLE)

@@ -47,7 +47,10 @@ def _load_zone(zone: str | tzinfo | None) -> tzinfo:
 
 
 def _compare(name: str, operator: str, bound: datetime, zone: tzinfo) -> list[str]:
-    """Return the terms that compare a column with a bound, whether or not the column has a zone."""
+    """Return the SQL conditions that compare a timestamp column with `bound`.
+
+    The conditions are correct whether or not the column has a time zone.
+    """
     # Datasets evaluate SQL in UTC, so a UTC time without a zone suits every type of timestamp.
     utc, local = _wall_time(bound, UTC), _settled_wall_time(bound, zone)
     if utc == local:
@@ -62,7 +65,9 @@ def _compare(name: str, operator: str, bound: datetime, zone: tzinfo) -> list[st
 
 
 def _settled_wall_time(instant: datetime, zone: tzinfo) -> datetime:
-    """Return the earliest time that the zone's clocks show at or after an instant.
+    """Convert an instant to local time, avoiding an hour that is about to be repeated.
+
+    The result is the earliest time that the zone's clocks show at or after the instant.
 
     That is the current time, except in an hour that daylight saving is about to repeat. Rows can
     still arrive for all of that hour, so the whole hour is left to a later interval.

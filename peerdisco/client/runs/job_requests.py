@@ -106,7 +106,7 @@ def describe_map(
 
 
 def _without_env(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out the environment variables, whose values no message shows."""
+    """Return a job's options without its environment variables, which messages must not show."""
     return {name: value for name, value in values.items() if name not in ("env", "surroundings")}
 
 
@@ -151,7 +151,10 @@ def describe_values(values: Mapping[str, Any], spare: Spare | None = None) -> di
 
 
 def fingerprint_in_run(value: object, **options: Any) -> Fingerprint:
-    """Return a `Fingerprint` that is the same in every attempt. Raises Unkeyable."""
+    """Return a `Fingerprint` of a value that stays the same when the run is restarted.
+
+    Raises Unkeyable if the value cannot be hashed.
+    """
     fingerprint = Fingerprint(value, sought=[os.fsencode(_folder())], **options)
     return _RelocatedFingerprint(value, **options) if fingerprint.found else fingerprint
 

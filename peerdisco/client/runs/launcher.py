@@ -38,7 +38,7 @@ class ProgramFailed(Exception):
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """How to start a program, apart from its command line.
+    """The settings for starting a run's program, other than its command line.
 
     Attributes:
         modes: The permission bits of the program's files, by their paths.
@@ -50,7 +50,9 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 def launch(command: Sequence[str], *arguments: object) -> None:
-    """Run a program from the task's working directory. Raises ProgramFailed and Interrupted.
+    """Run a run's program in the task's working directory.
+
+    Raises ProgramFailed if its exit status is not 0, and Interrupted if the attempt must stop.
 
     The first of the `arguments` contains the `Settings` as JSON, except in packs of 0.6.0. The
     others belong to the stage. Nodes of 0.6.0 ignore all of them.
@@ -100,7 +102,10 @@ def _run_program(command: Sequence[str], attempt: Attempt, output: OutputWriter)
 def _run_twice(
     command: Sequence[str], attempt: Attempt, output: OutputWriter
 ) -> tuple[int, OutputWriter]:
-    """Run the program, and replay it if it succeeds. Return the last status and output writer."""
+    """Run the program, and if it succeeds, run it again to check that it can be restarted.
+
+    Returns the exit status and the output writer of the last execution.
+    """
     # As after a real restart, the replay starts with the original files, in another folder.
     replay = msgspec.structs.replace(attempt, folder=f"{attempt.folder}.replay", is_check=True)
     shutil.copytree(attempt.folder, replay.folder)

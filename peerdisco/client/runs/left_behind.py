@@ -26,7 +26,9 @@ PATH_FUNCTIONS = frozenset(
 def find_left_behind(
     sources: Mapping[Path, ast.Module], root: Path, arguments: Iterable[str], sent: Collection[Path]
 ) -> list[Path]:
-    """Return the files and folders that a program's sources or arguments name, and that stay here.
+    """Return the local paths that a program refers to, but that are not sent to the cluster.
+
+    The paths are found in the program's source code and in its arguments.
 
     Args:
         sources: The program's modules, by their absolute paths.
@@ -111,7 +113,10 @@ def _looks_like_path(text: str) -> bool:
 
 
 def _expand(folder: Path, name: str) -> list[Path]:
-    """Return the existing paths that a name or a pattern stands for. An absolute one is shared."""
+    """Return the existing paths below `folder` that match a name or a glob pattern.
+
+    An absolute path is ignored, because it is assumed to be on storage that the nodes share.
+    """
     is_plausible = len(name) <= PATH_CHARACTERS_MAX and name.isprintable()
     is_absolute = os.path.isabs(name) or name.startswith("/")  # On Windows, these differ.
     if not is_plausible or is_absolute or not any(map(str.isalpha, name)):

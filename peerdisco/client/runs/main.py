@@ -25,7 +25,11 @@ EXIT_STATUSES = 256
 
 
 def main() -> None:
-    """Run the command in `sys.argv`, which follows the descriptor of the pipe for stacks."""
+    """Run the user's program, whose command line is in `sys.argv`.
+
+    The first argument precedes that command line. It is the file descriptor of the pipe for stack
+    traces.
+    """
     attempt = current_attempt()
     assert attempt is not None
     serve_stacks(int(sys.argv[1]), tick=lambda: None)
@@ -64,7 +68,10 @@ def _load_file(program: ModuleType) -> CodeType:
 
 
 def _load_module(program: ModuleType) -> CodeType:
-    """Find a module as `python -m` does. `runpy` would remove it before its threads have ended."""
+    """Find a module as `python -m` does, and return its code.
+
+    `runpy` is not used, because it would remove the module before the module's threads have ended.
+    """
     name = sys.argv.pop(1)
     sys.path.insert(0, os.getcwd())
     spec = find_spec(name)
@@ -87,7 +94,10 @@ def _is_success(status: object) -> bool:
 
 
 def _check_before_abrupt_exits(journal: Journal) -> None:
-    """Check the program's work before the functions that end a program without `atexit`."""
+    """Patch the `os` functions that end a program without running `atexit` handlers.
+
+    The patched functions first check that the program has left no work undone.
+    """
 
     def guard(name: str, may_succeed: Callable[..., bool]) -> None:
         original = getattr(os, name)

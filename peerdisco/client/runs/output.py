@@ -1,4 +1,7 @@
-"""`OutputWriter`: stores what a run's program prints, without the lines that a restart repeats."""
+"""`OutputWriter`: stores the output that a run's program prints.
+
+Lines that the program prints again after a restart are stored only once.
+"""
 
 from __future__ import annotations
 

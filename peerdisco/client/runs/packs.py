@@ -1,4 +1,7 @@
-"""Prepares the job packs that a run submits, and makes steps of those that are ready-made."""
+"""Prepares the job packs (serialized jobs) that a run submits.
+
+The submission of a ready-made pack is also recorded as a step in the run's journal.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,10 @@ def submit_in_run(
 def _add_masks(
     attempt: Attempt, find_cluster_id: Callable[[], str], data: bytes, pack: jobpack.Pack
 ) -> bytes:
-    """Name the run's secrets in a pack, so that nodes mask them in what the job prints."""
+    """Add the names of the run's secrets to a job pack.
+
+    Nodes then mask the values of these secrets in the job's output.
+    """
     options = pack.spec.options
     missing = sorted(set(attempt.secret_names) - {name for _, name in options.secrets})
     if not missing or find_cluster_id() != attempt.cluster:  # Another cluster has other secrets.

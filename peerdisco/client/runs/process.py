@@ -46,7 +46,10 @@ class ProgramProcess:
         self._has_received_sigterm = False
 
     def run(self, command: Sequence[str]) -> int:
-        """Run the program to its end, and return its exit status. Raises Interrupted."""
+        """Run the program to its end, and return its exit status.
+
+        Raises Interrupted if the attempt is stopped, although the program has not failed.
+        """
         from peerdisco.worker.process.stacks import showing_program  # It cannot load on Windows.
 
         with ExitStack() as stack:
@@ -103,7 +106,10 @@ class ProgramProcess:
             self._grace.cancel()
 
     def _end_stopped_attempt(self) -> None:
-        """Store what the program has printed while it cleaned up, and ignore its exit status."""
+        """Finish an attempt that was stopped, ignoring the program's exit status.
+
+        The output that the program printed while it cleaned up is stored first.
+        """
         # Nodes refuse the requests of a killed run. The log itself rejects a replaced attempt.
         del os.environ[RUN_VARIABLE]
         with suppress(Interrupted):
