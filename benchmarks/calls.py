@@ -51,7 +51,10 @@ async def answer(number: int) -> str:
 
 
 async def run_plain_asyncio(count: int) -> list[str]:
-    """Make `count` calls with CONCURRENCY coroutines in this process, as the baseline."""
+    """Make `count` calls with plain asyncio in this process, as the baseline.
+
+    The calls are divided among CONCURRENCY coroutines.
+    """
     results = [""] * count
     numbers = iter(range(count))
 
@@ -80,7 +83,9 @@ def time_map(
 
 
 def measure_lookup_growth(calls: int, rounds: int) -> float:
-    """Return how much more CPU time lookups take when 100 times as many results are stored.
+    """Measure how the cost of looking up memoized results grows with the size of the store.
+
+    The result is the ratio of CPU times between two stores, one of which is 100 times as large.
 
     The small and the large store are measured alternately, since a machine's speed drifts.
     """

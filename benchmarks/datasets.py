@@ -144,7 +144,7 @@ def count_equal(options: Any) -> Figures:
 
 
 def measure_tpch(options: Any) -> Figures:
-    """Time the TPC-H queries that have broadcast hints, against the other systems."""
+    """Compare peerdisco with other systems on TPC-H queries that have broadcast join hints."""
     runs = _time_queries(options, TIMED, "", HINTED_PEERS)
     return {
         "tpch_x_peer": _average_ratios(runs, HINTED_PEERS),
@@ -153,7 +153,7 @@ def measure_tpch(options: Any) -> Figures:
 
 
 def measure_unhinted(options: Any) -> Figures:
-    """Time the TPC-H queries without broadcast hints, against the other systems."""
+    """Compare peerdisco with other systems on TPC-H queries without broadcast join hints."""
     runs = _time_queries(options, TIMED, "_unhinted", UNHINTED_PEERS)
     return {
         "tpch_x_duckdb_unhinted": _average_ratios(runs, [REFERENCE]),
@@ -296,7 +296,7 @@ def measure_upsert(options: Any) -> Figures:
 
 
 def measure_pruning(options: Any) -> Figures:
-    """Time selecting one month's partitions with a join, against doing so with a filter."""
+    """Compare two ways of selecting one month of a partitioned table: a join, and a filter."""
     folder = _prepare_input(options, "daily", make_daily)
     works = dict.fromkeys(["month_by_join", "month_by_filter"], compute_expected_month(folder))
     with _open_system(OURS, folder, options) as ours:

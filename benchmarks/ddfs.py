@@ -144,7 +144,10 @@ def is_settled(cluster: Cluster, blobs: int) -> bool:
 def measure_put(
     nodes: list[DaemonProcess], cluster: Cluster, source: Path, repeat: int
 ) -> tuple[str, Figures]:
-    """Time uploads of new content, and return the last blob's ID and the figures."""
+    """Measure the speed and the cost of uploading new blobs.
+
+    Returns the ID of the last blob, and the measurements.
+    """
     size = source.stat().st_size
     pids = [*(node.pid for node in nodes), os.getpid()]
     rates = []

@@ -136,7 +136,7 @@ class Measurement:
         return cpu_ms
 
     def measure_while_counting(self, pages: Sequence[str]) -> None:
-        """Visit these pages while the sizes of all tags are counted."""
+        """Measure the response times of pages while the node counts the sizes of all tags."""
         for page in pages:
             self._cluster.begin_count()
             with closing(Tab(self._cluster.node.http, page)) as tab:

@@ -242,7 +242,7 @@ def measure_idle(root: Path, seconds: float) -> dict[str, float]:
 
 
 def measure_pysyncobj(root: Path, seconds: float, *, synced: bool) -> float:
-    """Return PySyncObj's proposals per second, with 256 outstanding on its leader."""
+    """Measure PySyncObj's throughput in proposals per second, with 256 proposals in flight."""
     directory = Path(tempfile.mkdtemp(dir=root))
     addresses = [f"127.0.0.1:{port}" for port in find_free_ports(NODES)]
     nodes = []
@@ -276,7 +276,7 @@ def measure_pysyncobj(root: Path, seconds: float, *, synced: bool) -> float:
 
 
 def count_planted_bugs() -> dict[str, int]:
-    """Run the tests that plant bugs in Raft, and count the bugs and how many were detected."""
+    """Count the bugs that the Raft tests plant deliberately, and how many of them are caught."""
     tests = ROOT / "tests" / "election" / "test_planted_bugs.py"
     command = [sys.executable, "-m", "pytest", "-q", "--no-header", "-p", "no:cacheprovider", tests]
     output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout

@@ -86,7 +86,10 @@ def measure_swim(seconds: float) -> dict[str, object]:
 
 
 def measure_campaign(seeds: int) -> dict[str, object]:
-    """Simulate many random seeds, and repeat some to check that their digests are equal."""
+    """Run the simulator with many random seeds, and measure the whole campaign.
+
+    Some seeds are run twice, to check that the simulation is deterministic.
+    """
     campaign: Campaign = run_campaign(
         swarm_runs(1, seeds),
         processes=processors(),

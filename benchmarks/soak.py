@@ -133,7 +133,10 @@ def read_disk_bytes(root: Path) -> int:
 
 
 def take_sample(nodes: Sequence[DaemonProcess], jobs: int) -> Sample:
-    """Record the nodes' usage, and the time of a fixed workload to show the machine's speed."""
+    """Record the nodes' current CPU, memory and disk usage.
+
+    The sample also includes the time of a fixed workload, which shows the machine's current speed.
+    """
     began = time.process_time()
     sum(range(1_000_000))
     speed_s = time.process_time() - began

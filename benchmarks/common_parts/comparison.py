@@ -56,7 +56,7 @@ class Question:
         return [OURS, *(name for name in self.others if not self._is_beaten(runs, name, best))]
 
     def _find_best(self, runs: Runs) -> str | None:
-        """Return the other system with the lowest cost so far, or None if none has run."""
+        """Return the competing system with the lowest cost so far, or None if none has run."""
         ratios = {name: self._estimate_ratio(runs, OURS, name) for name in self.others}
         values = {
             name: compute_ratio.value for name, compute_ratio in ratios.items() if compute_ratio

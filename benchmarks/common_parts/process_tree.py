@@ -51,7 +51,7 @@ def main_thread_cpu_s(process: int) -> float:
 
 
 def is_mover(process: int) -> bool:
-    """Return True if a process is a mover, which copies and hashes files for a daemon."""
+    """Return True if a process is a daemon's helper for copying and hashing files (a mover)."""
     with suppress(OSError):
         return b"peerdisco.host.movers" in Path(f"/proc/{process}/cmdline").read_bytes()
     return False

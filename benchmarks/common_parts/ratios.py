@@ -70,7 +70,9 @@ def in_turn(sides: Sequence[T], round_number: int) -> Sequence[T]:
 
 
 def estimate(pairs: Sequence[tuple[float, float]]) -> Ratio | None:
-    """Estimate the ratio of the first cost to the second, from one pair of costs per round.
+    """Estimate the ratio between two costs that were measured repeatedly.
+
+    `pairs` contains the numerator and the denominator from each round.
 
     The first round is a warm-up, and is ignored unless it is the only one. Return None if there are
     no rounds, or if a cost is zero because the clock was too coarse.

@@ -85,7 +85,9 @@ class System:
         return self._process.pid
 
     def do(self, work: str, watch: Callable[[], None] | None = None) -> dict[str, Any]:
-        """Run a workload, and return its cost and the summary of its result. Raises SystemFailed.
+        """Run a workload on this system, and return its cost and a summary of its result.
+
+        Raises SystemFailed if the system cannot run the workload.
 
         `watch` is called periodically during the run. If it raises SystemFailed, the system is
         stopped.

@@ -87,7 +87,10 @@ def measure_growth(options: Any) -> Figures:
 
 
 def _compare_with_sail(options: Any, suite: str) -> Iterator[float]:
-    """Yield our CPU time divided by Sail's, for each selected query that Sail can run."""
+    """Yield the ratio of peerdisco's CPU time to Sail's, for each selected query.
+
+    Queries that Sail cannot run are skipped.
+    """
     if not _has_sail(options):
         return
     folder = _prepare(options, suite, SCALE)

@@ -69,7 +69,10 @@ def read_cpu_s(nodes: list[DaemonProcess]) -> tuple[float, float]:
 def format_cpu_per_operation(
     before: tuple[float, float], nodes: list[DaemonProcess], count: int
 ) -> str:
-    """Format the CPU time per operation that the daemons and this client used since `before`."""
+    """Format the CPU time per operation, for the daemons and for this client.
+
+    `before` is the CPU time that both had used before the `count` operations.
+    """
     daemons_ms, client_ms = (
         1000 * (now - earlier) / max(1, count)
         for now, earlier in zip(read_cpu_s(nodes), before, strict=True)

@@ -95,7 +95,7 @@ def run_endurance(appends: int, seed: int, say: Say) -> EnduranceResult | None:
 
 
 class _EnduranceRun:
-    """One endurance run, which drives the clients and injects the faults in an open cluster."""
+    """One run of the endurance test, which drives clients and injects faults into a cluster."""
 
     def __init__(self, cluster: RealCluster, appends: int, seed: int) -> None:
         self._cluster = cluster

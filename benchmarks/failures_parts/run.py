@@ -98,7 +98,7 @@ class _Run:
     def _follow(
         self, service: Service, actions: list[tuple[float, Callable[[], None]]], limit_s: float
     ) -> float | None:
-        """Perform the actions when they are due, until the program prints its last line.
+        """Inject and heal faults at their planned times, until the program prints its last line.
 
         Return the seconds since the first task started, or None if the line never came.
         """

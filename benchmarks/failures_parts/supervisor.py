@@ -69,7 +69,7 @@ class Supervisor:
         return service
 
     def read_log(self, service: Service) -> str:
-        """Return all that the service has printed on its present machine."""
+        """Return everything that a service has printed on the machine where it now runs."""
         return self._locate_log(service).read_text(errors="replace")
 
     def check(self) -> None:

@@ -48,7 +48,10 @@ def split_key(line: bytes, params: Any = None) -> Iterator[tuple[bytes, bytes]]:
 
 
 def sample_boundaries(paths: Iterable[str], parts: int) -> list[bytes]:
-    """Sample the files, and return the keys that split them into sorted ranges of similar size."""
+    """Choose the boundary keys that divide the input into `parts` ranges of similar size.
+
+    The keys are chosen from a sample of each file's lines.
+    """
     sample = []
     for path in paths:
         with open(path, "rb") as file:

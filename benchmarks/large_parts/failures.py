@@ -94,7 +94,7 @@ def _run(cluster: RealCluster) -> dict[str, object]:
 
 
 def _wait_until_tolerant(cluster: RealCluster, nodes: int) -> None:
-    """Wait until `nodes` nodes are alive and have joined, and the cluster can lose any two."""
+    """Wait until `nodes` nodes have joined, and the cluster can survive any two failures."""
     rest = cluster.rest()
     deadline = time.monotonic() + WAIT_S
     headline = ""
@@ -149,7 +149,10 @@ def _kill_two(cluster: RealCluster, job: Job) -> float:
 
 
 def _append(cluster: RealCluster, client: int, stop: threading.Event) -> list[float]:
-    """Append until stopped, then check the tags; return the duration of each append."""
+    """Append to tags until `stop` is set, and return the duration of each append.
+
+    At the end, this checks that the tags contain exactly the appended entries.
+    """
     ddfs = DDFS(cluster.rest(client))
     waits = []
     sent: dict[str, list[str]] = {}

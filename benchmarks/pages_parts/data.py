@@ -62,7 +62,10 @@ class Size(NamedTuple):
     tasks: int = 50_000
 
     def times(self, share: float) -> Size:
-        """Return these numbers multiplied by `share`, but no smaller than 4."""
+        """Return a `Size` with every count multiplied by `share`.
+
+        No count falls below 4.
+        """
         return Size(*(max(4, round(count * share)) for count in self))
 
 

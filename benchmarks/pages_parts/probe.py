@@ -22,7 +22,10 @@ LOGGED_S_MIN = 0.002
 
 
 def _describe_callback(handle: Any) -> str:
-    """Return a callback's name, or for a task, the coroutines in which it is now waiting."""
+    """Return a readable name for an event loop callback.
+
+    For a task, the name lists the coroutines in which the task is now waiting.
+    """
     task = getattr(handle._callback, "__self__", None)
     if not isinstance(task, asyncio.Task):
         return getattr(handle._callback, "__qualname__", "callback")

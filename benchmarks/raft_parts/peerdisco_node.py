@@ -212,7 +212,7 @@ class Node:
         }
 
     async def do_await_leadership(self, name: str, timeout: float) -> dict[str, Any]:
-        """Wait until this node commits an entry as the new leader, and report when it did.
+        """Wait until this node becomes the leader and commits an entry, and report that time.
 
         The reported time is None after a timeout or a `stand_down` request.
         """

@@ -34,7 +34,7 @@ class Log(SyncObj):
 
 
 def patch_to_sync() -> None:
-    """Patch PySyncObj to sync its journal and its vote before it acknowledges them."""
+    """Patch PySyncObj to write its journal and its vote to disk before acknowledging them."""
     add = FileJournal.add
     remove = FileJournal.deleteEntriesFrom
     store = MetaStorer.storeMeta
@@ -66,7 +66,10 @@ def sync(path: str, flags: int) -> None:
 
 
 def load(log: Log, window: int, seconds: float) -> dict[str, Any]:
-    """Keep `window` proposals outstanding; callbacks run in PySyncObj's own thread."""
+    """Generate load on PySyncObj by keeping `window` proposals in flight.
+
+    The completion callbacks run in PySyncObj's own thread.
+    """
     latencies: list[float] = []
     idle = threading.Event()
     end = time.monotonic() + seconds

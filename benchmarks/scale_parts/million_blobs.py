@@ -76,7 +76,10 @@ class CallbackTimer:
         asyncio.Handle._run = run_and_time  # noqa: SLF001
 
     def take(self, phase: str) -> float:
-        """Print and reset the slowest callbacks of a phase. Return the longest time in ms."""
+        """Print the slowest callbacks of a benchmark phase, and start a new measurement.
+
+        Returns the duration of the slowest callback in milliseconds.
+        """
         slowest = sorted(self.slowest, reverse=True)
         self.slowest = []
         for took, name in slowest:
@@ -202,7 +205,10 @@ def _encode_row(size: int) -> bytes:
 
 
 async def fill(cluster: Cluster, blobs: dict[str, bytes]) -> None:
-    """Write each blob's replicas directly to the nodes' stores, in key order for SQLite's sake."""
+    """Write the replicas of all blobs directly into the nodes' databases.
+
+    The rows are written in key order, which is faster in SQLite.
+    """
     writes: dict[str, list[tuple[bytes, bytes | None]]] = {name: [] for name in cluster.nodes}
     storage = next(iter(cluster.nodes.values())).storage
     for blob, data in sorted(blobs.items()):
@@ -278,7 +284,7 @@ async def run_phases(root: Path) -> float:
 
 
 async def sweep_for_a_while(storage: Storage) -> None:
-    """Run a garbage collection until it ends, or until it has swept for OBSERVED_S."""
+    """Run a garbage collection, and wait for at most OBSERVED_S seconds of its sweep phase."""
     with print_duration("marking"):
         await storage.collector.start()
         progress = await storage.collector.progress()

@@ -42,7 +42,10 @@ def measure(run: Run) -> Figures:
 
 
 def _sort(run: Run, system: System, digests: list[Digest], stored: Figures) -> Figures:
-    """Measure how the sort's cost per byte grows with its size, and break down the large sort."""
+    """Compare the cost per byte of a small sort and a large sort.
+
+    The cost of the large sort is also broken down by stage.
+    """
 
     def sort(label: str, files: int) -> Figures:
         expected = sum(digests[:files], Digest()), True

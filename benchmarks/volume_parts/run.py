@@ -111,7 +111,10 @@ class Run:
         return figures
 
     def best_cpu_s(self, label: str, peers: Sequence[str], work: str, check: Check) -> float | None:
-        """Run a workload on other systems, and return the lowest CPU seconds, or None."""
+        """Run a workload on competing systems, and return the CPU seconds of the cheapest.
+
+        The result is None if no system could run the workload.
+        """
         best = inf
         for name in (name for name in self.peers if name in peers):
             cpu_s_max = round(FAR_BEYOND * best, 2)

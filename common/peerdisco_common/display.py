@@ -100,7 +100,7 @@ def listed_name(job: JobSummary) -> str:
 
 
 def failed_items(job: JobSummary) -> int:
-    """Count a job's items that raised an error, and its shell commands that failed."""
+    """Count a map job's failed items, including shell commands that exited with an error."""
     return job.items_failed + job.commands_failed
 
 
@@ -114,9 +114,8 @@ def outcome(job: JobSummary) -> str:
 def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
     """Return a job's state as text.
 
-    If `is_terminal` is true, the text uses the same words as the web UI.
-
-    Otherwise, return the raw state from the API, which scripts parse.
+    If `is_terminal` is true, the text uses the same words as the web UI. Otherwise, it is the raw
+    state from the API, which scripts parse.
     """
     if not is_terminal:
         return job.state.value

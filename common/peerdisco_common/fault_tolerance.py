@@ -185,7 +185,7 @@ def _with_lost_zones(verdict: Verdict, zones: Mapping[str, Sequence[str]]) -> Ve
 
 
 def _with_blobs(verdict: Verdict, facts: ClusterFacts, silent: Sequence[MemberView]) -> Verdict:
-    """Add the blobs that have too few copies, or no copy, to a fault tolerance verdict."""
+    """Add a note about blobs with too few copies, or none, to a fault tolerance verdict."""
     if facts.scarce_blobs and not silent:  # else all blobs of the silent nodes lack a copy
         verdict = _adding(verdict, f"Among the files that lack copies: {few(facts.scarce_blobs)}.")
     if not facts.lost_blobs:
@@ -264,7 +264,7 @@ def _describe(lacks: Sequence[Lack]) -> str:
 
 
 def _in_doubt(count: str, silent: Sequence[MemberView], suspects: Sequence[MemberView]) -> Verdict:
-    """Return the fault tolerance verdict when nodes that are needed may have failed.
+    """Return the fault tolerance verdict when the cluster depends on nodes that are suspect.
 
     A suspect node does not respond, but may only be slow.
     """

@@ -14,7 +14,10 @@ def is_windows() -> bool:
 
 
 def with_slashes(path: str | os.PathLike[str]) -> str:
-    """Return a path with `/` between its folders, as all code that parses names expects."""
+    """Return a path with forward slashes as separators, even on Windows.
+
+    All code that parses file names expects this form.
+    """
     return os.fspath(path).replace(os.sep, "/")
 
 

@@ -42,7 +42,10 @@ class RateLimiter:
         self._free_at = 0.0
 
     def reserve(self, size: int, rate: int, now: float) -> float:
-        """Reserve time for `size` bytes at `rate` bytes per second; return the seconds to wait."""
+        """Reserve bandwidth for `size` bytes, and return the seconds to wait before using it.
+
+        `rate` is the current limit in bytes per second.
+        """
         wait_s = min(WAIT_S_MAX, max(0.0, self._free_at - now))
         self._free_at = now + wait_s + size / rate
         return wait_s

@@ -123,7 +123,10 @@ class Candidate:
         return False
 
     def on_configuration_changed(self, now: float) -> None:
-        """Ignore a change of the group's members. The next vote count uses the new members."""
+        """Do nothing when the group's members change.
+
+        The next count of the votes uses the new members anyway.
+        """
 
     def finish_input(self, now: float) -> None:
         """Abandon the election if a configuration change has removed this node from the voters."""

@@ -227,7 +227,7 @@ class Core:
             pending.since = max(pending.since, now)
 
     def on_stall(self, seconds: float) -> None:
-        """Give unfinished disk writes `seconds` more time, because this whole node was stalled."""
+        """Extend the timeouts of unfinished disk writes by `seconds`, after a node-wide stall."""
         for pending in self._pending_persists:
             pending.since += seconds
 
@@ -253,7 +253,10 @@ class Core:
         return self.finish(now)
 
     def on_peer_unreachable(self, peer: str, now: float) -> list[Effect]:
-        """Handle lost messages to `peer`: a leader then sends it one AppendEntries at a time."""
+        """Handle a report that messages to `peer` may have been lost.
+
+        If this node is the leader, it then sends that peer one AppendEntries at a time.
+        """
         if isinstance(self.role, Leader):
             self.role.on_peer_unreachable(peer)
         return self.finish(now)
@@ -274,7 +277,9 @@ class Core:
         return self.finish(now)
 
     def snapshot_head(self) -> Snapshot:
-        """Return the index, term and configuration for a snapshot of the currently applied state.
+        """Return the metadata for a new snapshot: its log index, term and configuration.
+
+        The metadata describes the state that has been applied so far.
 
         The result is a `Snapshot` with empty data. Pass it to `compact` along with the serialized
         state.

@@ -109,7 +109,7 @@ class Changed:
 
 @dataclass(frozen=True, slots=True)
 class LeaderChanged:
-    """An event that reports a new leader of a Raft group, or that this node knows of none.
+    """An event that reports a change of a Raft group's leader, which may now be unknown.
 
     Attributes:
         leader: The leader's node ID, or None if it is unknown.

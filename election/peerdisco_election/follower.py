@@ -143,7 +143,10 @@ class Follower:
             self._core.start_election(self._suspicion or Cause.TIMEOUT, now)
 
     def on_persisted(self, number: int, now: float) -> None:
-        """Ignore a completed disk write. The caller sends the responses that waited for it."""
+        """Do nothing when a disk write completes.
+
+        The caller itself sends the responses that were waiting for the write.
+        """
 
     def on_configuration_changed(self, now: float) -> None:
         """Reset the election timer, because this node may have become or ceased to be a voter."""
@@ -151,7 +154,10 @@ class Follower:
             self.reset_timer(now)
 
     def finish_input(self, now: float) -> None:
-        """Start the election timer, if this node now has enough of the log to be a candidate."""
+        """Start the election timer if this node has just become eligible to be a candidate.
+
+        A node becomes eligible when it has received enough of the log.
+        """
         if self.deadline is None:
             self.reset_timer(now)
 

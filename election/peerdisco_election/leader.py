@@ -253,7 +253,9 @@ class Leader:
             self._send(peer, force=True)
 
     def finish_input(self, now: float) -> None:
-        """After each event, continue any membership change, and set the heartbeat timer if needed.
+        """Continue any membership change, and set the heartbeat timer if it is needed.
+
+        This is called after each event that the leader handles.
 
         A change has three steps, and each waits until the previous one is committed: the joint
         configuration, the new configuration, and an empty entry.
@@ -377,7 +379,10 @@ class Leader:
             self._notify_at = now + delay
 
     def _fill_window(self, peer: str, *, notify: bool) -> None:
-        """Send Appends to a follower until all entries are sent or too many are unacknowledged."""
+        """Send a follower as many log entries as flow control allows.
+
+        Sending stops when all entries are sent, or when too many Appends are unacknowledged.
+        """
         while self._send(peer, notify=notify) and self._progress[peer].phase is Phase.REPLICATE:
             pass
 
@@ -674,7 +679,9 @@ class Progress:
         return has_advanced
 
     def reject(self, rejected: int, hint: int) -> bool:
-        """Go back to earlier log entries, because the follower's log differs at index `rejected`.
+        """Handle a follower's rejection of an Append, by going back to earlier log entries.
+
+        The follower's log differs from the leader's at the index `rejected`.
 
         `hint` is the highest index at which the logs may still match. Returns False, and changes
         nothing, if the rejection answers an outdated Append.

@@ -113,7 +113,7 @@ class Log:
 
     @property
     def reaches_floor(self) -> bool:
-        """True if the log has caught up with what was already committed when this node joined."""
+        """True if the log contains everything that was committed before this node joined."""
         index, term = self.floor
         return (self.last_term, self.last) >= (term, index)
 

@@ -25,7 +25,10 @@ from peerdisco_election.messages import (
 def configuration(
     voters: Iterable[str], outgoing: Iterable[str] = (), learners: Iterable[str] = ()
 ) -> Configuration:
-    """Build a `Configuration` with sorted, distinct members. Voters are dropped from `learners`."""
+    """Build a `Configuration` whose lists of members are sorted and free of duplicates.
+
+    A node that is a voter is removed from `learners`.
+    """
     sorted_voters = sorted(set(voters))
     sorted_learners = sorted(set(learners) - set(sorted_voters))
     return Configuration(tuple(sorted_voters), tuple(sorted(set(outgoing))), tuple(sorted_learners))

@@ -179,7 +179,9 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
 
 
 class AppendResponse(Message, frozen=True, array_like=True, tag="appended"):
-    """A follower's answer to an `Append`, which says how far its log on disk matches the leader's.
+    """A follower's response to an `Append`.
+
+    It reports up to which index the follower's log on disk matches the leader's log.
 
     Attributes:
         index: The index up to which the logs match, or the request's `previous_index` if rejected.

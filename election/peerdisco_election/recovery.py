@@ -73,11 +73,10 @@ def force(core: Core, now: float) -> list[Effect]:
 
 
 def resign(core: Core, now: float) -> list[Effect]:
-    """Step down permanently, because another node has become the group's only member.
+    """Step down, because another node has become the group's only member.
 
-    This node stops leading, and starts no more elections.
-
-    That happens in a forced recovery that does not include this node.
+    That happens in a forced recovery that does not include this node. This node stops leading, and
+    starts no more elections.
     """
     core.become_follower(core.term, None, now)
     core.apply_configuration(configuration([]), now)

@@ -84,7 +84,10 @@ class RumourQueue:
             self.withdraw(self._most_transmitted())
 
     def note_known_by(self, key: str, update: Update, by: str) -> None:
-        """Record that the member `by` already knows a queued update, so gossip can skip it."""
+        """Record that the member `by` already knows a queued update.
+
+        The update then need not be gossiped to that member.
+        """
         bucket_index = self.transmissions.get(key)
         if bucket_index is None:
             return
@@ -142,7 +145,7 @@ class RumourQueue:
         return [rumour.encoded for rumour in chosen], free_bytes
 
     def note_sent_to(self, member: str) -> None:
-        """Record that the most recently chosen batch of updates (see `take`) went to `member`."""
+        """Record that the updates from the last call of `take` were sent to `member`."""
         for rumour in self._taken:
             rumour.recipients[member] = rumour.recipients.get(member, 0) + 1
 

@@ -410,7 +410,9 @@ class Core:
         return self._collect_effects()
 
     def depart(self, now: float, back_in_s: float | None) -> list[Effect]:
-        """Announce that this node is stopping for `back_in_s` seconds, or for good if that is None.
+        """Announce to the cluster that this node is stopping.
+
+        The node expects to return in `back_in_s` seconds. None means that it is leaving for good.
 
         The node stops probing and answering probes. Only a restart can undo this.
         """
@@ -460,7 +462,11 @@ class Core:
         return self._config.push_pull_interval_s * scale
 
     def _start_periodic_push_pull(self) -> None:
-        """Compare member lists with a member that has just come back, or else with a random one."""
+        """Start the periodic comparison of member lists with one peer.
+
+        The peer is a member that has just come back, if there is one, and otherwise a random
+        member.
+        """
         returned = self._returned
         self._returned = None
         if returned is not None and returned.is_present:

@@ -99,7 +99,9 @@ class KeyRing:
 
 
 def derive_sender_cipher(key: GossipKey, sender: bytes, salt: bytes) -> AESGCM:
-    """Derive the AES-GCM cipher with which a node encrypts its packets until it restarts.
+    """Derive the AES-GCM cipher for the packets of one sender.
+
+    The sender uses this cipher until it restarts.
 
     `sender` is the node's raw ID, and `salt` is the random value that it chose at startup.
     """

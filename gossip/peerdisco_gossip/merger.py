@@ -349,7 +349,10 @@ class ClaimMerger:
         self.next_timeout = min(self.next_timeout, max(now, self._timeout_at(suspicion, now)))
 
     def _timeout_at(self, suspicion: Suspicion, now: float) -> float:
-        """Return when to declare a suspect dead, allowing extra time if this node was cut off."""
+        """Return the time at which a suspected member will be declared dead.
+
+        The member is allowed extra time if this node itself may have been cut off from the network.
+        """
         if suspicion.confirmations_needed < max(1, self._config.confirmations):
             # The cluster is too small for all confirmations (by default, it has under five
             # members). Silence may then well mean that all the others have failed.
@@ -370,7 +373,10 @@ class ClaimMerger:
             record.suspicion.postpone(seconds, earliest)
 
     def depart(self, now: float, back_in_s: float | None) -> None:
-        """Gossip that this node is stopping for `back_in_s` seconds, or for good if None."""
+        """Gossip that this node is stopping.
+
+        The node expects to return in `back_in_s` seconds. None means that it is leaving for good.
+        """
         self.is_leaving = True
         self._raise_incarnation(self.me.generation, self.me.incarnation)
         me = self.me
@@ -552,7 +558,9 @@ def _to_update(row: Row, entry: Entry) -> Metadata:
 
 
 def _is_plausible(claim: Claim, record: Record) -> bool:
-    """Return False if gossip about a member raises its incarnation number implausibly far.
+    """Return True if gossip about a member has a plausible incarnation number.
+
+    The number must not be far above the one that this node has recorded.
 
     The limit is `INCARNATION_JUMP_MAX`.
     """

@@ -255,7 +255,7 @@ class _AioudpPort:
         return self._socket.send(address, data)
 
     async def open(self, host: str, port: int) -> None:
-        """Bind the socket, and obtain its transport by sending a datagram to ourselves.
+        """Bind the socket, and send it a datagram in order to obtain its asyncio transport.
 
         This is necessary because aioudp hides its socket, and reveals the asyncio transport only to
         the handler of an incoming datagram. Raises OSError if the datagram never arrives.

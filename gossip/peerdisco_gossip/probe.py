@@ -56,7 +56,10 @@ class Probe:
 
     @property
     def missing_nacks(self) -> int:
-        """The number of members that were asked to ping the target, but have not replied at all."""
+        """The number of helpers in this indirect probe that have not replied at all.
+
+        A helper is a member that was asked to ping the target.
+        """
         return sum(1 for reported in self.helpers.values() if not reported)
 
     def accepts(self, sender: str, subject: str) -> bool:
@@ -68,7 +71,10 @@ class Probe:
         return subject == self.target and (sender == subject or sender in self.helpers)
 
     def postpone(self, seconds: float, earliest: float) -> None:
-        """Delay the probe's deadlines by `seconds`, and at least until the time `earliest`."""
+        """Delay the probe's deadlines by `seconds`.
+
+        No deadline remains earlier than the time `earliest`.
+        """
         self.was_postponed = True
         if self.indirect_at is not None:
             self.indirect_at = max(self.indirect_at + seconds, earliest)

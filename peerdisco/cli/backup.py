@@ -68,7 +68,10 @@ _tokens = click.option(
 
 
 def _without_cluster(function: Callable[..., None]) -> Callable[..., None]:
-    """Add `--json` to a command, and pass its function a Printer as `output`."""
+    """Decorate a command that needs no cluster, adding the option `--json`.
+
+    The decorated function receives a Printer as `output`.
+    """
 
     @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
     @wraps(function)
@@ -91,7 +94,7 @@ _SUGGESTIONS = {
 
 class _CreatesByDefault(Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Treat arguments that do not begin with a subcommand as those of `create`."""
+        """Parse the arguments, using `create` as the subcommand if none is named."""
         if args and args[0] in _SUGGESTIONS and not ctx.resilient_parsing:
             raise click.UsageError(
                 f"No such command {args[0]!r}. Use `peerdisco {_SUGGESTIONS[args[0]]}`; to back "

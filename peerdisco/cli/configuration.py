@@ -81,7 +81,10 @@ def _as_typed(value: str | float) -> str:
 
 
 def _entries(options: Mapping[str, click.Option]) -> Mapping[str, FileSetting]:
-    """Read the configuration files; raises ConfigurationError for an unknown key."""
+    """Read the settings in the configuration files.
+
+    Raises ConfigurationError if a file contains an unknown key.
+    """
     entries = read_configuration()
     for name, entry in entries.items():
         if not name.startswith(f"{SET}.") and name not in (*options, PEER, PACKAGES):

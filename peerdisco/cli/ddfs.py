@@ -460,7 +460,10 @@ for _command in (*transfer.COMMANDS, *upkeep.COMMANDS):
 
 
 def _indented(entries: list[list[str]], output: Printer) -> str:
-    """Format entries to be indented below their tag; on a terminal, show files by name."""
+    """Format a tag's entries as indented lines, to print below the tag's name.
+
+    On a terminal, files are shown by their names instead of their URLs.
+    """
     from peerdisco_common.rest.file_names import file_name
 
     names = [file_name(entry) if output.fancy else None for entry in entries]
@@ -480,7 +483,9 @@ def _remarks(event: TagEvent, *, with_summary: bool) -> str:
 
 
 def _summary(tag: TagView) -> str:
-    """Summarize a changed tag. Nodes of earlier releases do not report its number of entries.
+    """Return a one-line summary of a tag after a change, with its number of entries.
+
+    Nodes of earlier releases do not report that number.
 
     Only the version is known if the caller may write the tag but cannot read it at the moment.
     """

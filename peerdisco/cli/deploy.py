@@ -181,7 +181,10 @@ def deploy(words: Sequence[str], peer: str | None, output: Printer, **flags: Any
 
 
 class _Dialogue:
-    """Shows a deployment's steps, as text or JSON, and asks about host keys. Thread-safe."""
+    """Shows a deployment's steps, and asks the user to confirm SSH host keys.
+
+    The steps are shown as text or as JSON. This class is thread-safe.
+    """
 
     def __init__(self, output: Printer, hosts: Sequence[Host], accepted: Sequence[str]) -> None:
         self._output = output
@@ -268,7 +271,10 @@ def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
 
 
 def _variables(file: IO[str]) -> str:
-    """Read and check `--env-file`. No error message shows a value."""
+    """Read and validate the environment variables in the file given by `--env-file`.
+
+    Error messages never include a variable's value.
+    """
     from peerdisco.deploy.agent import StepFailed, parse_variables
 
     try:

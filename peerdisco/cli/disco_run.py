@@ -117,7 +117,10 @@ def _is_action(statement: ast.stmt) -> bool:
 
 
 def _parse(command: click.Command, args: list[str]) -> dict[str, Any] | None:
-    """Return the unconverted values of a command's parameters, or None for an unknown option."""
+    """Parse a command's arguments, and return the raw values without type conversion.
+
+    Returns None if the arguments contain an unknown option.
+    """
     try:
         return command.make_parser(click.Context(command)).parse_args(list(args))[0]
     except click.UsageError:

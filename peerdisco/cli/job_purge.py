@@ -41,7 +41,10 @@ class JobFilter:
     older_than_s: float | None
 
     def has(self, job: JobSummary, now: float) -> bool:
-        """Return True if a job's name and age match. State and owner are not checked here."""
+        """Return True if a job matches this filter's name patterns and age limit.
+
+        The job's state and owner are not checked here.
+        """
         since = max(job.finished_at, job.submitted_at)
         if self.older_than_s is not None and not 0 < since < now - self.older_than_s:
             return False

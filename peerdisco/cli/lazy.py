@@ -30,7 +30,10 @@ class CommandError(click.ClickException):
 
     @classmethod
     def of(cls, error: PeerdiscoError | OSError) -> CommandError:
-        """Wrap an error; an OSError keeps the system's message."""
+        """Wrap an error so that click prints it.
+
+        For an OSError, the operating system's message is kept.
+        """
         return cls(error if isinstance(error, PeerdiscoError) else PeerdiscoError(_describe(error)))
 
     def show(self, file: Any = None) -> None:

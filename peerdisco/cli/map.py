@@ -76,7 +76,9 @@ class _Command(click.Command):
 
 
 def _format_resume_arguments(arguments: list[str], word_count: int) -> str:
-    """Return the arguments to print for resuming a map, without the secret `--peer` value.
+    """Format the command-line arguments to show in the hint for resuming a map.
+
+    The value of `--peer` is left out, because it may be secret.
 
     The last `word_count` arguments are the command and its arguments. The others are options.
     """
@@ -357,7 +359,10 @@ def _shell(settings: dict[str, Any], *, is_embedded: bool) -> Shell:
 
 @contextmanager
 def _cancel_on_interrupt(commands: mapping.Map[Outcome], *, is_embedded: bool) -> Iterator[None]:
-    """Cancel the commands if the user stops this program, but not if its terminal closes."""
+    """Cancel the map's commands if the user interrupts the `with` block.
+
+    If the terminal is merely closed, the commands keep running.
+    """
     again = f"`peerdisco map --attach {commands.name}`"
     try:
         yield
@@ -395,7 +400,10 @@ def _print_resumably(
 
 
 def _purge(commands: mapping.Map[Outcome]) -> None:
-    """Purge a map whose output was printed. A failure here only gives a warning."""
+    """Delete a map's job after its output has been printed.
+
+    If that fails, only a warning is printed.
+    """
     try:
         commands.purge()
     except PeerdiscoError as error:

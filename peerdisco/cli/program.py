@@ -76,7 +76,10 @@ def file_of(program: str) -> str:
 
 
 def load_pack(program: str) -> bytes | None:
-    """Read a Disco job pack, from standard input for `-`; return None for any other file."""
+    """Read a Disco job pack from a file, or from standard input if `program` is `-`.
+
+    Returns None if the file is not a job pack.
+    """
     if program == "-":
         data = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
         if not is_disco_pack(data):

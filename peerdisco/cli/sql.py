@@ -50,7 +50,10 @@ def _parse_assignments(
 
 
 class _SqlCommand(click.Command):
-    """A command whose argument may start with a `--` comment."""
+    """A click command that accepts a query beginning with a `--` SQL comment.
+
+    Otherwise, click would take such a query for an option.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         flags = {flag for parameter in self.params for flag in parameter.opts}

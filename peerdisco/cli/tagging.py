@@ -89,7 +89,10 @@ version_option = click.option(
 
 
 def expand_prefixes(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[str]:
-    """Return the named tags, or with `prefix` all tags that begin with one of the names."""
+    """Return the tag names that a command's arguments select.
+
+    With `prefix`, each argument selects all tags whose names begin with it.
+    """
     if not prefix:
         return list(tags)
     return [name for tag in tags for name in files.list(tag)]
@@ -110,7 +113,10 @@ def existing(files: DDFS, tags: Iterable[str], *, ignore_missing: bool) -> list[
 
 
 def print_urls(urls: Sequence[Sequence[str]], output: Printer) -> None:
-    """Print one entry per line, its replicas separated by tabs; on a terminal, with file names."""
+    """Print tag entries, one per line, with tabs between the URLs of an entry's replicas.
+
+    On a terminal, the names of the files are shown too.
+    """
     from peerdisco_common.rest.file_names import file_name, readable
 
     names = [str(file_name(entry) or "") for entry in urls]

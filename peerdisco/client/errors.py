@@ -99,7 +99,10 @@ class JobError(PeerdiscoError):
 
 
 class StillRunning(TimedOut, TimeoutError):
-    """Waiting for a job timed out. It is also a TimeoutError, as with any future."""
+    """The wait for a job timed out while the job was still running.
+
+    This exception is also a TimeoutError, which is what futures raise.
+    """
 
 
 class Refused(CommError):
@@ -200,7 +203,10 @@ __all__ = [
 
 @contextmanager
 def as_bad_input() -> Iterator[None]:
-    """Convert BadRecord, raised when records do not fit a requested format, to BadInput."""
+    """Convert a BadRecord error in the `with` block to BadInput.
+
+    BadRecord is raised when records do not fit a requested format.
+    """
     from peerdisco.dataflow.errors import BadRecord  # its package loads zstandard
 
     try:

@@ -257,7 +257,9 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return folder
 
     def _files_in(self, path: str, tag: TagView | None = None) -> list[str]:
-        """Return the paths of the Parquet files in a tag, or [] if the path is not such a folder.
+        """List the Parquet files in a tag that is presented as a folder.
+
+        The result is empty if `path` is not such a tag.
 
         A tag with other tags below it is not a folder, because readers would mistake those tags for
         parts of its table.
@@ -692,7 +694,10 @@ class FileThere(Refused, FileExistsError):
 
 @contextmanager
 def _as_os_errors() -> Iterator[None]:
-    """Convert the client's errors to subclasses that are also the matching kind of OSError."""
+    """Convert the client's errors in a `with` block to the OSErrors that fsspec expects.
+
+    Each new error is an instance of both the client's class and the matching OSError subclass.
+    """
     try:
         yield
     except NotFound as error:

@@ -102,7 +102,10 @@ def would_start_node(peer: Peer) -> bool:
 
 
 class LazyCluster(Cluster):
-    """A `Cluster` that connects on its first request, because that may start an embedded node."""
+    """A `Cluster` that delays connecting until its first request.
+
+    Connecting may start an embedded node, which should happen only if it is needed.
+    """
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer

@@ -42,13 +42,19 @@ class Start(NamedTuple):
 
 
 def log_start(folder: str, what: str) -> None:
-    """Record a start outside the system, in a file that survives every fault."""
+    """Record that a task or the program has started.
+
+    The record goes to a file outside the system under test, so it survives every fault.
+    """
     with Path(folder, "starts").open("a") as file:
         file.write(f"{time.monotonic()} {socket.gethostname()} {what}\n")
 
 
 def read_starts(folder: str | Path) -> list[Start]:
-    """Return the starts so far, without a line that is still being written."""
+    """Read the records of all task and program starts so far.
+
+    A last line that is still being written is ignored.
+    """
     lines = Path(folder, "starts").read_text().split("\n")[:-1]
     return [Start(float(at), machine, what) for at, machine, what in map(str.split, lines)]
 
@@ -73,7 +79,10 @@ def run_task(folder: str, job: int, seed: int, task: int) -> Pairs:
 
 
 def sum_partition(partition: int, *outputs: Pairs) -> Pairs:
-    """Run one reduce task, in a system that has no shuffle of its own."""
+    """Sum the values of one partition's keys, given the outputs of all map tasks.
+
+    This is the reduce task for systems that have no shuffle of their own.
+    """
     return [
         (key, sum(value for output in outputs for other, value in output if other == key))
         for key in range(partition, KEYS, PARTITIONS)
@@ -81,7 +90,10 @@ def sum_partition(partition: int, *outputs: Pairs) -> Pairs:
 
 
 def run_jobs(run_job: Callable[[int, int], Iterable[tuple[int, int]]]) -> list[str]:
-    """Call `run_job(job, seed)` for each job, and return the rows to append."""
+    """Run the benchmark's jobs one after another, and return their combined result rows.
+
+    Each job is run by calling `run_job(job, seed)`.
+    """
     rows: list[str] = []
     for job in range(JOBS):
         seed = zlib.crc32("".join(rows).encode())

@@ -21,7 +21,10 @@ JOIN_AFTER_S = 30.0
 
 
 class Peerdisco(System):
-    """A cluster of three nodes, whose user calls `peerdisco run` from a fourth machine."""
+    """A peerdisco cluster of three nodes, which receives the program from a fourth machine.
+
+    The program is submitted with `peerdisco run`.
+    """
 
     def start(self, machines: Sequence[Machine]) -> Service:
         first = self._start_node(machines[0], ["--http", "0.0.0.0:8989"])

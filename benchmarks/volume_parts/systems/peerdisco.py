@@ -30,7 +30,10 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 class _Works:
-    """Each public method is a workload. `save`, `stages` and `purge` act on the latest job."""
+    """The volume benchmark's workloads on peerdisco, one for each public method.
+
+    `save`, `stages` and `purge` act on the latest job.
+    """
 
     def __init__(self, nodes: list[DaemonProcess], data: Path) -> None:
         self._node = nodes[0]

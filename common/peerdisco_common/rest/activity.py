@@ -138,7 +138,7 @@ class History(View, frozen=True, kw_only=True):
 
 
 class ClusterEvent(View, frozen=True, kw_only=True):
-    """Something that has happened to the cluster.
+    """An event in the cluster's history, such as a change to a node's state.
 
     Attributes:
         number: A sequence number that increases with each event on the responding node.

@@ -101,7 +101,7 @@ def tag_id(tag: TagView) -> str:
 
 
 def stamp(now: float) -> str:
-    """Format a time as the timestamp that ends a blob's name in Disco."""
+    """Format a time as the timestamp suffix that Disco appends to blob names."""
     seconds = int(now)
     micros = int(now * 10**6) % 10**6
     return f"{seconds // 10**6:x}-{seconds % 10**6:x}-{micros:x}"

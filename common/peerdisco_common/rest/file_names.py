@@ -96,7 +96,11 @@ class StoredFile:
 
     @property
     def content_name(self) -> str:
-        """The file's name. For chunks, a compression suffix such as `.gz` is removed."""
+        """A name that describes the stored content, derived from the file's name.
+
+        For chunks, the range of lines or records precedes the name, and a compression suffix such
+        as `.gz` is removed.
+        """
         if self.name is None or self.name.part is None:
             return self.name.name if self.name else ""
         return f"{self.name.part}{_COMPRESSION.sub('', self.name.name)}"
@@ -123,7 +127,10 @@ def stored_files(entries: Iterable[Sequence[str]]) -> Iterator[StoredFile]:
 
 
 def file_id(file: StoredFile) -> str:
-    """Hash a file's entries into an id that does not depend on their position in the tag."""
+    """Return an id for a stored file, which is a hash of its tag entries.
+
+    The id does not depend on the position of the entries in the tag.
+    """
     urls = "\n".join(" ".join(entry) for entry in file.entries)
     return blake2b(urls.encode(errors="surrogatepass"), digest_size=12).hexdigest()
 
@@ -176,7 +183,10 @@ def is_file(entry: Sequence[str]) -> bool:
 
 
 def upload_stamp(entry: Sequence[str]) -> str:
-    """Return the timestamp in the entry of a whole file, or "" for any other entry."""
+    """Return the upload timestamp that a tag entry records, or "" if it records none.
+
+    Only the entry of a whole file has such a timestamp.
+    """
     alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
     return alias["name"].partition("$")[2] if alias else ""
 
@@ -219,7 +229,10 @@ def safe_name(name: str) -> str:
 
 
 def disco_name(name: str) -> str:
-    """Return a name for Disco's clients, with unsafe characters replaced and its length limited."""
+    """Convert a file name to a name that Disco's clients accept.
+
+    Unsafe characters are replaced, and a long name is truncated.
+    """
     return safe_name(name)[:DISCO_NAME_MAX]
 
 

@@ -37,7 +37,7 @@ class ErrorExample(View, frozen=True, kw_only=True):
 
 
 class ErrorGroupView(View, frozen=True, kw_only=True):
-    """Errors of one type that were raised at one place.
+    """A group of errors of the same type that were raised at the same place in the code.
 
     Attributes:
         message: The message of the group's first error.
@@ -96,7 +96,7 @@ class OptionView(View, frozen=True, kw_only=True):
 
 
 class PlanStepView(View, frozen=True, kw_only=True):
-    """One step of a query's plan, with what the finished tasks have reported about it.
+    """One step of a query plan, with the statistics that finished tasks have reported for it.
 
     Attributes:
         inputs: The positions of the earlier steps that provide its rows, the main input first.

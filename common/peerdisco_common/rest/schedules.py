@@ -63,7 +63,9 @@ class Decision(enum.StrEnum):
 
 
 class HoldView(msgspec.Struct, frozen=True, kw_only=True):
-    """A failed run of a scheduled program that blocks the schedule until a person decides.
+    """A failed run that has put its schedule on hold.
+
+    The schedule waits until a person decides what to do about the run.
 
     `tables` lists the first few tables to which the run has appended rows.
     """
@@ -151,7 +153,7 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.state}, accepted" if self.is_accepted else self.state
 
     def describe_cause(self) -> str:
-        """Return the word that says why the run has started."""
+        """Return one word for the reason why this run was started, such as `backfill`."""
         return "backfill" if self.is_backfill else self.cause
 
 

@@ -70,7 +70,9 @@ class TreePage(View, frozen=True, kw_only=True):
 
 
 class RetentionPolicy(View, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The request of `PUT /api/v1/retention`. A job is purged when it exceeds either limit.
+    """The limits on how long and how many finished jobs are kept.
+
+    This is the body of `PUT /api/v1/retention`. A job is purged when it exceeds either limit.
 
     Attributes:
         max_age_s: How long a job stays after its end; null for no limit.

@@ -58,7 +58,7 @@ class TimingView(View, frozen=True, kw_only=True):
 
 
 class AttemptRecord(View, frozen=True, kw_only=True):
-    """An attempt of a task.
+    """The record of one attempt to run a task.
 
     Attributes:
         attempt: The number of the attempt within the job.
@@ -157,7 +157,10 @@ class SlowTaskView(View, frozen=True, kw_only=True):
 
 
 class Quantiles(View, frozen=True, kw_only=True):
-    """Quantiles of a measure over tasks. Each is one task's value, never interpolated."""
+    """The quantiles of one measurement, such as duration, across tasks.
+
+    Each quantile is the actual value of some task, and is never interpolated.
+    """
 
     min: float
     p25: float

@@ -204,7 +204,7 @@ class BlobStore:
             return await self._keep(blob, new, [hashes])
 
     def whole_copy(self, data: bytes, pins: Pins) -> Keep:
-        """Build a request that asks another node to store `data` as a new blob."""
+        """Build a `Keep` request, which carries a blob's whole `data` for a node to store."""
         blob = chunk_list_of(data).id
         row = self.row(blob)
         replicas = row.replicas if row is not None and row.where is not Where.NOWHERE else 0
@@ -413,7 +413,9 @@ class BlobStore:
         return chunk
 
     async def set_aside(self, blob: str, index: int) -> bool:
-        """Take a copy out of service because chunk number `index` appears to be corrupt.
+        """Stop using the local copy of a blob, because one of its chunks appears corrupt.
+
+        `index` is the number of that chunk.
 
         The data is moved to a separate directory, because it may be the best that is left. Returns
         False if there is no copy, or if the chunk is intact when it is read again.

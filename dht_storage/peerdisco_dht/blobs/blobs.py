@@ -107,7 +107,9 @@ class Blobs:
         return await self._track_upload(options, self._putter.adopt(path, size, options))
 
     async def admit(self, data: bytes) -> str:
-        """Return the blob ID that `data` would have, without storing it.
+        """Check that this node accepts uploads, and return the blob ID that `data` would have.
+
+        The data is not stored.
 
         Raises StorageFull if this node currently refuses uploads.
         """

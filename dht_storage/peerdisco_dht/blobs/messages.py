@@ -109,7 +109,9 @@ class Sizes(Message, frozen=True, array_like=True):
 
 
 class Hold(Message, frozen=True, array_like=True):
-    """Asks a node to keep its copy of a blob as a replica, and tells it who needs the blob.
+    """Asks a node to keep its copy of a blob as a replica.
+
+    The request also lists the owners that need the blob.
 
     Attributes:
         pins: The claims of the blob's owners, which the node merges with those that it knows.
@@ -166,7 +168,9 @@ class Stored(Message, frozen=True, array_like=True):
 
 
 class PinRequest(Message, frozen=True, array_like=True):
-    """Asks a node to protect its copies of blobs from garbage collection before they are tagged.
+    """Asks a node to protect its copies of some blobs from garbage collection.
+
+    This is sent before the blobs are added to a tag.
 
     Attributes:
         pin: The name of the claim to record on each copy. It identifies the blobs' new owner.

@@ -66,7 +66,7 @@ def owners_that_end(pins: Pins) -> list[str]:
 
 
 def merge(ours: Pins, theirs: Pins) -> Pins:
-    """Combine the claims (pins) that two nodes have recorded for one blob.
+    """Merge two nodes' records of the claims (pins) that protect a blob from deletion.
 
     A claim that either node has dropped stays dropped. Each owner keeps only one claim, preferably
     the one in `ours`.

@@ -243,7 +243,7 @@ class Putter:
     async def _spread(
         self, blob: str, size: int, pins: Pins, targets: Targets, whole: Keep | None = None
     ) -> BlobInfo:
-        """Send a blob to its target nodes, and return once enough of them have synced it.
+        """Send a blob to its target nodes, and wait until enough of them have it on disk.
 
         The remaining transfers continue in the background. `whole` holds the blob's data if the
         blob is not on this node's disk. Raises Unavailable if too few nodes succeed.

@@ -114,5 +114,8 @@ class ReplicaSets:
         return node not in replica_set and peer in replica_set
 
     def count(self, replicas: int) -> int:
-        """Return `replicas`, or the cluster's default number of copies if it is USUAL."""
+        """Return the number of copies to keep, given the requested number `replicas`.
+
+        The special value USUAL stands for the cluster's default.
+        """
         return replicas if replicas != USUAL else self._layouts.layout.replicas

@@ -94,7 +94,9 @@ class Verifier:
             return await self.is_good(blob, within_s=within_s or TRUSTED_S)
 
     async def may_replace(self, blob: str, *, within_s: float) -> bool:
-        """Return True if the local copy of a blob is intact, so that a peer may delete its own.
+        """Verify the local copy of a blob before a peer deletes its own copy.
+
+        Returns True if the local copy is intact.
 
         The copy is read at a limited rate, unless it was verified within `within_s` seconds.
         """

@@ -65,7 +65,7 @@ class Inventory:
     silent: tuple[NodeId, ...]
 
     def undrained(self, node: NodeId, entry: StorageNode | None) -> str:
-        """Return the reason why removing `node` would lose copies, or "" if it is safe to remove.
+        """Explain why removing `node` would lose copies of blobs, or return "" if it is safe.
 
         `entry` is the node's entry in the layout. The reason is worded to follow the node's name.
         """

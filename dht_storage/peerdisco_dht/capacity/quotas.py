@@ -167,7 +167,10 @@ class Quotas:
     async def admit(
         self, quotas: Sequence[Quota], *, size: int = 0, tags: int = 0, named: Sequence[str] = ()
     ) -> None:
-        """Count a write of `size` bytes and `tags` new tags against `quotas`, or raise OverQuota.
+        """Check that a write fits within `quotas`, and add it to their usage.
+
+        The write stores `size` bytes and creates `tags` new tags. Raises OverQuota if it does not
+        fit.
 
         `named` lists existing blobs that the write adds to a tag. Their sizes count too, except
         against a quota whose usage already includes them.
@@ -290,7 +293,10 @@ class Quotas:
 
 
 def _valid_for_s(took_s: float) -> float:
-    """Return the seconds to wait before recounting usage, after a count that took `took_s`."""
+    """Return how many seconds a count of quota usage stays valid.
+
+    A slow count is repeated less often. `took_s` is the duration of the count.
+    """
     return max(COUNT_AGE_S, COUNT_SHARE * took_s)
 
 

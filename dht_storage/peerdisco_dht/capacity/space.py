@@ -127,7 +127,10 @@ class DiskSpace:
 
 
 class WritableMembers:
-    """A view of the live nodes that omits this node while its disk is too full for new blobs."""
+    """Lists the live nodes that may receive new blobs.
+
+    This node is left out while its disk is too full. Other nodes are not checked.
+    """
 
     def __init__(self, me: NodeId, members: Members, disk_space: DiskSpace) -> None:
         self._me = me

@@ -61,7 +61,7 @@ class Level:
 
 @dataclass(frozen=True, slots=True)
 class Counted:
-    """The latest known sizes in one folder of tags, and the progress of recounting them.
+    """The last counted sizes for one folder of tags, and the progress of any recount.
 
     Attributes:
         level: The folder's contents, or None until the first count has finished.
@@ -139,7 +139,10 @@ class TagTree:
         return Counted(level, loop.time() - known.began, tags_read, str(error or ""))
 
     def _find_newest(self, prefix: str) -> _Count | None:
-        """Return the most recent finished count that covers the folder `prefix`, or None."""
+        """Return the newest finished count of tag sizes that includes the folder `prefix`.
+
+        The result is None if there is no such count.
+        """
         covering = [
             count
             for root, count in self._counts.items()
@@ -249,7 +252,10 @@ class _Builder:
         return self._levels
 
     async def _enter(self, tag: str) -> None:
-        """Finish the folders that do not contain `tag`, and start those that do."""
+        """Update the stack of open folders, so that it ends with the folder that contains `tag`.
+
+        The totals of the folders that are closed are then complete.
+        """
         while not tag.startswith(self._open[-1].name):
             await self._close()
         while end := tag.find(SEPARATOR, len(self._open[-1].name)) + 1:

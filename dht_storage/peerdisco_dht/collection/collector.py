@@ -213,7 +213,10 @@ class Collector:
         return not state.held and self._has_elapsed(state.began, interval_s)
 
     def _has_failed(self, state: CollectionState) -> bool:
-        """Return True if the latest collection failed, or its coordinator has died or restarted."""
+        """Return True if the latest garbage collection has failed or was abandoned.
+
+        A collection is abandoned if its coordinator has died or restarted.
+        """
         if state.last is not None and state.last.finished >= state.began:
             return bool(state.last.failed)
         if not state.collector or state.dry_run or self._running:

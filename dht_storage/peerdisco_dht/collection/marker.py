@@ -196,7 +196,10 @@ class Marker:
             await self._add_blobs(references.segments, USUAL, report)
 
     async def _add_blobs(self, blobs: Sequence[str], replicas: int, report: _Report) -> None:
-        """Queue each blob's ID for the nodes that store it, and send the batches that are full."""
+        """Report referenced blobs to the nodes that store them, in batches.
+
+        The IDs are queued in `report`, and each batch is sent when it is full.
+        """
         async for blob in in_steps(blobs):
             digest = digest_of(blob)
             for replica in self._context.layouts.replica_set(partition_of_key(digest)):

@@ -242,7 +242,7 @@ class Participant:
         return latest
 
     async def _set_replicas(self, blob: str, row: BlobRow, current: _OpenGeneration) -> BlobRow:
-        """Record in a blob's index entry the most copies that any tag requests for the blob.
+        """Update a blob's required number of copies to the highest that any tag requests.
 
         Returns the updated entry. If the number has changed, repair is asked to add or remove
         copies.

@@ -136,7 +136,10 @@ def decide(
 
 
 def _decide_unused_copy(trashed: Trashed | None, generation: Generation) -> Decision:
-    """Move an unused replica to the trash, or delete it if it has been there long enough."""
+    """Decide what garbage collection does with a replica that nothing references.
+
+    The replica first moves to the trash, and is deleted when it has been there long enough.
+    """
     if trashed is None:
         reason = "not referenced by a tag, and its lease has expired"
         return Decision(Verdict.TRASH, reason, Trashed(generation.number, generation.began))
@@ -151,7 +154,7 @@ def _decide_unused_copy(trashed: Trashed | None, generation: Generation) -> Deci
 
 
 def may_be_pinned(row: BlobRow, last_absences: Iterable[Generation | None]) -> bool:
-    """Return True if an active job may need a blob whose list of owners is incomplete.
+    """Return True if an active job may need a blob, although the blob does not list the job.
 
     A blob lists only a limited number of owners. Beyond that limit, any job may own it, unless the
     job was submitted after the blob was last stored or claimed.
@@ -166,7 +169,7 @@ def may_be_pinned(row: BlobRow, last_absences: Iterable[Generation | None]) -> b
 
 
 def _decide_extra_copy(row: BlobRow, generation: Generation, *, is_replicated: bool) -> Decision:
-    """Decide whether to keep a copy of a blob on a node that is not one of its replicas.
+    """Decide whether to keep a blob's copy on a node that is outside the blob's replica set.
 
     Such a node is not told whether the blob is in use. It therefore deletes a copy only if that
     copy is a cache, and a replica has the blob too.

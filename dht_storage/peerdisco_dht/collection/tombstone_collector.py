@@ -139,7 +139,7 @@ class TombstoneCollector:
         return forgotten
 
     async def _mark(self, layout: Layout, nodes: Sequence[NodeId]) -> Forgetting | None:
-        """Have all nodes mark their current tombstones for a later removal.
+        """Ask all nodes to mark their tombstones (records of deletions) for later removal.
 
         Returns a summary for the cluster to store, or None if no node has any tombstones.
         """

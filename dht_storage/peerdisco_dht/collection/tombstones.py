@@ -111,7 +111,10 @@ class Tombstones:
         return RowsMarked(after=after, tombstones=tombstones, version=highest_version)
 
     def _decode_tombstone(self, name: str, row: AcceptorRow) -> RegisterValue | None:
-        """Return a record's value if the record is deleted or marked for removal, or else None."""
+        """Decode a metadata record if it is a tombstone, and return None otherwise.
+
+        A record counts as a tombstone if it is deleted, or is marked for removal.
+        """
         with suppress(BadMessage):
             value = decode(row.value, RegisterValue) if row.value else RegisterValue()
             if acceptor.get_mark_epoch(row.promised) or self._is_dead(name, value):

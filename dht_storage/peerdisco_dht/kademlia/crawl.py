@@ -150,7 +150,7 @@ class Crawl:
         return self._nearest(self._in_states(*states))
 
     def _list_responsive(self) -> list[_Candidate]:
-        """Return the nearest candidates, skipping those that are slow to respond.
+        """Return the nearest candidate nodes of the lookup, except those that respond slowly.
 
         Skipping them means that several dead nodes near the target cost only one timeout.
         """

@@ -296,7 +296,9 @@ class Kademlia:
                 self._waiting.pop(request, None)
 
     async def _keep_fresh(self) -> None:
-        """Add cluster members to the routing table and refresh it, at growing intervals.
+        """Refresh the routing table periodically, and add missing cluster members to it.
+
+        The interval between refreshes grows over time.
 
         If all members fit into one bucket, they are pinged directly and no lookup is needed.
         """

@@ -137,7 +137,9 @@ class LayoutCache:
         return distinct(replica_sets, self.layout.lost)
 
     def earlier_replicas(self, partition: int) -> tuple[NodeId, ...]:
-        """Return the nodes that recently stored a partition's blobs but no longer should.
+        """Return the former replicas of a partition, which may still have its blobs.
+
+        These nodes recently belonged to the partition's replica set, but no longer do.
 
         The most recent former replicas come first.
         """

@@ -128,7 +128,9 @@ class Placement(Message, frozen=True, array_like=True):
         return len(zones) <= self.failures_tolerated or (len({*zones}) == 1 and self.survives_zone)
 
     def _zone_max(self) -> int:
-        """Return the most replicas of a metadata record that one zone may hold, or 0 for no limit.
+        """Return the maximum number of a metadata record's replicas in any one zone.
+
+        The result is 0 if there is no limit.
 
         There is no limit if none is needed, or if there are too few zones to meet it.
         """
@@ -140,7 +142,7 @@ class Placement(Message, frozen=True, array_like=True):
 
 
 class Forgetting(Message, frozen=True, array_like=True):
-    """Records how far the cluster has got in removing tombstones (records of deleted metadata).
+    """The cluster's progress in removing tombstones (records of deleted metadata).
 
     Removal happens in rounds. Each round marks the new tombstones, and removes those that the
     previous round has marked. A round is identified by a version of the storage layout.

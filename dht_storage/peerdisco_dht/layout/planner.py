@@ -98,7 +98,7 @@ class LostNodes:
         self._holding = tuple(node for node in layout.nodes if node.state is NodeState.UP)
 
     def recent(self, now: float, config: PlannerConfig) -> tuple[StorageNode, ...]:
-        """Return the nodes that were removed so recently that their data may not be rebuilt yet."""
+        """Return the recently removed nodes, whose data may not have been rebuilt yet."""
         rebuild_s = REBUILD_TIMEOUTS * config.dead_after_s
         self._lost = {name: lost for name, lost in self._lost.items() if now - lost[1] < rebuild_s}
         return tuple(node for node, _ in self._lost.values())
@@ -143,7 +143,10 @@ def plan(
 def _plan_resize(
     layout: Layout, members: Sequence[MemberView], *, is_mixed: bool
 ) -> Command | None:
-    """Return a command that changes the number of copies of metadata, if that is due and safe."""
+    """Return a command that adjusts the replication factor of metadata, or None.
+
+    The result is None if no change is needed, or if a change is not safe now.
+    """
     wanted = WITH_BLOBS if is_mixed else register_replicas_wanted(layout)
     if wanted == layout.register_replicas or layout.previous:
         return None
@@ -179,7 +182,9 @@ def register_replicas_wanted(layout: Layout) -> int:
 def _find_joining(
     layout: Layout, members: Sequence[MemberView], now: float, config: PlannerConfig
 ) -> tuple[StorageNode, ...]:
-    """Return the nodes to add to the layout, or whose zone or capacity must be updated.
+    """Return the nodes whose entries in the storage layout must be added or updated.
+
+    An entry needs an update if the node's zone or capacity has changed.
 
     Once one node has waited for `join_after_s`, all waiting nodes are returned, so that data moves
     only once. Nodes that an operator has drained or retired are left alone.

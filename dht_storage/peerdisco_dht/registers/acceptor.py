@@ -68,7 +68,7 @@ def peek(row: AcceptorRow) -> AcceptorResponse:
 
 
 def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
-    """Return a deleted key's Paxos state, marked so that the key can be erased later.
+    """Mark a deleted key's Paxos state for later erasure, and return the marked state.
 
     The mark is a promise for a special ballot that contains `epoch`, the version of the storage
     layout. Any later write replaces that promise, and so cancels the erasure. An existing mark is

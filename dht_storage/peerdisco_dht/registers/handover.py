@@ -91,7 +91,10 @@ class Handover:
                 continue
 
     async def is_finished(self) -> bool:
-        """Ask all live nodes for their progress, and return True if every partition has moved."""
+        """Return True if every metadata partition has moved to its new nodes.
+
+        All live nodes are asked for their progress.
+        """
         layout = self._context.layouts.layout
         if not layout.previous:
             return True

@@ -33,7 +33,10 @@ def is_unanimous(granted: Collection[str], sets: QuorumSets) -> bool:
 
 
 def is_impossible(lost: Collection[str], sets: QuorumSets) -> bool:
-    """Return True if some replica set cannot form a majority without the nodes in `lost`."""
+    """Return True if a quorum can no longer be reached without the nodes in `lost`.
+
+    A quorum requires a majority of every replica set.
+    """
     return any(sum(node not in lost for node in members) <= len(members) // 2 for members in sets)
 
 
@@ -53,7 +56,10 @@ def find_newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
 
 
 def is_disputed(responses: Mapping[str, AcceptorResponse]) -> bool:
-    """Return True if the values reported for the highest ballot differ or are corrupt."""
+    """Return True if the acceptors disagree about the newest value, or that value is corrupt.
+
+    Only the responses with the highest accepted ballot are compared.
+    """
     first, *others = _with_highest_ballot(responses)
     return first.value == CORRUPT or any(other.value != first.value for other in others)
 
@@ -74,7 +80,9 @@ def _is_readable(response: AcceptorResponse) -> bool:
 def find_chosen(
     responses: Mapping[str, AcceptorResponse], sets: QuorumSets
 ) -> AcceptorResponse | None:
-    """Return a response with a key's committed value, or None if no quorum agrees on a value.
+    """Return an acceptor response that contains a key's committed value.
+
+    The result is None if no quorum agrees on a value.
 
     A value is committed if a quorum reports it with the same ballot. The value is also current,
     because any newer committed value would be stored on at least one node of that quorum.

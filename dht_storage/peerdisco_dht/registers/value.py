@@ -233,7 +233,11 @@ def _record_result(
 
 
 def _evict_sessions(sessions: Sequence[Session], now: int) -> Sequence[Session]:
-    """Drop the records of some clients' past operations, to make room for one more client."""
+    """Make room for a new client in a key's history of recent operations.
+
+    The history has one session per client, and is used to detect retries. Returns the sessions that
+    remain.
+    """
     excess = len(sessions) - SESSIONS_KEPT + 1
     if excess <= 0:
         return sessions

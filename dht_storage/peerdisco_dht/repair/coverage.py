@@ -38,7 +38,9 @@ class ScarceBlobs:
         return chain.from_iterable(self._scarce[copies] for copies in sorted(self._scarce))
 
     def note(self, blob: str, copies: int, wanted: int, tolerated: int = 0) -> bool:
-        """Record that `blob` has `copies` of `wanted` copies, and track it if that is too few.
+        """Record a blob's number of copies, and track the blob if it has dangerously few.
+
+        The blob has `copies` copies, and should have `wanted`.
 
         Returns False if the blob should be tracked, but too many blobs are tracked already.
         """

@@ -120,7 +120,9 @@ class ExcessCopies:
     async def _request_verification(
         self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]
     ) -> list[str]:
-        """Ask `replica` to verify its copies of some blobs, and return the intact ones' IDs.
+        """Ask the node `replica` to verify its copies of some blobs.
+
+        Returns the IDs of the blobs whose copies are intact.
 
         If the call times out, the replica keeps reading, so a later request can succeed.
         """

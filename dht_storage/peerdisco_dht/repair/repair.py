@@ -229,7 +229,10 @@ class Repair:
             yield [(blob, row) for blob in some if (row := self._blob_store.row(blob)) is not None]
 
     async def _confirm_new(self) -> None:
-        """Confirm that newly stored blobs have reached their other replicas, or repair them."""
+        """Check that newly stored blobs have reached all of their replicas.
+
+        Any blob that has not is queued for repair.
+        """
         while await self._survives_several.wait():
             await asyncio.sleep(self._context.config.retry_s)
             new = self._new
@@ -280,7 +283,10 @@ class Repair:
         return False
 
     async def _scan(self, *, caches: bool) -> None:
-        """Check the replication of every local replica and, with `caches`, of every cached copy."""
+        """Check that every blob of which this node is a replica has enough copies.
+
+        With `caches`, the blobs that are only cached here are checked too.
+        """
         after = ""
         self._coverage.begin_scan(
             asyncio.get_running_loop().time(), self._context.layouts.layout.since
@@ -400,7 +406,9 @@ class Repair:
         sender: NodeId,
         asked: float,
     ) -> bool:
-        """Send, keep or give up the local copy of a blob, depending on what its replicas report.
+        """Repair one blob, based on what its replicas have reported about their copies.
+
+        The local copy is sent to other nodes, kept, or given up.
 
         `state` has each replica's response, or None if the replica did not respond. `sender` is the
         node that is responsible for sending missing copies.
@@ -458,7 +466,9 @@ class Repair:
         )
 
     async def _adopt_replica_count(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
-        """Learn from other nodes how many copies a blob should have. Return True if that changed.
+        """Adopt the number of copies that other nodes report as required for a blob.
+
+        Returns True if the locally recorded number has changed.
 
         Garbage collection tells this number only to the blob's replicas. A node that has a copy
         without being a replica must therefore learn the number from them.
@@ -551,7 +561,9 @@ class Repair:
         return [node for node in self._list_replicas(blob, row) if node != self._context.me]
 
     def _choose_sender(self, blob: str, row: BlobRow, holding: Sequence[NodeId]) -> NodeId:
-        """Choose which node sends a blob: one of the replicas that have it, or else this node.
+        """Choose the node that sends a blob's missing copies.
+
+        This is one of the replicas that have the blob, or this node if no replica has it.
 
         The choice is made by hash, so that all nodes agree, and the replicas share the work.
         """

@@ -355,7 +355,9 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
 
 
 class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
-    """An action by which garbage collection reports that a deleted tag is too old to restore.
+    """An action that records that a deleted tag is now too old to be restored.
+
+    Garbage collection submits this action.
 
     The tag is discarded only when a second collection reports the same. A single jump of a clock
     therefore cannot destroy it.
@@ -675,7 +677,7 @@ def segments(head: TagHead) -> list[str]:
 
 
 def entry_name(entry: Urls) -> object:
-    """Return the key by which duplicate entries of a tag are recognized in a `unique` append.
+    """Return the key that identifies a tag entry when a `unique` append looks for duplicates.
 
     For a blob that has a Disco URL, the key is the file's name without directories or timestamp. A
     second upload of the same file is then a duplicate, as in Disco.

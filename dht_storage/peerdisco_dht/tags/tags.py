@@ -547,7 +547,10 @@ class Tags:
         return (0, ()) if head is None else (version, await self._expand(head.items))
 
     async def links(self, name: str) -> Sequence[str]:
-        """Return the URLs of a tag's entries that are not blobs. No token is checked."""
+        """Return a tag's URLs that refer to something other than blobs, such as other tags.
+
+        The tag's access token is not checked.
+        """
         _, head = await self._head(name, stale_ok=False)
         urls: list[str] = []
         async for entry in in_steps(await self._expand(head.items) if head is not None else ()):

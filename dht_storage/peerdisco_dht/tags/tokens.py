@@ -75,7 +75,9 @@ class Secret(Message, frozen=True, array_like=True):
 
 
 class Claim(Message, frozen=True, array_like=True):
-    """The caller's name and token, as they are sent to the node that commits a write to a tag.
+    """The caller's name and access token, as included in a write to a tag.
+
+    They are sent to the node that commits the write.
 
     Attributes:
         secret: The stored form of `token`, which protects the tag if this write creates it.

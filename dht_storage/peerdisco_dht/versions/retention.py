@@ -82,7 +82,7 @@ class Retention:
         return head
 
     async def kept_blobs(self, head: TagHead) -> KeptBlobs:
-        """Return the blobs that a tag's earlier versions need in addition to its current blobs."""
+        """Return the extra blobs that must be kept for a tag's earlier versions."""
         if head.log is None:
             return KeptBlobs()
         pages = [page.blob for page in head.log.pages]
@@ -150,7 +150,10 @@ class Retention:
         return open_content(register, await self._router.read(register))
 
     async def _find_expiry_limit(self, log: VersionLog) -> int:
-        """Return the version number below which all versions have expired, or 0 if none has."""
+        """Find the boundary between a tag's expired versions and its retained versions.
+
+        All versions with lower numbers than the result have expired. The result is 0 if none has.
+        """
         cutoff = self._context.wall_time() - self._context.config.quarantine_s
         before = 0
         versions: Sequence[KeptVersion] = log.recent
@@ -204,7 +207,10 @@ class Retention:
         return 0
 
     async def _compute_budget(self, tag_bytes: int, generation: int) -> float:
-        """Return how many bytes the earlier versions of a tag of `tag_bytes` bytes may use."""
+        """Return the space budget in bytes for a tag's earlier versions.
+
+        `tag_bytes` is the size of the tag's current version.
+        """
         config = self._context.config
         if self._was_low[0] != generation:
             self._was_low = generation, await self._is_low()

@@ -210,7 +210,10 @@ def _extend_log(
 
 
 def _make_delta(head: TagHead, version: int, request: Action | Revert) -> Delta | None:
-    """Return the delta that undoes `request`, or None if it does not change the tag's entries."""
+    """Return the difference that undoes the effect of `request` on a tag's entries.
+
+    The result is None if the request does not change the entries.
+    """
     if isinstance(request, Append) and request.items:
         return Delta(ranges=((count(request.items), None),))
     if not isinstance(request, Replace | Revert) or request.items == head.items:

@@ -207,7 +207,10 @@ class VersionedTags(Tags):
         )
 
     async def _find_default_target(self, name: str, head: TagHead, current: int) -> int:
-        """Return the number of the version just before the last change to the tag's entries."""
+        """Choose the version that a revert restores when the caller names none.
+
+        This is the version just before the last change to the tag's entries.
+        """
         if head.deleted:
             return current - 1
         change = latest_versions(head, current, 0.0)[0].event

@@ -166,7 +166,9 @@ class Overview:
         return next((entry.recovery for entry in forced if entry.recoveries == recoveries), None)
 
     def find_recovery_obstacle(self, kept: str, name_of: Callable[[str], str]) -> str:
-        """Return why the node `kept` should not become the group's only member, or "" if it may.
+        """Explain why the group should not be recovered with `kept` as its only member.
+
+        Returns "" if the recovery may go ahead.
 
         `name_of` converts a node ID to the name to use in the message.
         """
@@ -389,7 +391,9 @@ def _recover_response(recovery: Recovery) -> RecoverResponse:
 
 
 def _count_spare_voters(core: CoreStatus, alive: Sequence[str]) -> int:
-    """Return how many more voters can fail before a group that we lead loses its majority.
+    """Return how many more voters a Raft group can lose and still have a majority.
+
+    This node must be the group's leader.
 
     A voter that has never acknowledged an entry is not counted, because it may never have joined.
     """

@@ -75,7 +75,10 @@ def encode_descriptor(
 
 
 def encode_recovery(group: str, recovery: Recovery) -> list[Write]:
-    """Return the key and value that record that a group was forced to go on without a majority."""
+    """Return the disk write that records a group's forced recovery.
+
+    A forced recovery continues a group that has lost its majority.
+    """
     key = prefix(group) + b"recovery"
     return [(key, _encode_row(key, recovery))]
 

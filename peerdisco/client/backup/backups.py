@@ -269,7 +269,10 @@ class Backups:
         *,
         must_know: bool,
     ) -> str:
-        """Return the id of the cluster whose backups to use, or '' if none is recorded."""
+        """Choose the cluster whose backups to use, and return its id.
+
+        The result is '' if the backups do not record any cluster.
+        """
         if cluster is not None:
             return history.cluster_named(cluster)
         if len(clusters := history.clusters) < 2:

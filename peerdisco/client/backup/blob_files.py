@@ -33,7 +33,7 @@ def blob_files(target: BackupTarget) -> Iterator[tuple[str, int, int]]:
 
 
 def whole_blobs(target: BackupTarget) -> dict[str, int]:
-    """Return the size of each blob whose file in the target is complete."""
+    """Return the completely copied blobs in a backup target, as a map from id to size."""
     return {blob: size for blob, size, written in blob_files(target) if size == written}
 
 

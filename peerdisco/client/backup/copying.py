@@ -92,7 +92,10 @@ class Copier:
             )
 
     def _list_selected(self) -> list[str]:
-        """List the selected tags. Raises Unavailable if some may be missing."""
+        """Return the names of the tags that the backup's patterns select.
+
+        Raises Unavailable if the cluster's listing may be incomplete.
+        """
         names: dict[str, None] = {}
         unused = dict.fromkeys(self.selection.patterns)
         for prefix in self.selection.prefixes():
@@ -182,7 +185,7 @@ class Copier:
     def _copy_all(self, blobs: list[str]) -> str:
         """Copy blobs to the backup target, and return an error message, or '' on success.
 
-        One tag must not abort a backup.
+        The error is not raised, because the failure of one tag must not abort a backup.
         """
         absent = [blob for blob in blobs if blob not in self._present]
         try:
@@ -230,7 +233,10 @@ class Copier:
             yield block
 
     def _check_entries(self, tag: SavedTag) -> None:
-        """Record a problem or a warning if a tag has entries whose data is not in the backup."""
+        """Report any entries of a tag that point to data outside the backup.
+
+        A link to a job's results is recorded as a problem. Other outside links lead to a warning.
+        """
         urls = [entry[0] for entry in tag.urls if not any(url.startswith(BLOB) for url in entry)]
         if any(url.startswith(OF_RESULTS) for url in urls):
             self.tally.report.problems[tag.name] = (
@@ -240,7 +246,10 @@ class Copier:
             self._outside.append(tag.name)
 
     def _commit(self, manifest: ManifestWriter, claim: BackupClaim) -> None:
-        """Write the manifest, and warn if the previous backup is much larger."""
+        """Complete the backup by writing its manifest.
+
+        This warns if the previous backup is much larger than the new one.
+        """
         report = self.tally.report
         history = BackupHistory(self.target)
         backup = Backup(

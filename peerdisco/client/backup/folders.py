@@ -34,7 +34,10 @@ class BackupFolder(Protocol):
     """Access to files by relative path. The methods propagate the underlying system's errors."""
 
     def files(self, folder: str) -> Iterable[tuple[str, int]]:
-        """List the base name and size of each file below a folder; none if it does not exist."""
+        """List the base name and the size of each file below a folder.
+
+        The list is empty if the folder does not exist.
+        """
 
     def open(self, path: str) -> IO[bytes]:
         """Open a file for reading; it must be seekable."""
@@ -61,7 +64,9 @@ class Missing(TargetFailed):
 
 
 class BackupTarget:
-    """The folder or store that holds backups. Thread-safe; methods raise TargetFailed.
+    """The folder or object store that holds backups.
+
+    This class is thread-safe. Its methods raise TargetFailed if an operation fails.
 
     Attributes:
         name: The display name, without a password.

@@ -124,7 +124,10 @@ class TagRestorer:
         return names
 
     def _tags(self, names: set[str]) -> Iterator[SavedTag]:
-        """Yield the named tags, with the prefix added to their names and to links between them."""
+        """Yield the named tags from the manifest, renamed with the restore's prefix.
+
+        Links from one of these tags to another are renamed too.
+        """
 
         def add_prefix(url: str) -> str:
             name = inner_tag(url)
@@ -325,5 +328,5 @@ def _is_begun(existing: TagView, tag: SavedTag, batches: list[list[list[str]]]) 
 
 
 def _batch_ends(batches: list[list[list[str]]]) -> Iterator[int]:
-    """Yield the number of entries that a tag has after each batch is written."""
+    """Yield the running total of a tag's entries as its batches are written, last batch first."""
     return accumulate(map(len, reversed(batches)))

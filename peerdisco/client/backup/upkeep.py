@@ -49,7 +49,10 @@ def verify(target: BackupTarget, manifest: Manifest, tally: Tally) -> None:
 
 
 def prune(target: BackupTarget, ids: list[str], *, dry_run: bool) -> Pruned:
-    """Remove backups, and then the blobs that no other backup needs, unless a backup is running."""
+    """Remove the backups in `ids`, and then the blobs that no remaining backup needs.
+
+    If a backup is running, the removal of the blobs is postponed.
+    """
     with nullcontext() if dry_run else BackupClaim(target, Work.PRUNE) as claim:
         # Check claims before listing manifests: a backup writes its manifest, then drops its claim.
         pruned = Pruned(removed=ids, postponed=is_running(target, Work.BACKUP, tidy=not dry_run))

@@ -290,7 +290,10 @@ class Dispatcher:
                 self._counted_at = time.monotonic()
 
     def _take_sendable(self) -> list[_Waiting]:
-        """Remove and return the calls to send now; they can no longer be cancelled."""
+        """Remove the calls that can be sent now from the queue, and return them.
+
+        These calls can no longer be cancelled.
+        """
         sent = sum(len(job.pending) for job in self._jobs)
         capacity = math.inf
         if self._max_workers and any(job.pending for job in self._jobs if job is not self._open):
@@ -534,5 +537,8 @@ _running = _ActiveDispatchers()
 
 
 def finish_all_calls() -> None:
-    """Shut down all executors and wait for their calls, as the exit of the program does."""
+    """Shut down all executors, and wait for their calls to finish.
+
+    The same happens automatically when the program exits.
+    """
     _running.finish()

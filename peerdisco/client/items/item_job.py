@@ -108,7 +108,7 @@ def check_item_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 class ItemJob:
-    """A job that calls a function on numbered items.
+    """A job that calls a function once for each item, and identifies the items by number.
 
     One thread may call `add` while another thread calls `poll` and `read`.
 
@@ -251,7 +251,10 @@ class ItemJob:
 
     @classmethod
     def named(cls, name: str, peer: Peer, trusted: bool) -> ItemJob:
-        """Refer to an existing job, perhaps of another program, without sending a request."""
+        """Return an `ItemJob` for an existing job, given the job's name.
+
+        The job may have been submitted by another program. No request is sent.
+        """
         return cls(name, peer, trusted=trusted)
 
     @classmethod
@@ -506,7 +509,10 @@ class ItemJob:
 
 
 class ItemLost(JobError):
-    """The process that ran an item crashed or timed out in every attempt. The job continued."""
+    """An item has no result, because its process crashed or timed out in every attempt.
+
+    The job continued with its other items.
+    """
 
     def __init__(self, job: str, number: int, error: ErrorView) -> None:
         super().__init__(job, error.message, error)

@@ -313,7 +313,7 @@ class Map(Generic[T]):
 
     @contextmanager
     def _reporting_early_end(self) -> Iterator[None]:
-        """Warn that the job is still making paid calls if the caller stops iterating early.
+        """Warn if the caller stops iterating while the job is still making calls that cost money.
 
         This happens, for example, after an exception in the body of a `for` loop.
         """
@@ -367,7 +367,10 @@ class Map(Generic[T]):
         return link_to_job(repr(self), self.name, self.job.cluster)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle only the name and options. As with a `Job`, the copy uses the default cluster."""
+        """Pickle only the map's name and options.
+
+        As with a `Job`, the unpickled copy connects to the default cluster.
+        """
         again = partial(Map, return_exceptions=self.return_exceptions, show=self._progress.show)
         if (show_output := self._items.echo.show_output) is not None:
             again = partial(again, show_output=show_output)

@@ -69,7 +69,7 @@ class Done(Protocol):
 
 
 class Resumed(NamedTuple):
-    """How many items of a resumed map reuse an earlier result, and why the other items run.
+    """The numbers of items that a resumed map reuses, and that it must run, by reason.
 
     Attributes:
         failed: Items that raised an exception, crashed or timed out in the earlier map.

@@ -18,7 +18,10 @@ from peerdisco.jobpack import Unpicklable
 
 
 class NamedFunction(NamedTuple):
-    """The function of an `Executor.map`, pickled when the map started if that was possible."""
+    """The function of an `Executor.map`, together with its display name.
+
+    If possible, the function is pickled when the map starts.
+    """
 
     function: Function | Pinned
     kind: Hashable
@@ -39,7 +42,7 @@ class Snapshots:
         self._lock = threading.RLock()
 
     def pin(self, function: Function) -> NamedFunction:
-        """Pickle a function now, for later calls of `submit_all`."""
+        """Pickle a function in its current state, for use in later calls of `submit_all`."""
         with self._lock:
             self._calls.sharer.next_instant()
             try:

@@ -60,7 +60,10 @@ class Built:
 
 
 class StandInClass(type):
-    """A stand-in for anything that a pickle may use as a class: a name, definition or new class."""
+    """A harmless substitute for any object that a pickle may use as a class.
+
+    It can stand for an imported name, a pickled definition, or a newly created class.
+    """
 
     parts: list[Any]
     called: Callable[[Any, tuple[Any, ...]], Any]

@@ -10,14 +10,17 @@ from peerdisco.client.runs.current import Steps
 
 
 class WatchedCalls:
-    """A group of calls that report failure through one exception, like the calls of one `map`."""
+    """Tracks the failures of a group of calls, such as those of one `Executor.map`.
+
+    The program learns of the group's failure through a single exception.
+    """
 
     def __init__(self, function: str) -> None:
         self._function = function
         self._is_excused = False
 
     def note_failure(self, error: BaseException) -> None:
-        """Report the error of a call, unless the program has cancelled the call."""
+        """Tell the scheduled run that a call has failed, unless the program cancelled the call."""
         is_stopped = isinstance(error, futures.BrokenExecutor) and error.args == (INTERRUPTED,)
         if not (is_stopped or isinstance(error, futures.CancelledError)):
             Steps.current.work.add_failed_call(self, self._function, error)

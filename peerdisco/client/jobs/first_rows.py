@@ -27,7 +27,10 @@ _Parts = Callable[[Reader], Iterable[Iterable[Any]]]
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """A caption and the cells of a table. The first element of `lines` is the header."""
+    """A table of a job's first result rows, with a caption.
+
+    The first element of `lines` is the table's header.
+    """
 
     caption: str
     lines: Sequence[Sequence[str]] = ()

@@ -384,7 +384,10 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
 
 
 def _without_node(url: str) -> str:
-    """Remove the node from an output's URL, since a lost output is recomputed on another node."""
+    """Remove the node's address from the URL of a task output.
+
+    The result still identifies the output if it is lost and recomputed on another node.
+    """
     return _NODE.sub(r"\1", url, count=1)
 
 
@@ -445,7 +448,10 @@ class _Completion:
         return is_over
 
     def finish_at_exit(self) -> bool:
-        """Run the pending callbacks if the job has ended. Return False if no node responds."""
+        """Run a job's pending callbacks when the program exits, if the job has ended.
+
+        Returns False if no node responds.
+        """
         with self._calling:
             if is_over := bool(self._callbacks) and self._has_ended():
                 self.finish()

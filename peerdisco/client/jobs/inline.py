@@ -461,7 +461,10 @@ def _remove_own_folder(folder: Path, owner_process: int) -> None:
 
 
 class _LocalUploads(LazyCluster):
-    """A stand-in cluster for packing an inline job, which copies "uploads" to a local folder."""
+    """A fake cluster that is used while packing a job that will run in this process.
+
+    Instead of uploading files, it copies them to a local folder.
+    """
 
     def __init__(self, workspace: _Workspace) -> None:
         super().__init__(workspace)

@@ -180,7 +180,10 @@ def _locate(
 
 
 def stored_names(cluster: Cluster, locations: Sequence[Location]) -> Iterator[str]:
-    """Yield the names of the stored files among the inputs, reading tags only as needed."""
+    """Yield the file names of the inputs that are already stored in the cluster.
+
+    Tags are read only when the iteration reaches them.
+    """
     entries = (entry for entry in locations if isinstance(entry, tuple))
     for entry in expand(cluster, entries, ignore_missing=True):
         if file := file_name(entry):
@@ -411,7 +414,10 @@ def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Lo
 
 
 def _local_files(path: Path, in_table: OnTableFile) -> list[Location]:
-    """Return the file at a path, or the files of a table if the path is its folder."""
+    """Expand a local path to a list of input files.
+
+    A file yields itself, and a table's folder yields the table's files.
+    """
     try:
         if path.is_dir():
             if names := local_table(path):

@@ -50,7 +50,10 @@ def report_if_running(cluster: Cluster, job: str) -> None:
 
 
 def watch(cluster: Cluster, job: str) -> None:
-    """Register a job with paid calls, to be reported if the program exits with an exception."""
+    """Remember a job whose calls cost money, in case the program exits with an exception.
+
+    The user is then told if the job is still running.
+    """
     if not cluster.ends_with_us:
         _watched.append((cluster, job))
 

@@ -85,7 +85,10 @@ def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[
 
 
 def check_output(cluster: Cluster, output: str) -> None:
-    """Apply `check_target` to a job's `output` option, unless the option is empty."""
+    """Raise BadJob if a job evidently cannot write to its `output`.
+
+    An empty `output` is accepted. `check_target` performs the checks.
+    """
     if output:
         check_target(cluster, WriteTarget.parse(output))
 
@@ -136,8 +139,8 @@ def store_parts(
 
     Raises BadJob if the output cannot be written.
 
-    If the job has an `output_change`, `paths` is the file in which the commit lists the parts'
-    paths.
+    If the job has an `output_change`, `paths` is the file in which the commit lists the paths of
+    the output files.
     """
     name = tag_name(spec.output)
     blobs = upload(cluster, [whole(Path(file_path(part.urls[0]))) for part in parts], tag=name)

@@ -226,7 +226,9 @@ def _find_resumed_job(cluster: Cluster, plan: JobPlan) -> ResumedJob | None:
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """A named input of a job, or all of the job's inputs if they have no names.
+    """One named input of a job, with the locations of its files.
+
+    If the job's inputs have no names, a single `_Source` represents all of them.
 
     Attributes:
         plan: The plan of a job with only this input.
@@ -244,7 +246,10 @@ class _Source:
 
 
 def _find_source(cluster: Cluster, name: str, plan: JobPlan, protected: OnProtectedTag) -> _Source:
-    """Locate the files of an input, and pass the types of its partition columns to its reader."""
+    """Locate the files of one input of a job.
+
+    If the files have partition columns, their types are passed to the input's reader.
+    """
     inputs: Any = plan.values.get("input")
     in_tables: set[str] = set()
     locations = find_inputs(
@@ -442,7 +447,7 @@ def _iter_fsspec_urls(spec: JobSpec, sources: list[_Source]) -> Iterator[str]:
 
 
 def _add_lock_to_plan(spec: JobSpec, plan: JobPlan, packages: Packages) -> None:
-    """Store the package lock in the plan, so that the lock becomes part of the cache key.
+    """Store the job's locked package versions in its plan, as part of the cache key.
 
     Version numbers are not enough, because a project's code can change while its version does not.
     """

@@ -15,7 +15,10 @@ NAMES_LISTED_MAX = 5
 
 
 def ask_for_full_name(name: str, jobs: Sequence[JobSummary]) -> str:
-    """Return an error message that lists the newest jobs with this plain name."""
+    """Return an error message that asks for a job's full name, including its `@` suffix.
+
+    The message lists the newest jobs that have the short name `name`.
+    """
     heading = f"{len(jobs)} jobs are named {name!r}; pass the full name of one. The newest are:"
     if len(jobs) == 1:
         heading = f"a job is named {name!r}; pass its full name:"

@@ -90,7 +90,10 @@ class JobPlan(NamedTuple):
 
 
 def takes_job_options(run: Callable[P, T]) -> Callable[P, T]:
-    """Wrap `Job.run` to apply `collect_arguments`, and add each option's help to its docstring.
+    """Decorate `Job.run` so that it accepts and documents all job options.
+
+    The wrapper fills in the arguments with `collect_arguments`, and its docstring includes each
+    option's help.
 
     This lets the signature of `run` show the real defaults, for editors.
     """
@@ -124,7 +127,9 @@ def collect_arguments(job: object, given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def options_in(holder: object, source: Source, given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options set by a job's attributes or a module's globals, except those in `given`.
+    """Collect the job options that are set as a job's attributes or a module's globals.
+
+    The options in `given` are skipped.
 
     Programs written for the first release may use the names of later options for other purposes. In
     a job with a map or reduce function, such an attribute is therefore skipped with a warning if
@@ -302,7 +307,10 @@ def _plan_pipeline(
 
 
 def _is_builtin_reader(streams: Sequence[Any]) -> bool:
-    """Return True if a stream chain is a single built-in reader, so files can be split safely."""
+    """Return True if a chain of input streams consists of just one built-in reader.
+
+    Input files can then be split safely.
+    """
     from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of  # its package loads zstandard
 
     return len(streams) == 1 and kind_of(streams[0]) is not ReaderKind.FILES
@@ -357,7 +365,10 @@ def _unused_options(values: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def _find_splitting(arguments: Mapping[str, Any]) -> tuple[bool, Dialect | None]:
-    """Return whether a map/reduce job's input files can be split, and their CSV dialect, if any."""
+    """Find out whether the input files of a map/reduce job can be split.
+
+    Returns that answer, and the CSV dialect of the files, or None if they have no dialect.
+    """
     from peerdisco.dataflow.reader_kinds import splits_of  # its package loads zstandard
 
     splits, rows = splits_of(arguments.get("map_reader"))

@@ -53,7 +53,7 @@ class Display:
         raise NotImplementedError
 
     def stop(self, *, erase: bool = False) -> None:
-        """Hand the terminal back to the program until the next update."""
+        """Pause the display until the next update, so that the program can use the terminal."""
 
     def erase(self) -> None:
         """Remove the display permanently, if the terminal or notebook allows it."""
@@ -116,7 +116,10 @@ def show_step(text: str) -> None:
 
 
 def printed_in(event: EventView | Said) -> str | None:
-    """Return the line that a task has printed, or None for any other event."""
+    """Extract the printed line from an event that records a task's output.
+
+    Returns None for any other kind of event.
+    """
     match = _PRINTED.fullmatch(event.text)
     return match[1] if match else None
 
@@ -279,7 +282,7 @@ class Notebook(Display):
 
 
 class _Pace:
-    """Estimates a job's item rate and remaining time.
+    """Estimates how many items a job finishes per second, and its remaining time.
 
     The rate is averaged over the whole time since this program first saw the job running, because
     slow items finish in bursts.

@@ -123,7 +123,10 @@ def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, 
 
 
 class _Recipes:
-    """Iterates over the cache keys of a job's stages, except the one that commits an `output`."""
+    """Iterates over the cache keys of a job's stages.
+
+    The final stage that commits an `output` has no cache key.
+    """
 
     def __init__(self, spec: JobSpec, plan: JobPlan) -> None:
         self._spec = spec
@@ -194,7 +197,10 @@ class _Recipes:
         return parts | {name: _hash(value) for name, value in context.items()}
 
     def _hash_details(self, number: int) -> Iterator[tuple[str, str]]:
-        """Yield a hash of each global and function, so that a cache miss can name its cause."""
+        """Yield a separate hash for each global variable and function that a stage uses.
+
+        After a cache miss, these hashes show what has changed.
+        """
         details: dict[str, list[object]] = {}
         for item in self._collect_values(number).items():
             fingerprint = self._fingerprint(*item)
@@ -278,7 +284,7 @@ class _Recipes:
         }
 
     def _worker_files(self) -> Iterator[tuple[str, object]]:
-        """Yield the key components of a non-Python worker.
+        """Yield the parts of the cache key for a worker that is not written in Python.
 
         A `cache` string replaces its program.
         """
@@ -338,7 +344,10 @@ def _sent_classes(fingerprints: Iterable[Fingerprint]) -> list[type]:
 
 
 def _check_names(classes: Iterable[type]) -> None:
-    """Raise BadJob if two classes have the same name, so that cached records could confuse them."""
+    """Raise BadJob if two different classes have the same name.
+
+    Their instances could be confused in cached records.
+    """
     seen: dict[str, type] = {}
     for kind in classes:
         if seen.setdefault(name_of(kind), kind) is not kind:

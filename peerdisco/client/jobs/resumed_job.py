@@ -154,7 +154,7 @@ def ended_job_spec(cluster: Cluster, name: str) -> JobSpec:
 
 
 def find_resume_obstacle(cluster: Cluster, view: JobView) -> str:
-    """Return the reason why this client cannot reuse any finished task of a job, or ''."""
+    """Explain why a job's finished tasks cannot be reused, or return '' if they can."""
     may_be_query = any(stage.description for stage in view.stages)  # a pack may be large
     if may_be_query and not view.resume_obstacle:
         with suppress(Refused):
@@ -218,7 +218,7 @@ def _find_option_mismatches(old: JobSpec, new: JobSpec) -> Iterator[str]:
 def _find_stage_mismatches(
     old: JobSpec, new: JobSpec, count: int | None, reused_stages: Sequence[int]
 ) -> Iterator[str]:
-    """Yield each difference that prevents the new job from reusing the old job's `reused_stages`.
+    """Yield a message for each change that prevents reusing the stages in `reused_stages`.
 
     `count` is the number of leading stages that are resumed, or None for all stages.
     """

@@ -22,7 +22,10 @@ class KnownJob(Protocol):
 
 
 def values_of_job(job: KnownJob, prefix: str) -> tuple[bytes, ...]:
-    """Return the sorted, distinct side results whose keys start with `prefix`."""
+    """Return the values that a job's tasks stored with `put` under keys with a `prefix`.
+
+    The values are sorted, and duplicates are removed.
+    """
     reader = SideResultReader(job.status())
     # Sorting the keys by blob means that each blob is read only once.
     keys = sorted(

@@ -39,7 +39,9 @@ Sizes = list[tuple[str, int | None]]
 
 
 def measure_files(cluster: Cluster, inputs: Sequence[Sequence[str]]) -> Sizes:
-    """Return the URL and size of each file, or nothing if the files should not be grouped.
+    """Return the URL and size of each input file, for grouping small files into tasks.
+
+    The list is empty if the files should not be grouped.
 
     A size is None if this machine cannot find it cheaply.
     """

@@ -165,7 +165,11 @@ def _open_blob(cluster: Cluster, blob: str) -> _File:
 
 
 def _open_web_file(url: str) -> _File:
-    """Open a web file. The size is 0 if the server supports no ranges or sends no validator."""
+    """Open a file on a web server for reading byte ranges.
+
+    The reported size is 0 if the server does not support ranges, or sends no validator, such as an
+    ETag.
+    """
     from peerdisco.client.transport import web  # a job's environment may lack yarl
 
     def read_at(offset: int, size: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Computes the traits of a job's stages, which must match for one job to resume another.
+"""Computes the properties (traits) of a job's stages that a resuming job must match.
 
 A user who resumes a job accepts the results of its functions, but cannot see how those results were
 partitioned or stored. Traits record such properties, for example whether a stage had a combiner.
@@ -43,7 +43,9 @@ def recorded_query_times(spec: JobSpec) -> tuple[str, ...]:
 def compute_traits(
     spec: JobSpec, plan: JobPlan, types: Mapping[str, Mapping[str, str]]
 ) -> tuple[tuple[int, str, str], ...]:
-    """Compute `JobSpec.traits` for a job. Call this with `PICKLING` held.
+    """Compute the properties that another job must match in order to resume this job.
+
+    The result is stored as `JobSpec.traits`. The caller must hold the lock `PICKLING`.
 
     `types` maps each input's name to the types of its partition columns.
     """

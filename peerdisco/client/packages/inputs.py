@@ -230,7 +230,10 @@ def _export_lock(request: Request, tools: Tools) -> str:
 
 
 def _find_outdated(request: Request, project: Path) -> Iterator[str]:
-    """Yield a warning for each dependency of a project that its uv.lock does not meet."""
+    """Warn about the dependencies of a project that its uv.lock file does not satisfy.
+
+    Each warning is yielded as a string.
+    """
     from packaging.requirements import Requirement
 
     with suppress(OSError, ValueError, KeyError):  # an unreadable lock is used without the check

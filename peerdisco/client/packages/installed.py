@@ -15,7 +15,10 @@ from peerdisco.client.packages.inputs import local_path
 
 
 def modules_of(package: str, wheel: str) -> list[str]:
-    """Return a package's top-level modules, or a best guess if its wheel is not on this machine."""
+    """Return the names of a package's top-level modules.
+
+    If the package's wheel is not on this machine, the result is a best guess.
+    """
     paths = [f"{package.replace('-', '_')}.py"]
     with suppress(metadata.PackageNotFoundError):
         listed = metadata.distribution(package).read_text("top_level.txt") or ""
@@ -36,7 +39,10 @@ def places_of(package: str, module: str) -> Iterator[str]:
 
 
 def changed_since_installed(package: str, wheel: str) -> str:
-    """Return the name of a Python file that differs between a wheel and its installation, or ''."""
+    """Find a Python file that differs between a package's wheel and its installed copy.
+
+    Returns the file's name, or '' if there is no difference.
+    """
     with suppress(metadata.PackageNotFoundError, OSError, ValueError, BadZipFile):
         distribution = metadata.distribution(package)
         origin = json.loads(distribution.read_text("direct_url.json") or "")

@@ -167,9 +167,9 @@ class Packages:
             check_python(spec, nodes.pythons[0] if nodes.pythons else "")
 
     def prepare(self, libraries: Sequence[Library]) -> None:
-        """Resolve the environment for the job's imports if needed.
+        """Resolve the job's environment, if it depends on the `libraries` that the job imports.
 
-        Raise BadJob if one is missing.
+        Raises BadJob if one of the libraries is missing.
         """
         libraries = (*libraries, *self._url_libraries)
         if self.follows_imports and (self._resolution is None or libraries != self._libraries):
@@ -180,7 +180,10 @@ class Packages:
             self._check_complete(libraries)
 
     def submit(self, pack: bytes, send: Callable[[bytes], object] | None = None) -> None:
-        """Submit a job pack, or pass it to `send`. A retry never creates a second job."""
+        """Submit a job pack, adding the job's package environment if it needs one.
+
+        If `send` is given, it is called to submit the pack. A retry never creates a second job.
+        """
         send = send or self._cluster.submit
         if self._wanted is None and not self._lacks_python(asks=False):
             try:
@@ -313,7 +316,9 @@ class Packages:
             raise BadJob(f"{why}, so the job needs an environment: {error}") from None
 
     def _lacks_python(self, *, asks: bool) -> bool:
-        """Return True if no node has this program's Python, but some node can build an environment.
+        """Return True if the nodes must build an environment with this program's Python version.
+
+        That is the case if no node runs this version, but some node can build an environment.
 
         With `asks`, the cluster is queried. Otherwise, only earlier responses are considered.
         """

@@ -31,7 +31,7 @@ class Advisor:
         self._warned: set[tuple[str, str]] = set()
 
     def check_constants(self, action: str, constants: Sequence[Constant]) -> None:
-        """Warn if a request contains a value that would differ after a restart."""
+        """Warn if a request contains a value that would change if the program were restarted."""
         if found := self.volatile.find(constants):
             (path, value), phrase = found
             shown = str(value) if len(str(value)) <= VALUE_CHARACTERS_MAX else ""

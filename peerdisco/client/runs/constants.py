@@ -52,7 +52,10 @@ Texts = tuple[tuple[Path, str], ...]
 
 
 class Constant(NamedTuple):
-    """A scalar value, and the variables, attributes, keys and indexes that lead to it."""
+    """A scalar value inside a job, with the path by which it is reached.
+
+    The path consists of variable names, attributes, keys and indexes.
+    """
 
     path: Path
     value: Any

@@ -74,7 +74,7 @@ def current_run() -> str:
 
 
 def has_interval() -> bool:
-    """Return True if this process belongs to a run that must process only a certain interval."""
+    """Return True if this process belongs to a run that covers a specific time interval."""
     attempt = current_attempt()
     return attempt is not None and bool(attempt.schedule or attempt.since)
 

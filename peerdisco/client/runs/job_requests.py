@@ -1,4 +1,6 @@
-"""Describes a job in named parts, so that a restarted program's job can be compared with it.
+"""Summarizes a job, so that it can be recognized when a restarted program submits it again.
+
+The summary consists of named parts.
 
 Job packs cannot be compared directly, because pickles contain paths and random IDs. The parts use
 the same fingerprints as the cache.

@@ -53,7 +53,7 @@ def find_left_behind(
 
 
 def _looks_upwards(tree: ast.Module) -> bool:
-    """Return True if a module refers to the folder above its own."""
+    """Return True if a module's code refers to the parent of the module's own folder."""
     lines = (ast.unparse(node) for node in ast.walk(tree) if isinstance(node, ast.Attribute))
     return any(
         "__file__" in line and line.endswith((".parent.parent", ".parents")) for line in lines
