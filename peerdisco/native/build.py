@@ -1,4 +1,6 @@
-"""Compiles the module while peerdisco is installed or its wheel is built. Hatchling calls this.
+"""The Hatchling build hook that compiles peerdisco's native extension module.
+
+It runs when peerdisco is installed, or when its wheel is built.
 
 Without a compiler or Python's headers the installation still succeeds: a file says why, and
 the loops run in Python.
@@ -37,7 +39,10 @@ LINKED = {"darwin": ("-bundle", "-undefined", "dynamic_lookup")}
 
 
 class NativeBuild(BuildHookInterface):  # type: ignore[type-arg]  # its own configuration is not used
-    """Adds the compiled module, or the reason why there is none, to a wheel or a checkout."""
+    """Compiles the native extension module, and adds it to a wheel or a source checkout.
+
+    If compilation fails, a file that states the reason is added instead.
+    """
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         folder = Path(self.root, FOLDER)
@@ -60,7 +65,10 @@ class NativeBuild(BuildHookInterface):  # type: ignore[type-arg]  # its own conf
 
 
 def compile_loops(folder: Path, library: Path, compiler: str = "") -> str:
-    """Compile the module with the command `compiler`; return why that failed, or ""."""
+    """Compile the native extension module with the command `compiler`.
+
+    Returns the reason for a failure, or "" on success.
+    """
     compiler = compiler or os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc"
     command = shlex.split(compiler)
     if which(command[0]) is None:  # Python's own compiler may not be installed here

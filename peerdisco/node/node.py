@@ -482,7 +482,10 @@ class Node:
         return spare, groups
 
     def _depends_on_one_zone(self) -> bool:
-        """Return True if one zone's failure would break the quorum of a Raft group that we lead."""
+        """Return True if losing one failure zone would break a Raft group that this node leads.
+
+        A group breaks when it loses its majority.
+        """
         zones = {node.id: node.zone for node in self.storage.layout.nodes}
 
         def zone_of(node: str) -> str:
@@ -665,7 +668,7 @@ class Node:
         return f"peerdisco --join {with_addresses(self.identity.secret, grant, addresses[:3])}"
 
     def join_options(self) -> tuple[str, ...]:
-        """Return the options with which a joining node opens its client port as this node does."""
+        """Return the command-line options that give a new node this node's HTTP setup."""
         host = self.config.http_host
         if is_loopback(host):
             return ()
@@ -743,7 +746,10 @@ class Node:
                 self.runner.shuffle.on_node_dead(member.id)
 
     async def _exchange(self, address: Address, request: bytes, *, timeout: float) -> bytes:
-        """Exchange member lists with an address, reusing the connection if its node is known."""
+        """Exchange member lists with the node at `address`.
+
+        If that node is already a known member, the existing connection to it is reused.
+        """
         resident = self.membership.find_settled_member(address)
         if resident is not None:
             return await self.peers.call(resident, EXCHANGE, request, timeout=timeout)

@@ -90,7 +90,9 @@ class ClientAccess:
     def issue(
         self, kind: TokenKind, life_s: float, *, read_only: bool = False, strict: bool = False
     ) -> tuple[str, TokenEntry]:
-        """Create the signed part of a new access token that is valid for `life_s` seconds.
+        """Create the signed part of a new access token.
+
+        The token is valid for `life_s` seconds.
 
         Returns that signed part, and an entry for the cluster's list of issued tokens.
         """
@@ -146,7 +148,9 @@ class ClientAccess:
         return str(Token(CLIENT_PREFIX, authority, grant, (address, *spares)))
 
     async def confirm(self, token: str) -> str:
-        """Check a token for revocation, and return its signed part, or "" if it is invalid.
+        """Check that a token is valid and has not been revoked.
+
+        Returns the signed part of the token, or "" if the token is invalid.
 
         Raises Unauthorized if the token was revoked. Treating it as absent would be unsafe, because
         a trusted local user without a token has full access.
@@ -169,7 +173,10 @@ class ClientAccess:
         return grant_in(token)
 
     def _verify(self, token: str) -> Access:
-        """Return the access level of a token, checking only the cached list of revoked tokens."""
+        """Return the access level that a token grants.
+
+        Revocation is checked only against this node's cached list of revoked tokens.
+        """
         local = self._config.local_token
         if local and hmac.compare_digest(token.encode(errors="replace"), local.encode()):
             return Access.ADMIN
@@ -196,7 +203,10 @@ def _get_facts(member: Member) -> NodeFacts:
 
 
 def _find_open_port(member: Member) -> Address | None:
-    """Return the address at which remote clients reach a member, or None if they cannot."""
+    """Return the address at which clients on other machines can reach a node.
+
+    Returns None if the node accepts no such clients.
+    """
     try:
         address = parse_address(_get_facts(member).http, DEFAULT_HTTP_PORT)
     except BadToken:
@@ -228,12 +238,17 @@ async def _save(disk: Disk, users: LocalUsers) -> None:
 
 
 def is_left_open(config: NodeConfig) -> bool:
-    """Return True if a node admits all users of its machine without being configured to do so."""
+    """Return True if a node trusts all local users only because an earlier release did.
+
+    This means that the operator has not chosen whether to trust them.
+    """
     return config.local_users is LocalUsers.STILL_ALL and is_loopback(config.http_host)
 
 
 def left_open(living: Sequence[Member]) -> tuple[str, ...]:
-    """Return a warning about nodes that need no token from any local user, or () if there are none.
+    """Warn about nodes that let every user of their machine in without a token.
+
+    Returns a tuple that contains the warning, or () if there are no such nodes.
 
     This concerns only nodes that have kept that behaviour from an earlier release.
     """
@@ -249,7 +264,10 @@ def left_open(living: Sequence[Member]) -> tuple[str, ...]:
 
 
 def open_to_network(living: Sequence[Member]) -> tuple[str, ...]:
-    """Return a warning about nodes that serve remote Disco clients, or () if there are none."""
+    """Warn about nodes that serve Disco clients on other machines.
+
+    Returns a tuple that contains the warning, or () if there are no such nodes.
+    """
     names = [name_of(member) for member in living if _get_facts(member).trusts_network]
     if not names:
         return ()
@@ -261,7 +279,10 @@ def open_to_network(living: Sequence[Member]) -> tuple[str, ...]:
 
 
 def warn_of_single_entry(permanent: Sequence[Member]) -> tuple[str, ...]:
-    """Return a warning if only one of several permanent nodes serves remote clients, or ()."""
+    """Warn if remote clients depend on a single node, although the cluster has several.
+
+    Only permanent nodes count. Returns a tuple that contains the warning, or else ().
+    """
     entries = [member for member in permanent if _find_open_port(member)]
     if len(entries) != 1 or len(permanent) == 1:
         return ()

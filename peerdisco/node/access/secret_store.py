@@ -1,4 +1,6 @@
-"""Stores the secrets that jobs request with `secrets=`, all in one replicated register.
+"""Stores the secrets that jobs request with the `secrets=` option.
+
+All secrets are kept in one register, which is an entry of the replicated key-value store.
 
 Each value is encrypted with a key derived from the cluster secret. That key is not stored in any
 register. Backups copy only tags, so they contain no secrets. `runner/job_variables.py` passes the
@@ -74,7 +76,10 @@ class SecretStore:
         )
 
     async def values(self, secrets: Variables) -> Variables:
-        """Convert (variable, secret name) pairs to (variable, value) pairs.
+        """Look up the secret values for a job's environment variables.
+
+        `secrets` contains (variable, secret name) pairs, and the result contains (variable, value)
+        pairs.
 
         Raises MissingSecret if a secret does not exist or cannot be decrypted.
         """

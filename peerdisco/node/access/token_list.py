@@ -130,7 +130,10 @@ class TokenList:
         return grant.id not in self._revoked and (is_trusted or not grant.is_strict)
 
     def name_of(self, grant: Grant) -> str:
-        """Return the name of an already checked token, or "" if it has none or was revoked."""
+        """Return the name under which a token was issued.
+
+        The token must have been checked already. Returns "" if it has no name or was revoked.
+        """
         return "" if grant.id in self._revoked else self._names.get(grant.id, "")
 
     async def entries(self) -> list[TokenEntry]:
@@ -161,7 +164,9 @@ class TokenList:
         await self._change(lambda entries: _add_entry(entries, entry), CHANGE_TIMEOUT_S)
 
     async def run(self) -> None:
-        """Reload the cached list of tokens whenever a token check needs that, until cancelled.
+        """Reload the cached list of tokens on demand, until cancelled.
+
+        A reload is requested when a token check needs a more recent list.
 
         A failed read is retried in the background, and requests do not wait for those retries.
         """
@@ -249,7 +254,10 @@ class TokenList:
 
 
 def _add_entry(entries: list[TokenEntry], entry: TokenEntry) -> list[TokenEntry]:
-    """Return the token list with `entry` added, replacing an entry with its ID. Raises ListFull."""
+    """Return a copy of the token list that includes `entry`.
+
+    An existing entry with the same ID is replaced. Raises ListFull if the list has no room.
+    """
     others = [other for other in entries if other.id != entry.id]
     plain = [other for other in others if not (other.strict or other.revoked)]
     if not (entry.strict or entry.revoked):

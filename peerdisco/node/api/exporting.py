@@ -280,11 +280,17 @@ class ExportRunner:
 
 
 class _DownloadFinished(Exception):
-    """Raised when a download has succeeded, to cancel the task that watches for a disconnect."""
+    """Signals that a download has succeeded.
+
+    Raising it cancels the task that watches whether the client has disconnected.
+    """
 
 
 async def _watch_for_disconnect(request: web.Request) -> None:
-    """Raise ConnectionResetError when the client disconnects, which aiohttp does not do."""
+    """Wait until the client disconnects, and then raise ConnectionResetError.
+
+    This is needed because aiohttp does not raise an error at that point.
+    """
     while request.transport is not None and not request.transport.is_closing():  # noqa: ASYNC110
         await asyncio.sleep(CLIENT_CHECK_INTERVAL_S)
     raise ConnectionResetError("the client has gone")
@@ -322,7 +328,11 @@ class _SourceReader:
         self._segments: dict[str, str] = {}
 
     async def open(self, number: int) -> Opened:
-        """Return the size of the export's input with index `number`, or why it has no data."""
+        """Open one source of a preview or download, and return its size.
+
+        `number` is the index of the source. If the source has no data, the result contains the
+        reason.
+        """
         url = self._input.sources[number]
         if not isinstance(url, str):
             return Opened(0, url)

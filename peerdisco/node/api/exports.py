@@ -218,7 +218,9 @@ class ExportsApi:
         return await self._blobs.send(request, blob.id, file.content_name, shown_as=media_type)
 
     async def results_preview(self, job: JobView, *, wait_s: float = 0.0) -> Preview:
-        """Return a preview of the first rows of a job's results, without recomputing lost ones.
+        """Return a preview of the first rows of a job's results.
+
+        Results that have been lost are not recomputed.
 
         Raises Conflict unless the job has succeeded.
         """
@@ -417,7 +419,10 @@ def _build_listing(entries: Sequence[Sequence[str]], attributes: Mapping[str, st
 
 
 def _are_parts_of_one_output(files: Sequence[StoredFile]) -> bool:
-    """Return True if a tag's files together form one job's output, plus any later appends."""
+    """Return True if a tag's files are the output files of a single job.
+
+    Files that were appended to that output later are allowed too.
+    """
     names = [file.content_name for file in files]
     parts = [part for name in names if (part := parse_part_path(name))]
     marks = {part.mark for part in parts if not part.write}
@@ -474,7 +479,10 @@ def _classify(file: StoredFile) -> FileKind:
 
 
 def _choose_url(entry: Sequence[str]) -> str:
-    """Return the blob URL of a tag entry, or the entry's first URL if it refers to no blob."""
+    """Choose the URL from which to read a tag entry, preferring a blob URL.
+
+    If the entry refers to no blob, its first URL is returned.
+    """
     if entry[0].startswith(BLOB):
         return entry[0]
     return next((url for url in readable(entry) if url.startswith(BLOB)), entry[0])
@@ -490,7 +498,10 @@ def _to_file_stem(name: str) -> str:
 
 
 def _to_file_name(tag: str) -> str:
-    """Turn a tag name into a file name. In a tag name, `@` replaces the dot of an extension."""
+    """Convert a tag name to a file name.
+
+    In a tag name, `@` stands for the dot before a file extension.
+    """
     stem, at, extension = tag.rpartition("@")
     return (
         f"{_to_file_stem(stem)}.{extension}"

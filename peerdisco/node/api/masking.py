@@ -45,7 +45,7 @@ def mask_credentials(text: str) -> str:
 
 
 def choose_mask(request: web.Request) -> Mask:
-    """Return a function that hides the credentials that a request's sender may not see in a string.
+    """Return a function that masks credentials in strings, as needed for a request's sender.
 
     For a sender with write access, the function hides nothing. That sender could read the
     credentials in the serialized job anyway.

@@ -121,7 +121,10 @@ def serve(rpc: Peers, method: Method[Q, A], handler: Callable[[str, Q], Awaitabl
 
 
 def pack_body(response: object) -> bytes:
-    """Encode a coordinator's response as the body of a `Response`; bytes are sent as they are."""
+    """Encode a coordinator's response for the body of a `Response` message.
+
+    A response that is already bytes is returned unchanged.
+    """
     return response if isinstance(response, bytes) else pack(response)
 
 

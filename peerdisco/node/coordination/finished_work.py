@@ -104,7 +104,10 @@ def _set_producer(stored: StoredTask, job: str) -> StoredTask:
 
 
 def _find_segment_owner(stored: StoredTask) -> str:
-    """Return the job whose directory contains a saved task's outputs, or "" if they are blobs."""
+    """Return the name of the job in whose directory a saved task's outputs are stored.
+
+    Returns "" if the outputs are blobs.
+    """
     url = next(
         (output.url for output in stored.outcome.outputs if output.url.startswith(SEGMENT)), ""
     )

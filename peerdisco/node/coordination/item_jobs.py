@@ -1,4 +1,4 @@
-"""`ItemJobs`: adds items to an open job, and reads the results of any job over items."""
+"""`ItemJobs`: adds function calls (items) to map jobs, and reads their results."""
 
 from __future__ import annotations
 

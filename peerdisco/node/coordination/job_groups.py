@@ -1,4 +1,4 @@
-"""`JobGroups`: hosts this node's share of the jobs' Raft groups.
+"""`JobGroups`: manages this node's membership in the Raft groups of jobs.
 
 A node joins a job's group on request, and runs a `Coordinator` whenever it leads the group.
 Requests for a coordinator arrive here, and are redirected if another node is the leader.
@@ -246,7 +246,10 @@ class JobGroups:
                 await asyncio.sleep(backoff.next())
 
     async def _try_reopen(self, name: str) -> bool:
-        """Reopen or delete a stored group; return False if that has to be tried again later."""
+        """Reopen or delete a Raft group that was stored on disk before a restart.
+
+        Returns False if this has to be tried again later.
+        """
         job = name.removeprefix(PREFIX)
         if job in self._hosted:
             return True
@@ -477,7 +480,10 @@ class JobGroups:
         return JobSummaries((*jobs, *voterless.jobs), voterless.whole, changes)
 
     def _find_listed_status(self, hosted: _HostedGroup) -> JobStatus | None:
-        """Return a job's status for listings, or None if another node leads and reports it."""
+        """Return the status with which this node reports a job in listings.
+
+        Returns None if another node leads the job's Raft group, because that node reports the job.
+        """
         if hosted.coordinator is not None:
             return hosted.coordinator.view()
         group = hosted.group

@@ -112,7 +112,7 @@ class Jobs:
         return self._config.job.max_failed_inputs
 
     async def submit(self, pack: bytes) -> JobHandle:
-        """Submit a serialized job (`pack`), and return once it is committed in its Raft group.
+        """Submit a serialized job, and wait until its Raft group has committed it.
 
         With three or more voters, the job then survives the failure of any one node.
 
@@ -220,7 +220,7 @@ class Jobs:
         return Start(spec.name, spec, stored.id)
 
     async def _make_handle_of_ended(self, name: str) -> JobHandle:
-        """Return the handle for a resubmitted job that has already ended.
+        """Return the `JobHandle` for a repeated submission of a job that has already ended.
 
         Raises JobRefused if the job was purged, or was abandoned before its submission completed.
         """
@@ -241,7 +241,9 @@ class Jobs:
         return await self.wait(name, since=-1, timeout_s=0.0)
 
     async def wait(self, name: str, *, since: int, timeout_s: float) -> JobStatus:
-        """Return the status once its version exceeds `since`, the job ends, or the time is up.
+        """Wait until a job's status changes, and return the status.
+
+        The wait ends when the status version exceeds `since`, when the job ends, or at the timeout.
 
         If the coordinator changes, this may take up to `status_timeout_s` longer than `timeout_s`.
         """
@@ -265,7 +267,10 @@ class Jobs:
             raise self._leader_client.unreachable(name, route) from None
 
     async def results(self, name: str) -> tuple[tuple[str, ...], ...]:
-        """Return the replica URLs of each of a job's results, or nothing until the job is ready."""
+        """Return a job's results, each as a tuple of replica URLs.
+
+        The list is empty until the job is ready.
+        """
         return (await self.status(name)).results
 
     async def resumable_stages(self, name: str) -> Sequence[str]:
@@ -309,7 +314,10 @@ class Jobs:
         return await self._ports.blobs.read(pack_id, limit_bytes=PACK_BYTES_MAX) if pack_id else b""
 
     async def logged_pack(self, name: str, pack_id: str) -> bytes | None:
-        """Return the serialized job from its Raft log or archive, or None if it is a blob."""
+        """Return a serialized job that is stored in the job's Raft log or archive record.
+
+        Returns None if the serialized job is stored as a blob instead.
+        """
         if not pack_id.startswith(LOGGED):
             return None
         try:

@@ -1,4 +1,4 @@
-"""`Needed`: finds the jobs that a bulk purge must spare, because something still reads them.
+"""`Needed`: finds the jobs that a bulk purge must skip, because their data is still in use.
 
 A purge keeps the blobs that other tags refer to, so saved results, outputs and cache entries are
 safe anyway. Three kinds of reference do not protect their data, and a purge would break them: the
@@ -40,7 +40,10 @@ DELETED_WITH_JOB = (OOB_TAG, JOB_TAG, INPUT_TAG)
 
 @dataclass(frozen=True, slots=True)
 class _Dependencies:
-    """The other jobs that a job depends on, and its input blobs that it did not upload itself."""
+    """The jobs and blobs that one job depends on.
+
+    The blobs are those inputs that the job did not upload itself.
+    """
 
     jobs: frozenset[str] = frozenset()
     blobs: frozenset[str] = frozenset()
@@ -113,7 +116,10 @@ class Needed:
     async def _find_readers(
         self, readers: Sequence[str], names: Sequence[str]
     ) -> Mapping[str, str]:
-        """Find the jobs among `names` that `readers` depend on, and map each to one reader."""
+        """Find which of the jobs in `names` are needed by the jobs in `readers`.
+
+        The result maps each needed job to one job that depends on it.
+        """
         found: dict[str, str] = {}
         wanted = frozenset(names)
         for reader in readers:
@@ -152,7 +158,10 @@ class Needed:
 
 
 def _jobs_in(url: str) -> Iterator[str]:
-    """Yield the parts of a URL that might be job names. Purging such a job would break the URL."""
+    """Yield the parts of a URL that might be the names of jobs.
+
+    Purging a job with such a name would break the URL.
+    """
     if url.startswith(TAG):
         tag = url.rpartition("/")[2]
         yield from (tag.removeprefix(kind) for kind in DELETED_WITH_JOB if tag.startswith(kind))

@@ -81,7 +81,10 @@ class OutputFolders:
             await self._ask(spec, Discard(spec.name, tuple(unneeded)))
 
     def ended(self, spec: JobSpec | None, phase: JobPhase) -> None:
-        """Abort an archived job's unfinished uploads, for which an object store would charge."""
+        """Abort the unfinished object store uploads of a job that has been archived.
+
+        The object store would otherwise keep charging for them.
+        """
         if spec is None or self._spawn is None or phase is JobPhase.READY:
             return
         if is_folder(spec.output) and not spec.output.startswith(FILE):
@@ -109,7 +112,7 @@ class OutputFolders:
         return not await self._finished.needed_until(record)
 
     async def _is_forgotten(self, writer: str, resumer: JobStatus) -> bool:
-        """Return True if the unknown job `writer` is a purged job of this cluster.
+        """Return True if `writer`, a job that cannot be found, was purged from this cluster.
 
         An unknown job could also belong to another cluster, whose files must not be deleted. The
         job `writer` is known to be ours if the job `resumer` ran here and reused its files. A job

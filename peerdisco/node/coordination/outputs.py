@@ -81,7 +81,10 @@ class OutputReader:
         self._contributions: BoundedDict[str, Sequence[str]] = BoundedDict(CONTRIBUTIONS_MAX)
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
-        """Run an attempt on the GPUs `devices`, after locating inputs that other jobs produced."""
+        """Locate an attempt's inputs that other jobs have produced, and then run the attempt.
+
+        `devices` lists the GPUs that the attempt may use.
+        """
         if not any(map(_is_kept, assignment.inputs)):
             return await self._execution.run(assignment, devices)
         try:
@@ -303,7 +306,9 @@ class OutputReader:
     async def _find(
         self, addresses: Mapping[str, OutputAddress], *, recomputes: bool
     ) -> list[tuple[str, KeptOutput]] | None:
-        """Look up outputs of one stage, in exactly the versions that their URLs name.
+        """Find the current locations of some outputs of one stage.
+
+        Each output must have exactly the version that its URL names.
 
         Returns None if the caller should try again later, and raises LookupError if that is futile.
         """
@@ -351,7 +356,7 @@ def changed(job: str) -> str:
 
 
 def _expand_summary(index: bytes, summary: KeptOutput) -> list[KeptOutput]:
-    """Expand the summary of a task's outputs into the full list, using the task's index."""
+    """Return the full list of a task's outputs, given their summary and their index file."""
     directory = summary.output.url.rpartition("/")[0]
     entries = (entry_at(index, position) for position in range(count_of(index)))
     outputs = (

@@ -1,4 +1,4 @@
-"""`Ports`: the other components that coordination depends on, and the errors that they raise."""
+"""`Ports`: the node components that job coordination uses, and the errors that they raise."""
 
 from __future__ import annotations
 

@@ -64,13 +64,19 @@ class RetentionConfig:
     upload_s: float = 86400.0
 
     def __post_init__(self) -> None:
-        """Raises ValueError for an interval that would keep the node busy."""
+        """Validate the settings.
+
+        Raises ValueError for an interval that would keep the node busy.
+        """
         if self.sweep_interval_s <= 0:
             raise ValueError("invalid sweep_interval_s: it must be more than 0")
 
 
 class Limits(Message, frozen=True, array_like=True):
-    """A retention policy. An ended job is purged if it exceeds either limit. None is no limit."""
+    """The limits on the age and the number of ended jobs that are kept.
+
+    A job is purged if it exceeds either limit. A limit of None does not apply.
+    """
 
     age_s_max: float | None = None
     jobs_max: int | None = None
@@ -276,7 +282,10 @@ class Retention:
 def expired(
     ended: Sequence[ListedJob], limits: Limits, now: float, grace_s: float
 ) -> dict[str, str]:
-    """Return the ended jobs that exceed a limit, newest first, each mapped to the reason."""
+    """Find the ended jobs that exceed a retention limit.
+
+    The result maps each job's name to the reason, newest job first.
+    """
     # Use the latest timestamp, so that a job only counts as old if the clocks of its coordinator
     # and its client agree.
     ages = sorted(
@@ -300,7 +309,10 @@ def _check_gap(now: float, doubted_until: float) -> None:
 
 
 def _find_pause_end(state: RetentionState, now: float, interval_s: float) -> float:
-    """Return the wall time until which purging pauses because the clock may have jumped."""
+    """Return the time until which purging is paused after a suspected jump of the clock.
+
+    The result is a wall-clock time.
+    """
     gap_s = now - state.seen_at - interval_s
     if gap_s > GAP_S:
         return now + min(gap_s / DOUBT_SHARE, DOUBT_S_MAX)

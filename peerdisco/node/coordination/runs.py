@@ -1,4 +1,8 @@
-"""Cleans up after a run: closes its journal, stops its jobs, and performs deferred purges."""
+"""Cleans up after a run, which is a job that executes a whole program.
+
+This closes the run's journal, stops the jobs that it started, and performs the purges that were
+deferred.
+"""
 
 from __future__ import annotations
 

@@ -110,7 +110,11 @@ def plan_voters(
 
 
 def _limit_size(size: int, nodes: int) -> int:
-    """Return `size` if there are that many nodes, or else the largest odd number up to `nodes`."""
+    """Limit a Raft group's size to the number of available nodes.
+
+    Returns `size` if there are at least that many nodes, or else the largest odd number up to
+    `nodes`.
+    """
     return size if nodes >= size else max(1, nodes - 1 + nodes % 2)
 
 
@@ -174,7 +178,9 @@ class VoterUpkeep:
         return self._config.voters or self._ports.members.group_size()
 
     def _seems_complete(self) -> bool:
-        """Return True if the group has enough voters, all alive now and at the previous check.
+        """Return True if the Raft group has enough voters, and all of them are alive.
+
+        They must also have been alive at the previous check.
 
         This quick test avoids a full check, which is too slow for a node that leads hundreds of
         groups.

@@ -29,20 +29,26 @@ REQUEST_TIMEOUT_S = 3 * CALL_BACK_TIMEOUT_S
 
 
 class CallBack(Message, frozen=True, array_like=True):
-    """Asks a node to contact the sender at `address`, by TCP and then by UDP."""
+    """Asks a node to test that it can reach the sender at `address`, by TCP and UDP."""
 
     address: Address
 
 
 class CallBackResult(Message, frozen=True, array_like=True):
-    """The outcome of a call back. `protocol` names the protocol that failed, or is empty."""
+    """The result of testing whether a node can be reached at its address.
+
+    `protocol` names the protocol that failed, and is empty on success.
+    """
 
     protocol: str = ""
     reason: str = ""
 
 
 class AddressCheck:
-    """Has this node's address checked by other nodes, and checks their addresses in turn."""
+    """Tests whether nodes can reach each other at the addresses that they announce.
+
+    It asks other nodes to contact this node, and does the same for them on request.
+    """
 
     def __init__(self, peers: Peers, reachability: Reachability) -> None:
         self._peers = peers
@@ -51,7 +57,9 @@ class AddressCheck:
         peers.serve(IDENTIFY, self._on_identify)
 
     async def verify(self, address: Address, listen_port: int, seeds: Sequence[Address]) -> None:
-        """Raise JoinFailed if some seed has failed to reach `address`, and no seed has succeeded.
+        """Check that the seed nodes can reach this node at `address`.
+
+        Raises JoinFailed if at least one seed has failed to reach it, and no seed has succeeded.
 
         A seed that is down, or that runs a release without this check, does not count.
         """
@@ -75,7 +83,10 @@ class AddressCheck:
         )
 
     async def _ask_seeds(self, address: Address, seeds: Sequence[Address]) -> CallBackResult | None:
-        """Ask all seeds at once. Return one of their failures, or None if any seed succeeds."""
+        """Ask all seed nodes in parallel to contact this node at `address`.
+
+        Returns one of their failures, or None if any seed succeeds.
+        """
         results: list[CallBackResult] = []
         request = encode(CallBack(address))
 

@@ -82,7 +82,9 @@ async def finish_adoption(machine: Machine) -> None:
 
 
 async def has_joined_by(disk: Disk, token: Token) -> bool:
-    """Return True if this node has joined using a token from the cluster that issued `token`.
+    """Return True if this node has already joined the cluster that issued `token`.
+
+    Only a join by means of a token counts.
 
     This remains true after the cluster's secret has changed.
     """

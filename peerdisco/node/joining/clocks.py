@@ -51,7 +51,10 @@ class ClockCheck:
         peers.serve(METHOD, self._on_request)
 
     async def run(self) -> None:
-        """Keep comparing clocks until cancelled, and gossip when ours goes wrong or recovers."""
+        """Compare this node's clock with those of other nodes periodically, until cancelled.
+
+        When this node's clock becomes wrong or correct again, that is announced by gossip.
+        """
         announced = 0
         while True:
             differences = [await self._measure_lead(node) for node in self._choose_peers()]
@@ -65,7 +68,9 @@ class ClockCheck:
             await asyncio.sleep(INTERVAL_S)
 
     def _choose_peers(self) -> list[str]:
-        """Return the nodes to compare clocks with: the next few live, permanent nodes by ID.
+        """Choose the nodes with which to compare clocks.
+
+        These are the next few live, permanent nodes after this node, in the order of their IDs.
 
         The choice rarely changes, so connections can be reused.
         """
@@ -89,7 +94,9 @@ class ClockCheck:
 
 
 def median_difference(differences: Iterable[float | None]) -> float:
-    """Return the median difference between this node's clock and all clocks, including its own.
+    """Estimate the error of this node's clock, as the median difference from all clocks.
+
+    This node's own clock is included, with a difference of 0.
 
     If there are only two clocks, nobody can tell which is right, so both count as wrong.
     """
@@ -98,7 +105,10 @@ def median_difference(differences: Iterable[float | None]) -> float:
 
 
 def warn_of_wrong_clocks(living: Sequence[Member]) -> tuple[str, ...]:
-    """Return a tuple with a warning that names the nodes with wrong clocks, or an empty tuple."""
+    """Warn about the nodes whose clocks are wrong.
+
+    Returns a tuple that contains the warning, or () if there are no such nodes.
+    """
     descriptions = []
     for member in living:
         ahead_s = clock_of(member.metadata.get(CLOCK_KEY)).ahead_s

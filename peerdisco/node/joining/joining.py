@@ -148,7 +148,10 @@ async def redeem_token(
 
 
 def is_for(token: Token, secret: ClusterSecret) -> bool:
-    """Return True if the cluster with this secret has issued a token, even an expired one."""
+    """Return True if `token` was issued by the cluster that has this secret.
+
+    It does not matter whether the token has expired.
+    """
     certificate = _encode_authority(secret)
     return token.fingerprint == fingerprint(certificate)
 

@@ -206,7 +206,9 @@ class LayoutGroup:
         return member is not None and has_left(member, self._storage.layout)
 
     async def change(self, command: LayoutCommand) -> str:
-        """Ask the leader to change the list of storage nodes. Return why it refused, or "".
+        """Ask the Raft leader to change the list of storage nodes.
+
+        Returns the reason for a refusal, or "" if there was none.
 
         Raises OSError if no leader can be reached, or if the outcome is unknown.
         """
@@ -239,7 +241,7 @@ class LayoutGroup:
         )
 
     def _list_without_register_sets(self, also: Sequence[str] = ()) -> list[str]:
-        """Return the names of live nodes that are too old to replicate metadata separately.
+        """List the live nodes whose release cannot place metadata separately from blobs.
 
         Such nodes place metadata, such as tags, on the same nodes as blobs. The nodes in `also` are
         checked even if they are down.
@@ -252,7 +254,7 @@ class LayoutGroup:
         return [name_of(member) for member in members if lacks_register_sets(member)]
 
     def can_forget(self) -> bool:
-        """Return True if all live nodes are new enough to remove tombstones of deleted metadata."""
+        """Return True if all live nodes support removing the tombstones of deleted metadata."""
         return not self._list_without_forgetting()
 
     def _list_without_forgetting(self) -> list[str]:
@@ -346,7 +348,7 @@ class LayoutGroup:
         self._layout_news.set()
 
     def _announce(self, layout: Layout) -> None:
-        """Gossip the version number of the list of storage nodes, unless enough other nodes do."""
+        """Gossip the version number of the storage node list, if too few other nodes do so."""
         if self._is_ephemeral:
             return
         announcers = len(self._list_announcers(layout.epoch))
@@ -510,7 +512,7 @@ class LayoutGroup:
         return recovery
 
     async def _commit_current_layout(self, group: Group) -> None:
-        """Commit this node's list of storage nodes, if the Raft log has only an older list."""
+        """Commit this node's list of storage nodes, if the Raft log's list is older."""
         if self._machine.layout.epoch < self._storage.layout.epoch:
             await group.read_index(timeout=PROPOSE_TIMEOUT_S)
         if self._machine.layout.epoch < self._storage.layout.epoch:
@@ -525,7 +527,10 @@ class LayoutGroup:
             await self._propose(group, Resume(self._machine.layout))
 
     async def _is_removal_confirmed(self, voters: Sequence[str]) -> bool:
-        """Ask `voters`, and return True if their leader confirms that this node is no voter."""
+        """Ask `voters` whether this node has been removed from their Raft group.
+
+        Returns True if their leader confirms the removal.
+        """
         for voter in voters:
             try:
                 if await self._peers.call(voter, "layout/is-out", b"", timeout=CALL_TIMEOUT_S):
@@ -686,7 +691,7 @@ class LayoutGroup:
         self._liveness = {}
 
         def record(node: str, *, is_alive: bool) -> float:
-            """Record a node's state, and return since when the node has been in that state."""
+            """Record a node's state, and return the time at which the node entered that state."""
             was_alive, since = previous.get(node, (is_alive, now))
             if was_alive != is_alive:
                 since = now

@@ -77,12 +77,18 @@ class ClusterMembers:
         return [*left, *gone, *layout.lost]
 
     def zones(self) -> dict[str, str]:
-        """Return each storage node's failure zone. A node without one is a zone by itself."""
+        """Return the failure zone of each storage node.
+
+        A node that has no zone counts as a separate zone.
+        """
         nodes = self._layout().nodes
         return {node.id: node.zone or node.id for node in nodes if node.state is NodeState.UP}
 
     def group_size(self) -> int:
-        """Return how many voters a job needs to survive as many node failures as the data does."""
+        """Return the number of Raft voters that a job should have.
+
+        With that number, a job survives as many node failures as the stored data does.
+        """
         return self._layout().group_size
 
     def unfit(self, python: str) -> list[str]:

@@ -1,4 +1,6 @@
-"""Decides which notifications the cluster owes to its webhook. Pure.
+"""Decides which notifications must be sent to the cluster's webhook.
+
+Pure: it does no I/O and reads no clock.
 
 The state has a *cursor* for each schedule, which records what was already reported. `observe`
 advances the cursors and fills the outbox in one step, and the result is stored by one
@@ -48,7 +50,10 @@ class NotificationsConfig:
     retry_for_s: float = 86400.0
 
     def __post_init__(self) -> None:
-        """Raises ValueError for values that would keep the node busy, or waiting forever."""
+        """Validate the settings.
+
+        Raises ValueError for values that would keep the node busy, or make it wait forever.
+        """
         if min(self.check_interval_s, self.timeout_s) <= 0:
             raise ValueError("invalid check_interval_s or timeout_s: they must be more than 0")
 

@@ -1,4 +1,4 @@
-"""`Notifier` watches the schedules and the cluster's health, and has the outbox delivered.
+"""`Notifier`: watches the schedules and the cluster's health, and notifies the webhook.
 
 Only the first live storage node does this work. Two nodes that both believe they are first can
 deliver a message twice, but cannot lose one. If a delivery fails, the other nodes try in turn,

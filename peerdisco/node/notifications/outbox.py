@@ -1,4 +1,7 @@
-"""The messages that wait for the webhook, and the rules that limit them. Pure."""
+"""The queue of undelivered webhook messages, and the rules that limit its size.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +55,10 @@ class Outbox(Message, frozen=True, array_like=True):
 
 
 def add(outbox: Outbox, reports: Iterable[Report], now: float) -> Outbox:
-    """Queue notifications. A full queue drops reports of success first, and then the oldest."""
+    """Add notifications to the queue of undelivered messages.
+
+    If the queue is full, reports of success are dropped first, and then the oldest messages.
+    """
     numbered = enumerate(reports, outbox.count + 1)
     new = [replace(report, id=f"{outbox.prefix}-{number}", time=now) for number, report in numbered]
     waiting = (*outbox.waiting, *new)

@@ -86,7 +86,7 @@ class ActivityApi:
         return _explain_absence(member) or await self._report_fetcher.log(member.id, wait_s)
 
     def events(self, node: str = "") -> Sequence[ClusterEvent]:
-        """Return the recent cluster events that concern a node ID, newest first.
+        """Return the recent cluster events about one node, newest first.
 
         If `node` is "", the events of all nodes are returned.
         """

@@ -243,21 +243,27 @@ class ClusterApi:
         )
 
     def health(self) -> Health:
-        """Return how many node failures the cluster tolerates, for webhook notifications."""
+        """Report whether the cluster can survive a node failure, for webhook notifications."""
         members = self.members()
         verdict = judge(self.status(), members)
         has_enough_nodes = sum(member.storage for member in members) >= NODES_FOR_SAFETY
         return Health(verdict.can_lose > 0, has_enough_nodes, verdict.headline)
 
     def _estimate_join_s(self, member: Member) -> float:
-        """Return the seconds until a new node is due to store data, which may be negative."""
+        """Return the seconds until a new node should be added to the storage nodes.
+
+        The result is negative if that time has passed.
+        """
         living_since = self._living_since.get(member.id, self._started_at)
         return living_since + self._join_after_s - self._now()
 
     def _explain_overdue_joins(
         self, layout: Layout, living: Sequence[Member], joining: Sequence[Member]
     ) -> tuple[str, ...]:
-        """Return a notice about overdue nodes, unless the status already names their obstacle."""
+        """Warn about new nodes that should have been added to the storage nodes by now.
+
+        Returns () if there are none, or if the cluster's status already explains the delay.
+        """
         overdue = [member for member in joining if self._estimate_join_s(member) < -JOIN_GRACE_S]
         if not overdue or LAYOUT_GROUP in unavailable_groups(layout, living):
             return ()
@@ -277,7 +283,10 @@ class ClusterApi:
         return min((facts_of(facts).wire[1] for facts in announced if facts), default=1)
 
     def _find_scarce_blobs(self, living: Sequence[Member]) -> tuple[str, ...]:
-        """Return the IDs of a few blobs with too few replicas, from the worst affected node."""
+        """Return the IDs of a few blobs that have too few replicas.
+
+        The IDs come from the node that reports the lowest number of replicas.
+        """
         loads = [load for load in map(self._load_of, living) if load.copies and load.scarce]
         return min(loads, key=lambda load: load.copies).scarce if loads else ()
 

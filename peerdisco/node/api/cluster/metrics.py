@@ -71,7 +71,9 @@ class MetricsApi:
         return generate_latest(registry)
 
     async def _find_schedules(self, facts: ClusterFacts) -> Sequence[ScheduleView]:
-        """Read all job schedules if gossip reports any as failed, overdue or stopped.
+        """Read all job schedules, but only if gossip reports a problem with one of them.
+
+        A schedule has a problem if it has failed, is overdue or is stopped.
 
         Otherwise, or if they cannot be read, return (). Gossip alone is not enough for the metrics,
         because it carries only a few schedule names.

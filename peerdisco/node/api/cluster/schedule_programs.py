@@ -48,7 +48,10 @@ class SchedulePrograms:
         return spec
 
     async def store(self, schedule: str, pack: str, spec: JobSpec) -> str:
-        """Add a schedule's serialized job and Python wheels to a new tag. Return its name."""
+        """Store a schedule's serialized job and Python wheels in a new tag.
+
+        Returns the name of the tag.
+        """
         tag = f"{SCHEDULE_TAG}{schedule}:{self._entropy(TAG_SUFFIX_BYTES).hex()}"
         wheels = spec.environment.wheels if spec.environment else ()
         entries = [(blob_url(pack),), *((wheel.url,) for wheel in wheels)]
@@ -60,7 +63,10 @@ class SchedulePrograms:
         return blob_id((await self._ports.tags.get(tag)).urls[0][0])
 
     async def list_options(self, pack: str) -> dict[str, str]:
-        """Return a serialized job's options for display, or none if the job cannot be read."""
+        """Return the options of a serialized job, for display.
+
+        The result is empty if the job cannot be read.
+        """
         if pack not in self._options:
             with suppress(StorageError, ValueError):
                 data = await self._ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
@@ -69,7 +75,10 @@ class SchedulePrograms:
 
 
 def _list_run_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
-    """Yield a scheduled program's options as command-line arguments, omitting `env` values."""
+    """Yield the command-line options of a scheduled program, as (name, value) pairs.
+
+    For `env`, only the names of the variables are included, and not their values.
+    """
     options = spec.options
     secrets = (
         name if name == variable else f"{variable}={name}" for variable, name in options.secrets

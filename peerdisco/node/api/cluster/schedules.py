@@ -175,7 +175,10 @@ class SchedulesApi:
             ) from None
 
     async def _handle_roll_back(self, request: web.Request) -> web.Response:
-        """Return a schedule to its previous program. A second rollback reverses the first."""
+        """Switch a schedule back to its previous program.
+
+        A second rollback reverses the first.
+        """
         name = _parse_name(request)
         schedule = await self._read(name)
         if _is_retry(request, schedule):
@@ -287,7 +290,9 @@ def _shorten_command(spec: JobSpec) -> str:
 
 
 def _restore_hold(view: HoldView) -> Hold:
-    """Convert a backup's note that a failed run has stopped a schedule into a `Hold`.
+    """Convert the backed-up record of a stopped schedule into a `Hold`.
+
+    A `Hold` records that a failed run has stopped the schedule.
 
     The result does not name the run, because backups do not contain the details of runs.
     """
@@ -296,7 +301,9 @@ def _restore_hold(view: HoldView) -> Hold:
 
 
 def _complete_policy(body: NewSchedule, old: Schedule | None) -> Policy:
-    """Return the settings in a request that decide how a schedule treats its finished runs.
+    """Return the settings for repeating and keeping a schedule's runs, from a request.
+
+    They include whether a failed run stops the schedule.
 
     If the request replaces the schedule `old`, omitted values are copied from `old`.
     """

@@ -34,7 +34,9 @@ class SettingsApi:
         return (Route("GET", "/api/v1/settings", self._handle_list, Access.READ),)
 
     def look_up(self, name: str, default: T) -> T:
-        """Return a setting's value on this node, and remember `default` for the settings list.
+        """Return the value of a setting on this node.
+
+        `default` is recorded, so that the list of settings can show it.
 
         The default is remembered because it may be different for a node on the loopback interface.
         """

@@ -46,7 +46,10 @@ logger = logging.getLogger(__name__)
 
 
 class Issuer(Protocol):
-    """Builds join tokens and connection strings, from a signed permission and node addresses."""
+    """Builds the commands and connection strings that give access to the cluster.
+
+    Each combines the signed part of a token (`grant`) with the addresses of nodes.
+    """
 
     @property
     def web_address(self) -> str:
@@ -56,7 +59,7 @@ class Issuer(Protocol):
         """Return the shell command that joins another machine to the cluster."""
 
     def join_options(self) -> tuple[str, ...]:
-        """Return the options with which a joining node opens its client port as this node does."""
+        """Return the command-line options that give a new node this node's HTTP setup."""
 
     def client_string(self, grant: str = "") -> str:
         """Return the connection string that clients read from the variable PEERDISCO."""
@@ -228,7 +231,9 @@ class TokensApi:
         return (valid or found)[-1]
 
     def _warn_of_older_nodes(self, new: TokenEntry | None = None) -> tuple[str, ...]:
-        """Return a warning if some nodes are too old to reject revoked tokens, or else ().
+        """Warn if some nodes run a release that is too old to reject revoked tokens.
+
+        Returns a tuple that contains the warning, or () if there are no such nodes.
 
         If `new` is given, there is a warning only if that token requires a recent revocation check
         (see `token_list.py`).

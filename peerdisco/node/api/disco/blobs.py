@@ -126,7 +126,7 @@ class DiscoBlobs:
 
 
 async def _send_lines(request: web.Request, chunk: bytes) -> web.StreamResponse:
-    """Respond with a stored chunk of text, converted to the format of Disco's `chain_reader`.
+    """Send a stored chunk of text in the format that Disco's `chain_reader` reads.
 
     The converted size is not known in advance, so byte ranges are not supported.
     """

@@ -250,7 +250,10 @@ class DiscoJobs:
         return json_response(await self._outputs.list_stage_urls(request, status, stage))
 
     async def _handle_results(self, request: web.Request) -> web.StreamResponse:
-        """Wait for any of the given jobs to end, then list [name, [status, results]] for each."""
+        """Wait until any of the given jobs has ended, and then report on all of them.
+
+        The response contains [name, [status, results]] for each job.
+        """
         timeout_ms, names = await read_value(request, tuple[float, tuple[str, ...]])
         if len(names) > REQUESTED_MAX:
             raise Refused(400, f"one request can ask for at most {REQUESTED_MAX} jobs")
@@ -368,7 +371,7 @@ class _Submission(NamedTuple):
 
 
 class _UnconfirmedJobs:
-    """Remembers jobs that may have started although their clients never received the name.
+    """Remembers submitted jobs whose clients may not have received the response.
 
     Disco's clients learn a job's name only from the response to their submission. After status 503
     or a lost connection, they submit the same job again, which must not start a second job. If the
@@ -394,7 +397,9 @@ class _UnconfirmedJobs:
             self._submissions[digest] = self._submissions[digest]._replace(request=None)
 
     def take(self, digest: bytes) -> JobSpec | None:
-        """Return and forget the job that a client is resubmitting, or return None for a new job.
+        """Return the earlier job if a submission is a client's retry, or else None.
+
+        The record of the earlier submission is removed.
 
         `digest` is the hash of the submitted data.
         """
@@ -443,7 +448,9 @@ async def _list_cleaned_jobs(storage: Storage) -> set[str]:
 
 
 def _parse_and_adapt(body: bytes) -> DiscoPack:
-    """Parse a serialized Disco job, and rewrite features that peerdisco's own jobs do not allow.
+    """Parse a serialized Disco job, and adapt it so that peerdisco can run it.
+
+    Features that peerdisco's own jobs do not allow are rewritten.
 
     An empty pipeline is one such feature.
     """
@@ -463,7 +470,10 @@ def _parse_and_adapt(body: bytes) -> DiscoPack:
 
 
 def _to_url(name: str) -> str:
-    """Turn an absolute path into a file URL, because in Disco it names a file on the nodes."""
+    """Convert an absolute path to a file URL, and return any other name unchanged.
+
+    In Disco, an absolute path refers to a file on the nodes.
+    """
     return FILE + quote(name) if name.startswith("/") else name
 
 

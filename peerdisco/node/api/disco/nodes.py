@@ -152,7 +152,10 @@ class DiscoNodes:
             await self._nodes.resume(member.id)
 
     async def _set_in_service(self, member: MemberView, action: LayoutAction) -> None:
-        """Let a node receive tasks and data again if `action` is `ADD`, and otherwise stop both."""
+        """Put a node into service if `action` is `ADD`, and otherwise take it out of service.
+
+        A node that is out of service receives neither tasks nor data.
+        """
         if self._storage.layout.node(member.id) is not None:
             await self._storage_api.change(LayoutRequest(action=action, node=member.id))
         if action is LayoutAction.ADD:
@@ -198,7 +201,9 @@ class DiscoNodes:
         return await self._change_layout(request, LayoutAction.ADD)
 
     async def _handle_hosted_tags(self, request: web.Request) -> web.StreamResponse:
-        """List the tags for which a node stores a replica of the tag itself or of any blob.
+        """List the tags that have data on a given node.
+
+        A tag counts if the node stores a replica of the tag itself, or of any of its blobs.
 
         This reads all tags, so only one request is served at a time. Other clients retry.
         """
@@ -244,7 +249,9 @@ class DiscoNodes:
 
 
 async def _list_hosted_tags(storage: Storage, node: str) -> list[str]:
-    """Return the sorted names of the tags for which a node stores the tag itself or any blob.
+    """Return the sorted names of the tags that have data on a given node.
+
+    A tag counts if the node stores the tag itself, or any of its blobs.
 
     The blobs of tags with a read token are not checked.
     """

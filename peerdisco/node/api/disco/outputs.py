@@ -111,7 +111,10 @@ class DiscoOutputs:
         )
 
     async def _handle_index(self, request: web.Request) -> web.StreamResponse:
-        """Respond with one task's outputs in Disco's format: a line of label, URL and size each."""
+        """List one task's outputs in Disco's text format.
+
+        Each output has one line, with its label (partition number), its URL and its size.
+        """
         job = request.match_info["job"]
         name = request.match_info["index"]
         outputs = await self._list_directory(job, name, without_port(request.host))
@@ -276,7 +279,10 @@ def _find_stage_number(status: JobStatus, stage: str) -> int:
 
 
 def list_result_urls(request: web.Request, status: JobStatus) -> list[str | list[str]]:
-    """Return the URLs of a successful job's results, or the URL of their tag if they were saved."""
+    """Return the URLs of a successful job's results.
+
+    If the results were saved in a tag, only the URL of that tag is returned.
+    """
     if not status.results:
         return []
     if status.saved:
@@ -329,7 +335,10 @@ def _list_results(status: JobStatus, host: str) -> list[StageOutput]:
 
 
 def _has_blob_results(status: JobStatus) -> bool:
-    """Return True if a job's results are blobs, and not temporary outputs on their nodes."""
+    """Return True if a job's results are stored as replicated blobs.
+
+    The alternative is temporary outputs, which stay on the nodes that produced them.
+    """
     return bool(status.results) and status.results[0][0].startswith(BLOB)
 
 

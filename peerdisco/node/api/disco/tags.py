@@ -122,7 +122,9 @@ class DiscoTags:
         return _build_tag_response(request, await self._read_tag(request, _parse_tag_name(request)))
 
     async def _handle_get_version(self, request: web.Request) -> web.StreamResponse:
-        """Respond with the tag at a versioned URL, such as the response to a tag write contains.
+        """Respond with the version of a tag that the request's URL names.
+
+        Clients receive such a URL in the response to a tag write.
 
         The status is 404 if the tag has changed since then.
         """
@@ -225,7 +227,9 @@ class DiscoTags:
         return json_response(view.phase if view.running else "")
 
     async def _handle_gc_stats(self, request: web.Request) -> web.StreamResponse:
-        """Report what the latest garbage collection has kept and deleted, as [files, bytes].
+        """Report how much data the latest garbage collection has kept and deleted.
+
+        Each amount is a pair of [files, bytes].
 
         The report of a dry run has no timestamp.
         """

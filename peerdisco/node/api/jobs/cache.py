@@ -1,4 +1,7 @@
-"""The routes that list and drop task outputs which are cached, or kept for resuming a job."""
+"""The routes that list and delete the task outputs which later jobs can reuse.
+
+These are cached outputs, and outputs that are kept for resuming a job.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +87,10 @@ class CacheApi:
         return json_response(Dropped(stages=len(dropped), entries=count, bytes=size))
 
     async def _select_stages(self, query: Mapping[str, str]) -> tuple[list[Heading], bool]:
-        """Return the tags of cached outputs that match a query, and whether all were readable."""
+        """Find the cached stages that match a query.
+
+        Returns the heading of each stage's tag, and whether all tags could be read.
+        """
         names, is_complete = await self._entries.names()
         found: dict[str, Heading | None] = dict.fromkeys(names)
 
@@ -185,7 +191,10 @@ def _check_drop_query(request: web.Request) -> None:
 
 
 def _check_not_shared(job: str, headings: Sequence[Heading]) -> None:
-    """Raise BadRequest if a request names one job, but would drop a cache that other jobs share."""
+    """Refuse to delete a shared cache if the request names only one of its jobs.
+
+    Raises BadRequest in that case.
+    """
     if job != plain_name(job) and not all(
         heading.tag.startswith(RESUME_TAG) for heading in headings
     ):

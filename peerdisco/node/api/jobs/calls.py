@@ -1,4 +1,7 @@
-"""Reports the progress of a job's functions that have call limits, such as a maximum rate."""
+"""Reports the progress of those functions of a job that have call limits.
+
+A maximum rate is an example of such a limit.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ from peerdisco_common.rest.jobs import CallsView
 
 
 def describe_calls(job: JobStatus) -> Iterator[CallsView]:
-    """Yield the call counts and limits of a job's rate- or concurrency-limited functions."""
+    """Yield the call counts and limits of each function that has call limits in a job.
+
+    These are limits on the function's rate or concurrency.
+    """
     for limits, counts in job.calls:
         tally = counts.tally
         live = counts if job.status is JobPhase.ACTIVE else CallCounts(counts.step)

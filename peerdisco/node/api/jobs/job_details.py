@@ -61,7 +61,9 @@ class JobDetailsApi:
         return json_response(await self.description(job, first=first, limit=limit))
 
     async def errors(self, job: JobView) -> ErrorGroups:
-        """Return a job's failed attempts, lost attempts and failed `map` calls, grouped by error.
+        """Return a job's failures, grouped by error.
+
+        They include failed attempts, lost attempts and failed `map` calls.
 
         The most frequent errors come first, except that lost attempts come last.
         """
@@ -139,7 +141,9 @@ def _describe_plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
 
 
 def _find_stages(steps: Sequence[PlanStep], job: JobView) -> list[str]:
-    """Return the stage of each step, which may differ from the plan after a broadcast.
+    """Return the name of the stage in which each step of a query plan ran.
+
+    This may differ from the planned stage if an input was broadcast.
 
     A step ran in the first stage that counted it. An uncounted step ran with its consumer.
     """

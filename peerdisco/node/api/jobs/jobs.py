@@ -350,7 +350,10 @@ class JobsApi:
         return not is_earlier_query(jobpack.parse(await self.pack(job.name), python=None).spec)
 
     async def pack(self, name: str) -> bytes:
-        """Return a job in serialized form. Raises NotFound if that form was never stored."""
+        """Return the serialized form of a job.
+
+        Raises NotFound if the serialized job was never stored.
+        """
         with translate_job_errors(), translate_storage_errors(f"the functions of {name}"):
             pack = await self._directory.pack(name)
         if not pack:
@@ -480,13 +483,19 @@ def _list_warnings(job: JobStatus) -> tuple[str, ...]:
 
 
 def _list_task_warnings(job: JobStatus) -> list[str]:
-    """Return the warnings of an ended job's tasks, which saves its client a request for events."""
+    """Return the warnings that the tasks of an ended job have reported.
+
+    Including them in the status saves the client a separate request for the job's events.
+    """
     events = () if job.status is JobPhase.ACTIVE else job.events
     return [event.message for event in events if event.node and TASK_WARNING.match(event.message)]
 
 
 def _describe_omitted_events(after: int, number: int, at: float) -> EventView:
-    """Return one event that stands for a job's discarded events `after` + 1 to `number`."""
+    """Return a placeholder event for a range of events that the job has discarded.
+
+    The discarded events are numbered from `after` + 1 to `number`.
+    """
     return EventView(number=number, at=at, node="", text=f"({number - after} omitted here)")
 
 

@@ -55,7 +55,10 @@ class RerunApi:
         return (Route("POST", "/api/v1/jobs/{name}/rerun", self._handle_rerun, Access.WRITE),)
 
     async def _handle_rerun(self, request: web.Request) -> web.Response:
-        """Submit a job again. If the query sets the new `name`, a retry yields the same job."""
+        """Submit a job again under a new name.
+
+        If the request specifies that name with `name`, repeating the request creates no second job.
+        """
         new_name = request.query.get("name", "")
         if new_name and jobpack.NAME.fullmatch(new_name) is None:
             raise errors.BadRequest(f"invalid job name {new_name[:40]!r}")
@@ -102,7 +105,10 @@ class RerunApi:
         return Submitted(name=new_name)
 
     async def _find_author(self, name: str) -> str:
-        """Return the user who submitted the rerun job `name`, or "" if it is not stored yet."""
+        """Return the user who reran a job under the new name `name`.
+
+        Returns "" if the new job is not stored yet.
+        """
         with suppress(errors.NotFound), translate_job_errors():
             return jobpack.parse(await self._read_pack(name), python=None).spec.rerun_by
         return ""
@@ -118,7 +124,10 @@ class RerunApi:
     async def _tag_inputs(
         self, name: str, inputs: Sequence[Sequence[str]], tag: str, owner: str
     ) -> None:
-        """Add a rerun job's input blobs to a tag of its own, so they outlive the original job."""
+        """Store the input blobs of a rerun job in a new tag, to keep them from being deleted.
+
+        The blobs then outlive the original job.
+        """
         try:
             with translate_storage_errors(f"the inputs of {name}"):
                 await self._storage.tags.replace(tag, inputs, owner=owner)
@@ -136,7 +145,7 @@ class RerunApi:
         return pack
 
     async def _check_name(self, new_name: str) -> None:
-        """Raise Conflict if a job named `new_name` would overwrite an existing tag of Disco's.
+        """Raise Conflict if a job named `new_name` would overwrite an existing Disco tag.
 
         The tag at risk is the one in which the finished job would be archived.
         """
@@ -146,7 +155,7 @@ class RerunApi:
                 raise errors.Conflict(f"the tag {tag} exists: choose another job name")
 
     async def _check_token(self, name: str, spec: JobSpec, token: str | None) -> None:
-        """Check that a token opens the protected tags that a job has read.
+        """Check that a token grants access to all protected tags that a job has read.
 
         The check is needed because the serialized job exposes the entries of those tags.
         """

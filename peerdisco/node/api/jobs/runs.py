@@ -100,7 +100,9 @@ class RunsApi:
         return output[-size:].decode(errors="replace")
 
     def add_fence(self, route: Route) -> Route:
-        """Wrap a route so that it rejects writes from a program that was restarted or killed.
+        """Wrap a route so that it rejects writes from the outdated process of a program.
+
+        A process is outdated once its program has been restarted or killed.
 
         This applies to programs that run as jobs, whose old process may still be sending requests.
         """

@@ -1,4 +1,4 @@
-"""Builds job packs on the node, for jobs of shell commands and for Disco's job packs."""
+"""Serializes jobs on the node, for clients that submit shell commands or Disco jobs."""
 
 from __future__ import annotations
 

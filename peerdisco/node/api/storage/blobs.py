@@ -125,7 +125,7 @@ class BlobsApi:
         return json_response(await self.uploads.begin(name, request, put), status=201)
 
     async def _handle_relay(self, request: web.Request) -> web.Response:
-        """Pass a client's TLS connection to a data transfer process, to prepare a large upload."""
+        """Prepare a large upload, by passing the TLS connection to a data transfer process."""
         await relay_if_large(request, self._movers)
         return web.Response(status=204)
 

@@ -1,4 +1,6 @@
-"""Reads the body of an upload, and lets a mover process receive most of a large body.
+"""Reads the body of an upload request.
+
+Most of a large body is received by a mover, which is a separate process for data transfers.
 
 The mover reads directly from the socket, so aiohttp's HTTP parser never sees those bytes. This
 module therefore counts the remaining bytes itself, and the connection is closed after the response.
@@ -37,7 +39,10 @@ def read_blob_pieces(
 
 
 def stop_mover(request: web.Request) -> bool:
-    """Stop the data transfer process that receives a request's body. Return False if none does."""
+    """Stop the data transfer process that is receiving a request's body.
+
+    Returns False if no such process is receiving the body.
+    """
     if not request.get(IS_LAST) or request.transport is None:
         return False
     with suppress(OSError):
@@ -46,7 +51,7 @@ def stop_mover(request: web.Request) -> bool:
 
 
 def count_body_bytes(piece: Piece) -> int:
-    """Return how many uploaded bytes one item from `read_blob_pieces` accounts for."""
+    """Return how many bytes of the request body a piece from `read_blob_pieces` represents."""
     if isinstance(piece, Moved):
         return piece.size
     return len(piece) if isinstance(piece, bytes) else 0

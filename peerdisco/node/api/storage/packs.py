@@ -1,4 +1,6 @@
-"""Recognizes blobs that contain a job pack, which a read-only token must not download.
+"""Recognizes blobs that contain a serialized job (a job pack).
+
+The holder of a read-only token must not download such a blob.
 
 Such a token cannot read the tags that list packs, so it does not normally know their blob IDs. This
 check stops a caller who has found an ID elsewhere, for example in a report of corruption.

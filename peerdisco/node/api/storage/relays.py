@@ -1,4 +1,4 @@
-"""Hands a TLS connection to a mover process, so that the mover can transfer a large body.
+"""Hands a client's TLS connection to a mover, a separate process for large transfers.
 
 A TLS session cannot move to another process, so the client must start a new session:
 
@@ -39,7 +39,9 @@ def offers_relay(request: web.Request) -> bool:
 
 
 async def relay_if_large(request: web.Request, movers: Movers, size: float = math.inf) -> None:
-    """Hand a client's TLS connection to a data transfer process, if `size` bytes are worth it.
+    """Hand a client's TLS connection to a data transfer process, if the transfer is large.
+
+    `size` is the number of bytes to transfer.
 
     Raises Relayed once that process has the connection. Returns normally if the transfer is small,
     the client has not agreed to reconnect, or no such process is available.

@@ -138,7 +138,10 @@ class TagsApi:
         return json_response(page)
 
     async def _handle_show(self, request: web.Request) -> web.Response:
-        """Return a tag. With `stale_ok`, it may be outdated if most of its replicas are down."""
+        """Respond with a tag.
+
+        With `stale_ok`, an outdated version may be returned if most of the tag's replicas are down.
+        """
         if "version" in request.query:
             raise BadRequest("to read a version, request /api/v1/tags/{name}/versions/{version}")
         stale_ok = query_flag(request, "stale_ok")
@@ -331,7 +334,10 @@ class TagsApi:
     async def tag(
         self, name: str, *, stale_ok: bool, brief: bool = False, caller: Caller = ANONYMOUS
     ) -> TagView:
-        """Return a tag. Raises Unavailable without a majority of replicas, unless `stale_ok`.
+        """Read a tag.
+
+        Raises Unavailable if a majority of its replicas cannot be reached, unless `stale_ok` is
+        set.
 
         With `brief`, a long tag is returned without its entries, which is as fast as reading a
         short tag.
@@ -360,7 +366,11 @@ class TagsApi:
     async def history(
         self, name: str, *, before: int = 0, caller: Caller = ANONYMOUS
     ) -> TagHistory:
-        """Return a tag's latest changes, or its retained versions below the version `before`."""
+        """Return the change history of a tag.
+
+        By default this lists the latest changes. With `before`, it lists the retained versions
+        whose numbers are lower than `before`.
+        """
         with translate_storage_errors(f"tag {name!r}"):
             history = await self._storage.tags.versions(
                 name, before=before, caller=_to_storage_caller(caller)
@@ -513,7 +523,9 @@ class TagsApi:
     async def _read_after_write(
         self, info: TagInfo, storage_caller: StorageCaller, *, brief: bool = False
     ) -> TagView:
-        """Note that a tag was just written, and return the tag for the response to the client.
+        """Read a tag that was just written, in order to return it to the client.
+
+        The time of the write is also recorded.
 
         With `brief`, or if the tag cannot be read, the result has only a name and a version. A
         failed read is not an error, because an error would make the client repeat the write.
@@ -545,12 +557,14 @@ def _parse_attribute_name(request: web.Request) -> str:
 
 
 async def prepare_entries(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
-    """Validate tag entries and convert them to their stored form, without blocking the loop."""
+    """Validate tag entries and convert them for storage, without blocking the event loop."""
     return await offload(len(urls) * ENTRY_BYTES, convert_entries, urls)
 
 
 def convert_entries(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
-    """Convert tag entries to their stored form, in which a blob's URL precedes its Disco URL.
+    """Convert tag entries to the form in which they are stored.
+
+    In that form, a blob's own URL precedes its Disco URL.
 
     Raises BadRequest or TooLarge for an invalid entry.
     """
@@ -647,7 +661,9 @@ async def _prepend(head: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[byt
 async def split_into_chunks(
     source: AsyncIterator[bytes], size: int = CHUNK_BYTES, line_max: int = LINE_BYTES_MAX
 ) -> AsyncGenerator[bytes, None]:
-    """Split a stream at line ends into chunks of at least `size` bytes, except for the last.
+    """Split a stream of text into chunks of whole lines.
+
+    Every chunk except the last has at least `size` bytes.
 
     A missing final newline is added, because other texts may follow in the same tag. Only one chunk
     is held in memory, and an empty stream yields nothing. Raises LineTooLong if a line extends more

@@ -275,7 +275,10 @@ class StorageApi:
         return f"{self._name_of(node)} {reason}" if reason and not self._is_empty(node) else ""
 
     def _is_empty(self, node: str) -> bool:
-        """Return True if a node is down and stores no needed data, as it was drained or removed."""
+        """Return True if a node is down, and has been drained or removed.
+
+        Such a node stores no data that is still needed.
+        """
         entry = self._storage.layout.node(node)
         is_gone = entry is not None and entry.state is NodeState.GONE and node not in self._alive()
         return is_gone or self._layout_group.has_left(node)
@@ -434,7 +437,11 @@ class StorageApi:
         return json_response(await self.quotas())
 
     async def quotas(self, *, count: bool = True) -> QuotaList:
-        """List all quotas. With `count`, their tags are read to report the current usage too."""
+        """List all quotas.
+
+        With `count`, the current usage is reported too, which requires reading the tags under each
+        quota.
+        """
         with translate_storage_errors("the quotas and their tags"):
             if count:
                 counted = await self._storage.quotas.usage()

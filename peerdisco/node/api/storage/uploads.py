@@ -176,7 +176,7 @@ class Uploads:
             upload.delivery = upload.task = None
 
     async def _read_pieces(self, name: str, upload: _Upload) -> AsyncGenerator[Piece, None]:
-        """Yield a resumable upload's bytes, from its first request and each one that resumes it."""
+        """Yield the bytes of a resumable upload, across all requests that deliver them."""
         while upload.size < upload.total:
             try:
                 async with asyncio.timeout(SUSPENDED_TIMEOUT_S):

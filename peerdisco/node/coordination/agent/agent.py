@@ -131,7 +131,10 @@ class Agent:
         return sum(len(job.running) for job in self._jobs.values())
 
     def needed_by(self) -> list[str]:
-        """Return the unfinished jobs that have work in progress or keep outputs on this node."""
+        """Return the names of the unfinished jobs that still need this node.
+
+        A job needs the node if it has work in progress here, or keeps outputs here.
+        """
         keeps_outputs = self._ports.execution.keeps_outputs
         unfinished = (job for job in self._jobs.values() if not job.has_ended)
         return [job.name for job in unfinished if job.is_working or keeps_outputs(job.name)]
@@ -171,7 +174,7 @@ class Agent:
         return MoreInputs((), missing, must_yield=True)
 
     async def ask_for_calls(self, assignment: Assignment, request: CallRequest) -> CallResponse:
-        """Forward an attempt's request for permission to call a limited function.
+        """Forward an attempt's request for permission to call a function with call limits.
 
         The request goes to the job's coordinator, which enforces the call limits.
 
@@ -217,7 +220,10 @@ class Agent:
         self._wake_next(job)
 
     def lend(self, assignment: Assignment, awaited: tuple[str, ...]) -> None:
-        """Lend an attempt's slots to the jobs that it is now waiting for (see `loans.py`)."""
+        """Lend an attempt's slots to the jobs whose results the attempt is waiting for.
+
+        See `loans.py`.
+        """
         job = self._jobs.get(assignment.job)
         if job is not None:
             self._end_throttling(job, assignment)
@@ -248,7 +254,11 @@ class Agent:
             self._spawn(self._leftovers.delete(name, may_keep=may_keep))
 
     def _withdraw(self, job: TrackedJob) -> None:
-        """Stop sending a job's heartbeats, building its environment and requesting slots for it."""
+        """Stop all of this node's background activity for a job.
+
+        This stops the job's heartbeats, the building of its environment, and its requests for
+        slots.
+        """
         for task in filter(None, (job.heartbeats, job.preparing)):
             task.cancel()
         for claim in job.claims.values():
@@ -589,7 +599,10 @@ class Agent:
         return tuple(live), others
 
     def _describe_occupants(self, job: TrackedJob, slots: int) -> str:
-        """Describe what occupies this node if the job has no room here, or else return ""."""
+        """Describe the jobs that occupy this node, to explain why `job` has no slot.
+
+        Returns "" if the job has room on this node.
+        """
         # With several needs, a request for slots does not show that there is room, because it may
         # be for a need that has no tasks.
         has_room = job.running or (slots and len(job.claims) == 1)
@@ -598,7 +611,7 @@ class Agent:
         return self._slot_queue.loans.holders(job.name, only_runs=self._waits_for_runs(job))
 
     def _waits_for_runs(self, job: TrackedJob, only: Container[str] | None = None) -> bool:
-        """Return True if the job's next tasks do not fit because programs occupy this node.
+        """Return True if runs hold the resources that the job's next tasks need on this node.
 
         A run is a job that executes a whole program. If `only` is given, only the runs with these
         names are counted.
@@ -716,7 +729,10 @@ class Agent:
 
     @contextmanager
     def _count_turn(self, job: TrackedJob, task: Assignment) -> Iterator[None]:
-        """Charge the time spent in the block to the job's round-robin time slice (`turns.py`)."""
+        """Count the duration of the `with` block against the job's time slice.
+
+        Jobs take turns on a node in round-robin order; see `turns.py`.
+        """
         if task.resources.is_run:
             yield
             return
@@ -734,7 +750,10 @@ class Agent:
                 self._slow_jobs[job.name] = job
 
     def _should_keep_slot(self, job: TrackedJob, finished: Assignment) -> bool:
-        """Return True if the job's next stage could get stuck behind another job's long task."""
+        """Return True if a job should keep a slot for its next stage after a task has finished.
+
+        Otherwise the next stage could get stuck behind another job's long task.
+        """
         if job.running or job.claim.turn.is_over or finished.batch is not None:
             return False
         return any(other.has_work for other in self._slow_jobs.values() if other is not job)
@@ -754,7 +773,7 @@ class Agent:
     def _set_width(
         self, claim: SlotClaim, last: Assignment, outcome: Outcome, took_s: float
     ) -> None:
-        """Choose how many attempts to queue for each slot, from the last attempt's duration.
+        """Choose how many attempts to queue per slot, based on the last attempt's duration.
 
         Short tasks are requested several at a time, which saves round trips. The number at most
         doubles with each call, because a slow attempt delays the attempts behind it.
@@ -768,7 +787,10 @@ class Agent:
         claim.is_restoring = isinstance(outcome, Finished) and bool(outcome.made_by)
 
     def _reset_widths(self) -> None:
-        """Make all busy jobs request one attempt per slot, after an attempt was queued too long."""
+        """Reduce every busy job's queue to one attempt per slot.
+
+        This is called after an attempt has waited in the queue for too long.
+        """
         for job in self._jobs.values():
             for claim in job.claims.values():
                 if claim.width > 1 and claim.running:
@@ -776,7 +798,7 @@ class Agent:
                     self._shares.update(claim)
 
     def _back_off(self, job: TrackedJob, outcome: Outcome) -> None:
-        """Stop requesting the job's tasks for a while if a fault of this node failed an attempt.
+        """Pause a job's requests for tasks if an attempt failed because of this node.
 
         The pause grows exponentially. Without it, a node with a full disk would fail tasks faster
         than other nodes finish them. Other jobs are not paused, because the fault may not affect

@@ -77,7 +77,9 @@ class Loans:
         return [stack for seat in lenders for stack in seat.slots if stack[-1] is seat]
 
     def enter(self, seat: Seat) -> int:
-        """Assign slots to an attempt (`seat`), and return how many of the slots are borrowed.
+        """Assign slots to an attempt, and return how many of them are borrowed.
+
+        `seat` describes the attempt's reservation.
 
         A task that waits for a job lends its slots to that job. Such slots are assigned first.
         """
@@ -90,7 +92,9 @@ class Loans:
         return len(lent)
 
     def leave(self, seat: Seat) -> int:
-        """Remove an attempt (`seat`), and return how many of its slots stay occupied.
+        """Remove an attempt from its slots, and return how many of them stay occupied.
+
+        `seat` describes the attempt's reservation.
 
         A slot stays occupied if another attempt shares it, because one lent the slot to the other.
         """

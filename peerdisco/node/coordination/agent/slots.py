@@ -113,7 +113,7 @@ class SlotClaim:
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
 
     def for_need(self, need: Resources) -> SlotClaim:
-        """Return a new claim of the same job, for tasks that require the resources in `need`."""
+        """Return a new `SlotClaim` of this job, for tasks that require the resources `need`."""
         return SlotClaim(
             name=self.name,
             submitted=self.submitted,
@@ -157,7 +157,10 @@ class _Line:
             heapify(self._queue)
 
     def first(self) -> tuple[Rank, SlotClaim]:
-        """Return the smallest rank and its slot claim. The queue must not be empty."""
+        """Return the rank and the `SlotClaim` of the job at the front of the queue.
+
+        The queue must not be empty.
+        """
         while True:
             rank = self._queue[0]
             claim = self.claims.get(rank[-1])
@@ -166,7 +169,7 @@ class _Line:
             heappop(self._queue)
 
     def turn(self) -> tuple[float, int, int, float, int]:
-        """Return the sort key that decides which of the node's queues of jobs is served first.
+        """Return this queue's sort key, which decides the order in which queues are served.
 
         Queues of equal rank are served in rotation, so that tasks of every size eventually run.
         """
@@ -254,7 +257,7 @@ class Shares:
         return min(share, 1) if claim.need.is_run else share
 
     def _is_saturated(self, claim: SlotClaim) -> bool:
-        """Return True if the job has as many tasks as it could run alone on this node."""
+        """Return True if the job already has as many tasks as would fit on the whole node."""
         if claim.need.is_run:
             return claim.counted > 0
         return (claim.counted + 1) * claim.need.slots > self._capacity.slots
@@ -271,7 +274,9 @@ class Shares:
         return claim in self._holding
 
     def next(self) -> list[SlotClaim]:
-        """Return the demands of the jobs that may request tasks now, or have resources reserved.
+        """Return the `SlotClaim` of each job that is next in line for resources.
+
+        These jobs may request tasks now, or have resources set aside for them.
 
         Jobs whose tasks need the same resources wait in one queue. If there are not enough
         resources for all jobs of equal priority in a queue, only the first job is returned.
@@ -333,7 +338,10 @@ class Shares:
         return self._capacity.slots * (2 if self._crowding else 1) - taken
 
     def _compute_headroom(self) -> Headroom:
-        """Return the resources left once all queued and requested attempts have begun."""
+        """Return the resources that will be free once all pending attempts have started.
+
+        An attempt is pending if it is queued or has been requested.
+        """
         memory_bytes = self._capacity.memory_bytes - self._memory_taken
         runs = self._runs_max - self._runs_taken
         free = Headroom(self._free_slots, memory_bytes, [GPU] * self._capacity.gpus, runs)
@@ -548,7 +556,10 @@ class SlotQueue:
                 following.set_result(self._take(key[1]))
 
     def _find_borrower(self) -> _Key | None:
-        """Return the first waiting job that could borrow a slot from a task that waits for it."""
+        """Return the first queued job that could start an attempt on a borrowed slot.
+
+        A job can borrow a slot from a task that is waiting for that job.
+        """
         keys = self._waiting if self.loans.awaited() else ()
         return next((key for key in keys if self.on_loan(key[1])), None)
 

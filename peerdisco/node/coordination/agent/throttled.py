@@ -1,4 +1,6 @@
-"""`ThrottledTasks`: finds the tasks that only wait for their job's call limits. Pure.
+"""`ThrottledTasks`: tracks the tasks that are idle because of their job's call limits.
+
+Pure: it does no I/O and reads no clock.
 
 A dataset's task may wait for hours under a rate limit, and cannot return its rows to the job as a
 map's task can. While it waits, other jobs may use its slots. It keeps its memory and GPUs.
@@ -34,7 +36,10 @@ class ThrottledTasks:
         self._held_back_at: dict[tuple[str, int], float] = {}
 
     def add(self, task: Assignment, node_slots: int, now: float) -> bool:
-        """Record that call limits delay an attempt. Return True if it now gives up its slots."""
+        """Record that call limits are delaying an attempt.
+
+        Returns True if the attempt gives up its slots as a result.
+        """
         key = task.job, task.attempt
         is_new = key not in self._held_back_at
         if is_new:

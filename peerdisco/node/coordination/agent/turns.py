@@ -1,4 +1,6 @@
-"""`Turns`: decides which of several equal jobs goes first on a node. This module is pure.
+"""`Turns`: lets jobs of equal priority take turns on a node.
+
+Pure: it does no I/O and reads no clock.
 
 Jobs with the same priority and the same number of slots form a queue. A job stays at its position
 for one *turn*, and then moves to the back. A job whose turn is over continues while no other job
@@ -87,7 +89,10 @@ class Turns:
             turn.position = self._last_position
 
     def _compute_length_s(self, turn: JobTurn, need: Resources, last_task_s: float) -> float:
-        """Return the length of a job's time slice, extended if the job was slow to load."""
+        """Return the length of a job's time slice, in seconds.
+
+        The slice is longer for a job that was slow to load, for example because it loads a model.
+        """
         config = self._config
         if not (need.gpus or need.memory_bytes):
             return config.job_turn_s

@@ -72,7 +72,10 @@ class Archive:
         self._is_job: BoundedDict[str, bool] = BoundedDict(KINDS_MAX)
 
     async def save_results(self, job: ArchivedJob) -> None:
-        """List a successful job's results in a tag that survives purging the job. Idempotent."""
+        """Store a successful job's results in a tag, so that purging the job keeps them.
+
+        This is idempotent.
+        """
         if job.status.results:
             await self._tags.replace(RESULTS_TAG + job.status.name, job.status.results)
 
@@ -140,7 +143,10 @@ class Archive:
         return found, False
 
     async def _select_jobs(self, names: Sequence[str]) -> tuple[list[str], bool]:
-        """Return the names that belong to archived jobs, and whether all names were checked."""
+        """Filter `names` down to the names of archived jobs.
+
+        Also returns whether every name could be checked.
+        """
         kinds = {name: self._is_job.get(name) for name in names if name.startswith(AMBIGUOUS)}
 
         async def look_up(name: str) -> None:
@@ -165,7 +171,9 @@ class Archive:
             return ""
 
     async def has_nothing_beside(self) -> bool:
-        """Return True if it is certain that the cluster has none of the optional tags of jobs.
+        """Return True if no job in the cluster has optional extra tags.
+
+        Returns False if that is uncertain.
 
         Clients create these tags, whose names start with `OOB_TAG` or `CLEANED_TAG`. If there are
         none, deleting a job need not look for them.

@@ -39,7 +39,7 @@ CREATED_REMEMBERED_MAX = 1000
 
 
 class _VersionedRecord(Message, frozen=True, array_like=True):
-    """An envelope for the record of an active job that needs protocol version 2 or later.
+    """Wraps an active job's record if the job needs protocol version 2 or later.
 
     Nodes that support only version 1 cannot decode the envelope, so they leave the job alone.
     """
@@ -78,7 +78,7 @@ class JobRecords:
         return None if register is None else (register.version, self._decode(register.value))
 
     async def may_be_over(self, job: str) -> bool:
-        """Return False if the job is known to be active, and True otherwise.
+        """Return True unless the job is known to be active.
 
         The result is also True if the job's record cannot be read.
         """
@@ -115,7 +115,9 @@ class JobRecords:
         return all_voters if await self._change(job, add_voters) else ()
 
     async def release(self, job: str, nodes: Sequence[str]) -> bool:
-        """Remove former Raft voters from a job's record. Return False if the job is over.
+        """Remove former Raft voters from a job's record.
+
+        Returns False if the job is over.
 
         Only the given nodes are removed, because another leader may have added voters meanwhile.
         """
@@ -159,7 +161,10 @@ class JobRecords:
         return await self._change(job, set_state)
 
     async def finish_purge(self, job: str, read: tuple[int, JobRecord] | None) -> None:
-        """Mark the job as purged. Passing the result of `versioned` as `read` can save a read."""
+        """Mark the job as purged in its record.
+
+        `read` may be an earlier result of `versioned`, which can save reading the record again.
+        """
         if read is not None and read[1].state is RecordState.DONE:
             purged = msgspec.structs.replace(read[1], state=RecordState.PURGED)
             if await self._set(job, read[0], purged):
@@ -223,7 +228,7 @@ def owner_of(key: str, value: bytes) -> str | None:
 
 
 def is_over(key: str, value: bytes, now: float) -> bool:
-    """Return True if a key-value entry is the record of a purged job that nothing needs.
+    """Return True if a key-value entry is a purged job's record that is no longer needed.
 
     A purged job is still needed while a tag refers to its intermediate outputs.
     """

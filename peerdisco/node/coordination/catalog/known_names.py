@@ -36,7 +36,10 @@ class RecentChanges:
         self._changes.append((now, JobChange(job, is_purged)))
 
     def report(self, now: float) -> tuple[JobChange, ...] | None:
-        """Return the recent changes, or None if there were so many that some may be missing."""
+        """Return the jobs that were recently archived or purged.
+
+        Returns None if there were so many that the list may be incomplete.
+        """
         while self._changes and self._changes[0][0] < now - RECENT_S:
             self._changes.popleft()
         if len(self._changes) == RECENT_MAX:

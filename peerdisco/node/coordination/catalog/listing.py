@@ -84,7 +84,11 @@ class _Names:
 
 
 class Listing:
-    """Lists jobs. Node and storage failures are not raised, but reflected in `JobList.whole`."""
+    """Lists the jobs of the cluster.
+
+    If a node or the storage fails, no error is raised. Instead, `JobList.whole` marks the list as
+    incomplete.
+    """
 
     def __init__(self, ports: Ports, archive: Archive, config: CoordinationConfig) -> None:
         self._ports = ports
@@ -289,7 +293,11 @@ class Listing:
         )
 
     async def _poll_periodically(self) -> tuple[Sequence[ListedJob], bool]:
-        """Return the live jobs and whether the listing is complete, and update the name cache."""
+        """Collect the unarchived jobs for a listing that is refreshed periodically.
+
+        Returns those jobs, and whether the listing is complete. The cache of archived job names is
+        updated too.
+        """
         now = asyncio.get_running_loop().time
         known = self._known_names
         async with self._periodic:
@@ -416,7 +424,10 @@ async def blobs_of(ports: Ports, job: str) -> Sequence[str]:
 
 
 class _BackgroundReader:
-    """Reads jobs in the background, a few at a time, for as long as requests keep arriving."""
+    """Reads information about jobs in the background, a few jobs at a time.
+
+    It continues only for as long as requests keep arriving.
+    """
 
     def __init__(self, read: Callable[[Sequence[str]], Awaitable[None]]) -> None:
         self._read = read

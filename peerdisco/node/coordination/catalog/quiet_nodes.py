@@ -1,4 +1,4 @@
-"""`QuietNodes`: saves periodic job listings from polling nodes that have nothing to report.
+"""`QuietNodes`: lets periodic job listings skip the nodes that have no jobs to report.
 
 In a large cluster, nearly all nodes are quiet. Each quiet node receives one long-polling call,
 which it answers when it has something to report or after `WAIT_S`. Listings do not ask the node
@@ -49,7 +49,10 @@ class QuietNodes:
             self._spawn = None
 
     def reports(self) -> dict[str, JobSummaries]:
-        """Return an empty report for each node known to have no jobs, and keep polling them."""
+        """Return an empty report for each node that is known to have no jobs.
+
+        Calling this also keeps the long-polling calls to those nodes going.
+        """
         self._asked_at = asyncio.get_running_loop().time()
         return dict.fromkeys(self._quiet, QUIET)
 
@@ -71,7 +74,10 @@ class QuietNodes:
 
 
 async def next_report(report: Callable[[], Awaitable[JobSummaries]]) -> JobSummaries:
-    """Return this node's report on its jobs once there is something to report, or after WAIT_S."""
+    """Wait until this node has jobs to report, and return its report.
+
+    After `WAIT_S` seconds, the report is returned even if it is empty.
+    """
     for _ in range(round(WAIT_S / LOOK_S)):
         found = await report()
         if found != QUIET:

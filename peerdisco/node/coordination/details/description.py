@@ -1,4 +1,7 @@
-"""Describes what a job was submitted with, one page of inputs at a time. This module is pure."""
+"""Describes a submitted job's specification, with one page of its inputs at a time.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

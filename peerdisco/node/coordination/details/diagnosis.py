@@ -219,7 +219,10 @@ class _StageAnalysis:
         return Finding(Cause.FEW_TASKS, lost_s, text)
 
     def check_long_task(self) -> Finding | None:
-        """Report a bottleneck if one task of a query ran long after all others, by idle slots."""
+        """Report a bottleneck if one task of a query kept running while other slots were idle.
+
+        This happens when the task ends long after all other tasks of its stage.
+        """
         stage = self._stage
         if not (stage.is_of_query and stage.room > 1 and self._good_spans):
             return None
@@ -298,7 +301,10 @@ class _StageAnalysis:
         return Finding(Cause.SLOW_NODE, self._to_wall_time(work_s) * (1 - 1 / factor), text)
 
     def _to_wall_time(self, busy_s: float) -> float:
-        """Convert time summed over parallel attempts into a part of the stage's wall time."""
+        """Estimate how much of the stage's wall time corresponds to `busy_s`.
+
+        `busy_s` is a duration that is summed over attempts which ran in parallel.
+        """
         return self._wall_s * min(1.0, busy_s / self._busy_s) if self._busy_s > 0 else 0.0
 
     def _get_end(self, span: Span) -> float:
@@ -315,7 +321,10 @@ class _StageAnalysis:
         return self._work_s(span) / span.attempts
 
     def _per_record_s(self, span: Span) -> float:
-        """Return the seconds per record, or per attempt if attempts outnumber records."""
+        """Return the average seconds per record of the attempts in a timeline bar.
+
+        If there are more attempts than records, the average is per attempt.
+        """
         return self._work_s(span) / max(span.attempts, span.records)
 
 

@@ -1,4 +1,4 @@
-"""`Lanes`: arranges a job's ended attempts on a timeline with a bounded number of spans.
+"""`Lanes`: arranges a job's ended attempts on a timeline with a limited number of bars.
 
 A *span* is one bar of the timeline, and a *lane* is a sequence of spans on one node that do not
 overlap. If there are too many attempts to show, consecutive attempts of a stage are merged into one

@@ -116,7 +116,7 @@ class SlowTask(Message, frozen=True, array_like=True, gc=False):
 
 
 class Spread(Message, frozen=True, array_like=True):
-    """The distribution of each measure over a stage's tasks.
+    """The distributions of duration, input size and output size over a stage's tasks.
 
     Each tuple contains the minimum, the 25th, 50th, 75th and 95th percentiles, and the maximum.
     """

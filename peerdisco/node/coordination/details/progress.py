@@ -1,4 +1,4 @@
-"""`LiveProgress`: the information that a coordinator keeps outside the replicated log.
+"""`LiveProgress`: a job's progress information, which is kept only in memory.
 
 Heartbeats report the progress of running attempts, and how many slots other jobs occupy. This is
 only for display, so it is not committed, and a new coordinator starts without it. This module is

@@ -117,7 +117,10 @@ class DetailReader:
             return Description(None)
 
     async def _read_archive(self, job: str) -> TaskArchive:
-        """Return an ended job's task details, which are empty if an old release archived it."""
+        """Return an ended job's task details from the archive.
+
+        The details are empty if the job was archived by an old release.
+        """
         if (cached := self._cache.use(job)) is not None:
             return cached
         record = await self._jobs.archived(job)

@@ -82,7 +82,7 @@ def describe_task(state: JobState, stage: int, number: int) -> TaskDetail:
 
 
 def _may_be_stored(state: JobState, stage: int) -> bool:
-    """Return True if the job has ended and may have stored the stage for reuse or resuming."""
+    """Return True if an ended job may have saved a stage's outputs for later jobs to reuse."""
     if not state.ended or state.spec is None or not has_cache_keys(state, stage):
         return False
     return state.phase is not JobPhase.READY or state.spec.reuse is not None

@@ -64,7 +64,7 @@ class InputPins:
             await asyncio.sleep(after_s)
 
     async def _choose_owner(self, spec: JobSpec | None) -> str:
-        """Return the name under which the job claims its input blobs, so that they are kept.
+        """Return the owner name under which the job protects its input blobs from deletion.
 
         If the job names any blob by its URL, this is the name of the tag that lists the inputs.
         """

@@ -114,7 +114,9 @@ def _make_input(urls: Sequence[str], tag: str, name: str) -> Input:
 
 
 def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
-    """Return the inputs in a form that fits one Raft log entry, for protocol version 1.
+    """Return a job's inputs, reduced so that they fit in one Raft log entry.
+
+    Protocol version 1 requires this.
 
     Raises Unresolvable if they do not fit.
     """

@@ -34,7 +34,10 @@ class ClientView:
         self._own_wire = own_wire
 
     def has_ended(self) -> bool:
-        """Return True if clients may see the job as ended. Any results must be readable first."""
+        """Return True if the job may be reported to clients as ended.
+
+        This requires that its results, if it has any, are readable.
+        """
         state = self._replica.state
         is_serving_outputs = state.keeps_results or has_kept_stages(state)
         if is_serving_outputs and not self._may_replace_results():
@@ -85,7 +88,9 @@ class ClientView:
         return replace(page, warnings=(*page.warnings, *waiting_reasons))
 
     def _may_replace_results(self) -> bool:
-        """Return True if the job may restart on a newer release, and so change its result URLs.
+        """Return True if the job's result URLs may still change because of an upgrade.
+
+        They change if the job restarts on a newer release.
 
         This applies to a job from an older release whose temporary results are incomplete. Such a
         job is not shown as ready, because clients would receive URLs that soon stop working.

@@ -364,7 +364,9 @@ class Coordinator:
         return self._view.list_batches(request)
 
     async def status(self, request: StatusRequest) -> JobStatus:
-        """Return the committed status once it is newer than `request.since`, or at the timeout.
+        """Wait for a committed status that is newer than `request.since`, and return it.
+
+        At the timeout, the current status is returned.
 
         Raises Deposed.
         """
@@ -428,7 +430,7 @@ class Coordinator:
         return 0 if self._core is None else self._core.count_waiting_tasks()
 
     def may_concern(self, node: str) -> bool:
-        """Return False if it is certain that `node` has never heard of the job, or else True.
+        """Return True unless it is certain that `node` has never heard of the job.
 
         Only the job's first coordinator can be certain. Later coordinators do not know which nodes
         the earlier ones contacted.
@@ -607,7 +609,7 @@ class Coordinator:
         await calls.notify(self._ports.rpc, node, calls.OFFER, offer, self._config.call_timeout_s)
 
     async def _report_fault(self, node: str) -> None:
-        """Tell a node that it failed a task which then succeeded on another node.
+        """Tell a node that it may be faulty, because a task failed there but succeeded elsewhere.
 
         A node stops taking tasks after many such reports. One lost report does not matter, so the
         message is not retried.
@@ -721,7 +723,10 @@ class Coordinator:
     async def _start_services(
         self, core: CoordinatorCore, stored_outputs: StoredOutputs, spawn: Spawn
     ) -> None:
-        """Once the job is submitted, start its rate limiter and load the outputs it can reuse."""
+        """Start the job's call limiter, and load the stored outputs that the job can reuse.
+
+        This first waits until the job has been submitted.
+        """
         while core.spec is None:
             await self._changed.wait(self._config.upkeep_interval_s)
         if core.spec.calls and not core.has_ended:

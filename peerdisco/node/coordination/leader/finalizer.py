@@ -98,7 +98,7 @@ class Finalizer:
 
     @property
     def is_saving(self) -> bool:
-        """True if the job has succeeded in the Raft log, but must not yet be shown as ready."""
+        """True if the job has succeeded, but clients must wait until its results are saved."""
         state = self._replica.state
         if state.phase is not JobPhase.READY or self._has_saved_results:
             return False
@@ -147,7 +147,7 @@ class Finalizer:
         return replace(active, events=(*active.events, warning))
 
     def take_over(self, spawn: Spawn) -> None:
-        """Resume storing the results that earlier coordinators left in the log."""
+        """Finish storing the results that earlier coordinators left in the job's Raft log."""
         state = self._replica.state
         self._was_ready = self.is_saving and not state.is_withheld
         # An ended job may have been purged, so `archive` checks its record before storing.

@@ -136,7 +136,10 @@ async def _replace_entries(
 
 
 def _summarize(state: JobState, spec: JobSpec) -> str:
-    """Describe a query's write in terms of rows. For other jobs, return an empty string."""
+    """Summarize the rows that a query has written to its output tag.
+
+    Returns "" for a job that is not a query.
+    """
     if not spec.stages[0].plan:
         return ""
     totals = state.totals(len(state.stages) - 2)

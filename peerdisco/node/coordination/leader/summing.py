@@ -1,4 +1,4 @@
-"""`StageSummer`: collects from the nodes how much a stage has written under each label.
+"""`StageSummer`: asks the nodes how much a stage has written to each partition (label).
 
 The log does not list the individual outputs of a large stage. The next stage's tasks are derived
 from these totals instead, which are committed as `OutputsSummed`. Each node sums its own outputs.

@@ -155,7 +155,7 @@ class Gate:
         account.charge = charge
 
     def _fair_share(self, attempt: int) -> int:
-        """Return a task's max-min fair share of the concurrent calls.
+        """Return how many concurrent calls a task may run, using max-min fairness.
 
         The share is capped at the concurrency that other tasks leave unused.
         """
@@ -172,7 +172,10 @@ class Gate:
         return max(0, min(fair[attempt], free))
 
     def _count_permits(self, request: CallRequest, ready: int, share: int, first_s: float) -> int:
-        """Return how many more calls to allow, if the first can start in `first_s` seconds."""
+        """Return how many more calls a task is permitted to start.
+
+        `first_s` is the number of seconds until the first of these calls can start.
+        """
         wanted: float = min(ready - request.permits, self._calls_left) if share else 0
         interval_s = self._interval_s
         # A permit that is not used soon may be wasted, so grant only as many as the task can use

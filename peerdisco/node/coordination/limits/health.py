@@ -1,4 +1,6 @@
-"""Job-wide information about the health of the servers that a function calls. Pure.
+"""Tracks, across a whole job, the health of the servers that a function calls.
+
+Pure: it does no I/O and reads no clock.
 
 Tasks use it to pause calls to one host, and to distinguish an outage from a few bad items (see
 `worker/calls/suspects.py`).

@@ -19,7 +19,10 @@ _ENTRY = struct.Struct(f"<{KEY_BYTES}sIII")
 
 
 class Place(NamedTuple):
-    """The location of a memoized result: a byte range in a result file. `run` names the file."""
+    """The location of a memoized result, as a byte range in a result file.
+
+    `run` is the name of that file.
+    """
 
     run: str
     offset: int

@@ -1,4 +1,6 @@
-"""A cluster-wide queue that runs jobs with the same `remember` name one after another.
+"""A cluster-wide queue that keeps jobs from memoizing the same results at the same time.
+
+Jobs with the same `remember` name run one after another.
 
 One register lists the running jobs that remember results, in the order in which they joined. A job
 waits only for earlier ones, so jobs with several names cannot wait for each other. A job that a

@@ -23,7 +23,9 @@ SEPARATOR = " or "
 
 
 class Provenance:
-    """Compares a job's library versions and files with those recorded for memoized results.
+    """Detects whether libraries or files have changed since results were memoized.
+
+    It compares the job's library versions and files with the recorded ones.
 
     Attributes:
         written: The stored metadata, as this job last read or wrote it.
@@ -93,7 +95,9 @@ class Provenance:
         return ""
 
     def unwritten(self) -> dict[str, str]:
-        """Return the function description and library versions that have not been saved yet.
+        """Return the metadata about memoized results that has not been saved yet.
+
+        The metadata consists of the function's description and the library versions.
 
         This metadata must be stored before any further results.
         """

@@ -51,7 +51,7 @@ class Unusable(Exception):
 
 @dataclass(slots=True)
 class _Submission:
-    """The memoized results of one request, which are waiting to be written with others.
+    """One request's memoized results, waiting to be written together with other requests'.
 
     After the write, `written` contains the results that were stored for all of those requests.
     """
@@ -201,7 +201,10 @@ class RememberedResults:
         instead_of: Collection[str] = (),
         new_keys: Collection[bytes] = (),
     ) -> bool:
-        """Commit a result file, or return False if a concurrent change has made it obsolete."""
+        """Add a file of memoized results to the store.
+
+        Returns False if a concurrent change has made the file obsolete.
+        """
         checked = self._listing
         for _ in range(CONFLICTS_MAX):
             if not all(map(self._index.sizes.__contains__, instead_of)):

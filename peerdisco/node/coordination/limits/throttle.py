@@ -101,7 +101,7 @@ class Throttle:
         return CAUTIOUS_FLOOR * self._limit
 
     def _confirms_limit(self, period: Tally, accepted: float) -> bool:
-        """Return True if throttling has started in this period, near the server's known limit."""
+        """Return True if the server has just begun throttling at about its known rate limit."""
         is_near = abs(accepted - self._limit) <= LIMIT_TOLERANCE * self._limit
         return is_near and period.refused > 0 and not self._was_throttled
 

@@ -35,7 +35,10 @@ from peerdisco.spec.wire_versions import Feature, supports
 def assign_tasks(
     context: Context, responses: Sequence[ResponseBuilder], liveness: Liveness, now: float
 ) -> None:
-    """Assign tasks to the nodes' heartbeat responses, round-robin, one task at a time."""
+    """Assign tasks to the nodes that have asked for work, in round-robin order.
+
+    Each node receives one task at a time, which is added to the response to its heartbeat.
+    """
     unfilled = []
     for response in responses:
         heartbeat = response.heartbeat
@@ -70,7 +73,10 @@ def announce_needs(context: Context, responses: Sequence[ResponseBuilder], now: 
 
 
 def _assign_one_task(context: Context, response: ResponseBuilder, now: float) -> bool:
-    """Add a task to a heartbeat response if one is available. Return True if more may follow."""
+    """Add one task to a heartbeat response, if a task is available.
+
+    Returns True if the response may receive more tasks.
+    """
     choice = context.trackers.scheduler.choose(
         context.draft,
         response.node,
@@ -95,7 +101,10 @@ def _assign_one_task(context: Context, response: ResponseBuilder, now: float) ->
 
 
 def _mark_unserved(context: Context, response: ResponseBuilder) -> None:
-    """Record a node's unfilled slots, so that it is notified when a task becomes available."""
+    """Record that a node has asked for more tasks than it received.
+
+    The node is then notified when a task becomes available.
+    """
     context.peers[response.node].unserved = response.unfilled_slots
 
 

@@ -69,7 +69,9 @@ IDLE_S = 30.0
 
 
 class _Gap(NamedTuple):
-    """A range of items that are not in any batch yet. All are from one submitted block.
+    """A range of a map's items (function calls) that are not in any batch yet.
+
+    All items of the range were submitted in the same block.
 
     `size_max` limits the size of the batches that are cut from the range. 0 means no limit.
     """
@@ -160,7 +162,9 @@ class BatchCutter:
             self._slots[node] = max(slots, self._slots.get(node, 0))
 
     def on_task_done(self, task: int, outcome: Outcome, nodes: Collection[str]) -> None:
-        """Measure a task that has succeeded or was given up, and requeue its unfinished items.
+        """Update the batch size estimate after a task has ended, and requeue unfinished items.
+
+        The task has either succeeded or failed permanently.
 
         `nodes` contains the nodes that can run the job.
         """
@@ -183,7 +187,9 @@ class BatchCutter:
             self._seconds_per_item = max(outcome.work_s / finished, ITEM_MIN_S)
 
     def next_event(self, nodes: Collection[str], now: float, wall: float) -> InputsListed | None:
-        """Return the event that begins, extends or ends the list of batches, or None.
+        """Return the next log event that starts, extends or closes the job's list of batches.
+
+        Returns None if no such event is due.
 
         `nodes` contains the nodes that can run the job.
         """
@@ -270,7 +276,10 @@ class BatchCutter:
         return max(1, int(min(timed_size, guided_size, items_per_slot)))
 
     def _choose_overlapping_size(self, parallelism: int) -> int:
-        """Return the batch size for a function whose calls overlap (its `concurrency` option)."""
+        """Return the batch size for a function that has the `concurrency` option.
+
+        The calls of such a function overlap in time.
+        """
         in_flight = math.ceil(self._concurrency / parallelism) * self._items_per_call
         timed_size = self._batch_s / self._seconds_per_item if self._seconds_per_item else 0
         even_size = self._unbatched_items / parallelism
@@ -293,7 +302,10 @@ class BatchCutter:
 
 
 def validate_batch(outcome: Finished, count: int) -> Outcome:
-    """Return a batch's outcome unchanged, or a failure if it does not match `count` items."""
+    """Check that a batch's outcome matches its `count` items.
+
+    Returns the outcome unchanged if it does, or else a failure.
+    """
     if len(outcome.outputs) == 1 and 0 < outcome.records_in <= count:
         return outcome
     reported = f"{outcome.records_in} of {count} items in {len(outcome.outputs)} outputs"

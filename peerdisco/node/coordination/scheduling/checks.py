@@ -1,4 +1,6 @@
-"""The checks in each turn that warn about a job, or fail a job that cannot make progress.
+"""Checks that warn about a job, or fail it if it cannot make progress.
+
+The coordinator runs them in each scheduling step.
 
 Each check consults one of the coordinator's trackers, and records the resulting events. This module
 is pure.
@@ -43,7 +45,7 @@ def check_readiness(
 
 
 def check_node_faults(context: Context, now: float) -> None:
-    """Fail the job if all nodes that could run it are broken, so that its attempts keep failing."""
+    """Fail the job if its attempts keep failing because all suitable nodes are broken."""
     faults = context.trackers.node_faults
     eligibility = context.eligibility
     nodes = context.placement.get_nodes(faults.stage, context.eligible_nodes)

@@ -116,7 +116,10 @@ class CommitBatcher:
 
 
 def _can_wait(event: LogEvent) -> bool:
-    """Return True if no work would be lost if this event were never committed."""
+    """Return True if the commit of this event may be delayed.
+
+    That is the case if no work would be lost if the event were never committed.
+    """
     if isinstance(event, AttemptEnded):
         return isinstance(event.outcome, Finished)
     return isinstance(event, CoordinatorElected | LinesPrinted | NodeChecked)

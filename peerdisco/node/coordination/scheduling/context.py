@@ -1,4 +1,7 @@
-"""`Context`: the state that the steps of a coordinator's turn share. This module is pure."""
+"""`Context`: the state that all parts of a coordinator's scheduling step share.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -144,7 +147,9 @@ class Context:
             self.time_attempt(number, attempt.stage, now)
 
     def get_assigned_bundles(self, stage: int) -> Bundles:
-        """Return the per-node groups of shuffle outputs that were last sent to a stage's tasks.
+        """Return the groups of shuffle outputs (bundles) that a stage's tasks were last assigned.
+
+        Each group contains outputs from one node.
 
         An attempt names one of these groups when it asks for the group's files or reports their
         loss.

@@ -204,7 +204,10 @@ class CoordinatorCore:
     def _schedule_next_turn(
         self, now: float, offers_due_at: float | None, stranding_due_at: float | None
     ) -> float | None:
-        """Return when the next scheduling step is due without any request, or None for never."""
+        """Return the time of the next scheduling step, assuming that no request arrives.
+
+        Returns None if no step is due.
+        """
         if self._heartbeats:  # These exceeded the limit of one turn.
             return now
         if self.has_ended:
@@ -220,7 +223,9 @@ class CoordinatorCore:
         return min(deadline for deadline in deadlines if deadline is not None)
 
     def prepare(self) -> bool:
-        """Do part of the work of grouping shuffle outputs by node. Return True if more remains.
+        """Do one step of grouping shuffle outputs by node.
+
+        Returns True if more steps remain.
 
         Call this before `turn`, so that `turn` does not block the event loop with that work.
         """

@@ -1,4 +1,4 @@
-"""The results of scheduling: a `Choice` of one task, and the `Decisions` of a whole turn.
+"""The results of scheduling: `Choice` for one task, and `Decisions` for a whole step.
 
 This module is pure.
 """

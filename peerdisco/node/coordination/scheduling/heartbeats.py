@@ -1,4 +1,4 @@
-"""Queues the heartbeats that arrive between turns, and builds the responses to them.
+"""Queues the heartbeats that arrive between scheduling steps, and builds their responses.
 
 This module is pure.
 """

@@ -1,4 +1,4 @@
-"""`Offers`: chooses the nodes that a coordinator notifies of work or asks for a heartbeat.
+"""`Offers`: chooses the nodes that a coordinator invites to request tasks or to report.
 
 Nodes pull their work. An offer assigns nothing, and only prompts a node to send a heartbeat. This
 module is pure.
@@ -73,7 +73,10 @@ class Offers:
     def choose(
         self, alive: Sequence[str], eligible_nodes: Collection[str], now: float
     ) -> tuple[tuple[str, ...], float | None]:
-        """Return the nodes to invite to send a heartbeat now, and the time to check again."""
+        """Choose the nodes that should now be invited to send a heartbeat.
+
+        Returns those nodes, and the time at which to check again.
+        """
         if self._draft.ended or self._draft.spec is None:
             return (), None
         offers: dict[str, None] = {}
@@ -143,7 +146,9 @@ class Offers:
         offers: dict[str, None],
         due_times: list[float],
     ) -> None:
-        """Add to `offers` the nodes that asked for more tasks than they got, if work is now ready.
+        """Add to `offers` the nodes with unfilled slots for which a task is now available.
+
+        These nodes have asked for more tasks than they received.
 
         If only speculative attempts remain, nodes that have not worked on the job are added too. A
         node that ignored its last invitation is added again after a delay, because the invitation

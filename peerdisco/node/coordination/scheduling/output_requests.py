@@ -1,4 +1,4 @@
-"""`OutputRequests`: serves the requests about a job's outputs that arrive between turns.
+"""`OutputRequests`: serves requests about a job's outputs between scheduling steps.
 
 They come from readers outside the job, from the nodes that hold bundles, and from the driver, which
 sums the outputs of large stages (`leader/summing.py`). This module is pure.

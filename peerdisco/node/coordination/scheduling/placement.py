@@ -158,7 +158,9 @@ def find_sole_nodes(
 def explain_refusal_beside_run(
     spec: JobSpec, stage: int, run: Resources, node: str, capacity: Capacity
 ) -> str:
-    """Explain why a stage can never start while the program that submitted its job is running.
+    """Explain why a stage cannot start, if its job's parent program holds needed resources.
+
+    The parent program is the running program that submitted the job.
 
     `node` is the only node that could run the stage. Returns "" if both the stage and the program
     fit on that node.
@@ -198,7 +200,7 @@ def _find_fitting_nodes(
 
 
 def _is_demanding(need: Resources) -> bool:
-    """Return True if a node with one slot, no GPU and no labels could not run the task."""
+    """Return True if a task needs several slots, a GPU or a node label."""
     return not is_sufficient(Capacity(1), need)
 
 

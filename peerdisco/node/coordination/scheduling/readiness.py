@@ -160,7 +160,7 @@ class NodeReadiness:
         return self._reports[node].state if node in self._reports else None
 
     def _is_silent(self, node: str) -> bool:
-        """Return True if the node has not said for too long whether it has the job's libraries."""
+        """Return True if a node's report on whether it has the job's libraries is overdue."""
         if node not in self._asked_since:
             return False
         asked_for_s = self._peers[node].offered_at - self._asked_since[node]
@@ -217,7 +217,9 @@ class NodeReadiness:
     def check_stages(
         self, stages: Sequence[Candidates], now: float
     ) -> tuple[TaskError | None, tuple[str, ...]]:
-        """Check that each stage has a node with the job's libraries, and return (error, warnings).
+        """Check that each stage can run on some node that has the job's libraries.
+
+        Returns a pair of (error, warnings).
 
         The error is set if some stage can never run. If suitable nodes may only be temporarily
         down, a job that has already started gets a warning and keeps waiting.

@@ -109,7 +109,7 @@ class Speculator:
         self._progress[node] = records_read
 
     def on_spreading(self, node: str, attempts: Collection[int]) -> None:
-        """Record which attempts of a node have spread their calls over the free slots.
+        """Record which of a node's attempts are using free slots to make calls in parallel.
 
         A copy of such an attempt would take half of those slots, to make the same calls again.
         """
@@ -287,7 +287,7 @@ class Speculator:
         return sum(task_input.size for task_input in list_inputs(state, key))
 
     def _compute_lowest_threshold(self, state: JobState) -> float:
-        """Return the lowest age at which an attempt of any stage can be overdue."""
+        """Return the shortest running time after which any of the job's attempts counts as slow."""
         thresholds = (
             self._compute_threshold(stage, is_on_all_nodes=False)
             for stage in range(len(state.stages))

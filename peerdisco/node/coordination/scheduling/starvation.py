@@ -49,7 +49,7 @@ class Starvation:
 
     @property
     def blocked_run(self) -> str:
-        """The name of the program that submitted this job, if the job is stuck behind programs.
+        """The name of the program that submitted this job, if the job is stuck.
 
         A job is stuck if running programs have reserved the resources that it needs on every node.
         Otherwise the value is "".
@@ -59,7 +59,11 @@ class Starvation:
         return spec.parent_run if spec and is_blocked and not self._draft.ended else ""
 
     def find_deadlock(self) -> str:
-        """Return an error message if the job waits for programs (runs) that cannot end, or ""."""
+        """Return an error message if the job is deadlocked with running programs, or else "".
+
+        In a deadlock, programs (runs) hold the resources that the job needs, and cannot end because
+        they wait for their own jobs.
+        """
         if not self.blocked_run or not self._is_true_of_all_nodes(self._is_deadlocked):
             return ""
         nodes = self._list_fitting_nodes()[:NODES_SHOWN_MAX]

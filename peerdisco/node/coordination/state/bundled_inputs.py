@@ -1,4 +1,4 @@
-"""Builds and caches the bundles through which a stage reads a large stage's outputs.
+"""Builds and caches bundles: the per-node groups of a large stage's shuffle outputs.
 
 `bundles.py` explains what a bundle is. This module is pure.
 """
@@ -23,7 +23,7 @@ def can_bundle_outputs(state: JobState, stage: int) -> bool:
 
 
 def prepare_bundles(state: JobState) -> bool:
-    """Do one step of grouping shuffle outputs by node for the tasks that are waiting to start.
+    """Do one step of grouping shuffle outputs by node, for stages that have waiting tasks.
 
     Returns True if more steps remain.
     """

@@ -1,4 +1,6 @@
-"""`Bundles`: a compact description of a large stage's outputs. This module is pure.
+"""`Bundles`: describes a large stage's outputs compactly, by grouping them by node.
+
+Pure: it does no I/O and reads no clock.
 
 Listing every map output in every reduce assignment would take maps times reduces entries. Instead,
 the outputs on one node form a *bundle*, whose id is a hash of its contents. An assignment names
@@ -156,7 +158,9 @@ class Bundles:
         return BundleContents(list_members(self._producers.get(bundle_id, [])), self._first_labels)
 
     def list_unchanged(self, bundle_id: str, tasks: Sequence[JobTask]) -> list[int]:
-        """Return the tasks whose outputs are still valid, among one node's shuffle outputs.
+        """Return the tasks in a bundle whose outputs are still valid.
+
+        A bundle is a group of shuffle outputs on one node.
 
         `bundle_id` identifies those outputs, and `tasks` is the current state of the tasks that
         wrote them. A task's outputs are invalid if they were lost, or if the task has run again.

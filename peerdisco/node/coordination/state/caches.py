@@ -36,7 +36,10 @@ class Caches:
     equal_tasks: dict[int, tuple[dict[bytes, int], list[int]]] = field(default_factory=dict)
 
     def add_writer(self, stage: int, number: int, task: JobTask) -> None:
-        """Add the keys that a task has stored with `put` to the `writers` index, if it exists."""
+        """Update the `writers` index with the keys that a task has stored with `put`.
+
+        This does nothing if the index has not been built.
+        """
         if self.writers is not None and task.side_results:
             for key in task.side_results.keys:
                 self.writers.setdefault((stage, key), {})[number] = None

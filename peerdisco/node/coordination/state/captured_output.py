@@ -1,4 +1,4 @@
-"""Selects the captured output of a job over items: warnings and printed lines from its calls.
+"""Selects the warnings and printed lines of a map job's calls, to send to its client.
 
 The output is sent with each page of finished batches, so that a client receives what a call printed
 before it receives the call's result. This module is pure.

@@ -1,4 +1,4 @@
-"""Collects the contributions of a job's tasks, and derives the decisions that depend on them.
+"""Collects the values that tasks pass to later stages, and derives decisions from them.
 
 A contribution is a named side result whose size the coordinator adds up, for example to decide
 which inputs a later stage scans. See `peerdisco/spec/contributions.py`.
@@ -49,7 +49,10 @@ def collect_contributions(state: JobState, stage: int) -> dict[str, Gathered]:
 
 
 def describe_contributions(state: JobState, stage: int) -> tuple[Contributed, ...]:
-    """Describe the named values that earlier stages pass to `stage`, for its next assignment."""
+    """Summarize the named values that earlier stages have passed to `stage`.
+
+    The summary is included in the stage's next task assignment.
+    """
     if not state.with_side_results:
         return ()
     return summarize_contributions(

@@ -64,7 +64,10 @@ class DiskSpace:
             self._was_full |= says_no_space(outcome.error.message)
 
     def protect_stage(self, stage: int) -> None:
-        """Never delete a stage's outputs to free space, because they are read from outside."""
+        """Protect a stage's outputs from being deleted to free disk space.
+
+        This is needed when they are read from outside the job.
+        """
         if 0 <= stage < len(self._draft.stages):
             self._protected_stages[stage] = None
 
@@ -110,7 +113,11 @@ class DiskSpace:
         return self._releases[stage]
 
     def _is_releasable(self, stage: int) -> bool:
-        """Return True if a stage's outputs are large enough to delete, and no reader wants them."""
+        """Return True if a stage's outputs may be deleted to free disk space.
+
+        They must be large enough to be worth deleting, and not protected for a reader outside the
+        job.
+        """
         size = self._draft.totals(stage).bytes_out
         release = self._releases.get(stage)
         if release is not None and release.stop >= len(self._draft.stages[stage].tasks):

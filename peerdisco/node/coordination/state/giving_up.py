@@ -94,7 +94,9 @@ def is_fault_of_node(error: TaskError) -> bool:
 
 
 def can_affect_all_tasks(outcome: Outcome) -> bool:
-    """Return True if a failure may affect all tasks, so that one task should be retried first.
+    """Return True if the cause of a task's failure may affect all other tasks too.
+
+    In that case, one task should be retried ahead of the others.
 
     This excludes node faults, which `NodeFaults` handles, and errors in user code, which may go
     away by themselves.
@@ -143,7 +145,7 @@ def explain_failed_inputs(
 def explain_out_of_memory(
     task_name: str, task: JobTask, error: TaskError, nodes: int, limit_bytes: int
 ) -> TaskError | None:
-    """Return the error for a task that has run out of memory on enough of the cluster's nodes.
+    """Return the job's error if a task has run out of memory too often to be retried.
 
     Returns None while it is worth trying again, since another node may have more memory. `nodes` is
     the number of nodes that can run the task, and `limit_bytes` the job's own memory limit, or 0.

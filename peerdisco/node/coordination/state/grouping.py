@@ -1,4 +1,4 @@
-"""Disco's five groupings, which turn the outputs of one stage into the tasks of the next.
+"""Disco's five ways of grouping the outputs of one stage into the tasks of the next.
 
 These are pure functions over *parts*, the labelled outputs of a stage's tasks (`TaskOutput`). Every
 part belongs to exactly one group. The order of the groups depends only on the parts, so all voters

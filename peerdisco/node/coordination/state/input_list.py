@@ -22,7 +22,10 @@ DECODED_MAX = 64
 
 
 class InputList(Sequence[Input]):
-    """A sequence of inputs that is decoded lazily. `pieces` holds (data, number of inputs)."""
+    """A job's list of inputs, which is decoded lazily.
+
+    Each element of `pieces` is a pair of encoded data and the number of inputs in that data.
+    """
 
     def __init__(self, pieces: Sequence[tuple[bytes, int]] = ()) -> None:
         self.pieces: list[tuple[bytes, int]] = []

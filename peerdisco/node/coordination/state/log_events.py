@@ -234,7 +234,7 @@ class CallsCounted(Message, frozen=True, array_like=True, tag="calls"):
 
 
 class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
-    """The nodes reported how much a large stage has written to each partition (label).
+    """Log event: the nodes have reported the size of each partition of a large stage.
 
     Attributes:
         changes: The stage's `changes` counter when the nodes were asked. If the counter has
@@ -280,7 +280,9 @@ class NodeChecked(Message, frozen=True, array_like=True, tag="node_checked"):
 
 
 class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
-    """The job restarts on a newer release, because no node of its own release is left.
+    """Log event: the job restarts on a newer release of peerdisco.
+
+    This happens when no node that runs the job's own release is left.
 
     `wire` is the job's new protocol version. Voters of older releases never decode this event or
     any later one. See `JobLogEntry`.

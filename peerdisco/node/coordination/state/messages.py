@@ -98,7 +98,9 @@ class Over(JobRequest, frozen=True, array_like=True):
 
 
 class Discard(JobRequest, frozen=True, array_like=True):
-    """Asks a node to remove the files that `jobs` left in an archived job's output directory.
+    """Asks a node to delete leftover files from an archived job's output directory.
+
+    `jobs` names the jobs whose files are deleted.
 
     If `jobs` is empty, the node only aborts the archived job's unfinished uploads.
     """
@@ -107,7 +109,10 @@ class Discard(JobRequest, frozen=True, array_like=True):
 
 
 class Start(JobRequest, frozen=True, array_like=True):
-    """Sends a job's specification to its coordinator. It may be repeated. See `JobSubmitted`."""
+    """A request that submits a job's specification to its coordinator.
+
+    It is safe to send it more than once. See `JobSubmitted`.
+    """
 
     spec: JobSpec
     pack: str
@@ -115,7 +120,10 @@ class Start(JobRequest, frozen=True, array_like=True):
 
 
 class StatusRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for a job status with a version above `since`, waiting up to `timeout_s` for one."""
+    """Asks for a job's status, once its version is higher than `since`.
+
+    The coordinator waits up to `timeout_s` seconds for such a version.
+    """
 
     since: int = -1
     timeout_s: float = 0.0
@@ -239,7 +247,9 @@ class BundleRequest(JobRequest, frozen=True, array_like=True):
 
 
 class SideResultsRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for the blobs that contain a value stored with `put`, on behalf of a task of `stage`.
+    """Asks which blobs contain a value that a task has stored with `put`.
+
+    The request is made on behalf of a task of the stage `stage`.
 
     `key` is either a key, or a prefix followed by `ANY`.
     """

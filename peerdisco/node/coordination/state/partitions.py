@@ -1,4 +1,4 @@
-"""Coalesces the labels of the map stage into reduce tasks, for `partitions="auto"`.
+"""Merges small map partitions (labels) into reduce tasks, for `partitions="auto"`.
 
 The maps cannot know their total output size, so they write many small labels (`auto_labels.py`).
 When they are done, adjacent labels are merged according to their actual bytes and records. Both
@@ -72,7 +72,7 @@ def _weigh_labels(sums: Sums) -> list[float]:
 
 
 def _split_by_target(weights: Sequence[float], target: float) -> Iterator[range]:
-    """Split the indexes of `weights` into ranges that each weigh about `target`."""
+    """Split a list of weights into index ranges whose sums are each about `target`."""
     first = 0
     range_weight = 0.0
     for index, weight in enumerate(weights):
@@ -87,7 +87,7 @@ def _split_by_target(weights: Sequence[float], target: float) -> Iterator[range]
 
 
 def _split_evenly(weights: Sequence[float], count: int) -> Iterator[range]:
-    """Split the indexes of `weights` into `count` ranges of similar, nonzero weight.
+    """Split a list of weights into `count` index ranges with similar, nonzero sums.
 
     At least `count` of the weights must be nonzero.
     """
@@ -112,7 +112,9 @@ def _split_evenly(weights: Sequence[float], count: int) -> Iterator[range]:
 
 
 def _compute_weight_cap(weights: Sequence[float], count: int) -> float:
-    """Return the mean weight of `count` ranges of partitions, ignoring oversized partitions.
+    """Return the mean size per task if partitions are divided among `count` tasks.
+
+    `weights` contains the sizes of the partitions. Oversized partitions are left out of the mean.
 
     A partition is oversized if it fills a range alone. Without this rule, one huge partition would
     raise the target size of all other ranges.

@@ -1,4 +1,7 @@
-"""The job record: the register that maps a job's name to its voters. This module is pure."""
+"""Defines the job record, a replicated entry that maps a job's name to its Raft voters.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ class RecordState(enum.StrEnum):
 
 
 class Keeper(Message, frozen=True, array_like=True):
-    """A tag that keeps an ended job's intermediate outputs from being deleted, and until when."""
+    """A tag that protects an ended job's intermediate outputs from deletion.
+
+    The protection lasts until the time `until`.
+    """
 
     tag: str
     until: float

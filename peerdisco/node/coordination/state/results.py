@@ -54,7 +54,10 @@ def compute_logged_bytes_max(state: JobState, stage: int) -> int:
 
 
 def has_kept_stages(state: JobState) -> bool:
-    """Return True if the job has failed, but its complete stages stay readable for `keep_s`."""
+    """Return True if a failed job keeps the outputs of its complete stages readable.
+
+    They stay readable for `keep_s` seconds.
+    """
     if state.phase is not JobPhase.DEAD or state.spec is None or state.sampling.is_active:
         return False
     return state.spec.keep_s > 0 and any(stage.complete and stage.tasks for stage in state.stages)
@@ -76,7 +79,7 @@ def compute_resume_deadline(state: JobState) -> float:
 
 
 def can_recompute_for_readers(state: JobState, stage: int) -> bool:
-    """Return True if a client or another job may have a stage's lost outputs recomputed.
+    """Return True if a stage's lost outputs may be recomputed for a client or another job.
 
     This is refused for earlier stages once the job's temporary results are ready. Running such a
     stage again could produce different outputs, and so change results that were already read.

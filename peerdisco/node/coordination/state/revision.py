@@ -1,4 +1,4 @@
-"""Computes how a stage must change after a task before it was rerun with different outputs.
+"""Computes how to update a stage after a rerun of an earlier task has changed its inputs.
 
 A nondeterministic function may write a record under one label in its first run, and under another
 label when it is rerun. If one reducer read the first version and another the second, the record

@@ -1,4 +1,6 @@
-"""Orders a job's side results, and determines which of them a task sees. This module is pure.
+"""Orders the values that tasks share with each other, and decides which ones a task sees.
+
+Pure: it does no I/O and reads no clock.
 
 Side results are the values that tasks store with `put` and read with `get`.
 """

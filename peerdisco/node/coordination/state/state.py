@@ -190,7 +190,7 @@ class JobState:
 
     @property
     def keeps_results(self) -> bool:
-        """True if the job has become ready with temporary results, and is still serving them.
+        """True if the job's temporary results have become ready, and are still being served.
 
         This remains True while lost results are being recomputed.
         """

@@ -327,7 +327,7 @@ class ListedJob(Message, frozen=True, array_like=True, gc=False):
 
 
 class JobChange(Message, frozen=True, array_like=True):
-    """A job has been archived, or purged."""
+    """A notice that a job has been archived or purged."""
 
     job: str
     is_purged: bool = False

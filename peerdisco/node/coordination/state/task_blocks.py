@@ -65,7 +65,10 @@ class TaskBlocks:
             yield encode(_encode_block(tasks, start) if block is None else block)
 
     def decode(self, stage: int, blocks: Sequence[bytes], inputs: int) -> Iterator[JobTask]:
-        """Yield a stage's tasks. `inputs` is the job's number of inputs. Raises BadMessage."""
+        """Decode a stage's tasks from their encoded blocks, and yield them.
+
+        `inputs` is the number of the job's inputs. Raises BadMessage if a block is invalid.
+        """
         for number, block in enumerate(blocks):
             if block:
                 self._blocks[stage, number] = block

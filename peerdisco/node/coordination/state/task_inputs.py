@@ -40,7 +40,10 @@ def list_inputs(state: JobState, key: TaskKey) -> tuple[Input, ...]:
 
 
 def list_initial_inputs(state: JobState, key: TaskKey) -> MoreInputs:
-    """Return the inputs that a new attempt starts with, and the earlier tasks it must wait for."""
+    """Return the inputs that already exist when an attempt starts.
+
+    The result also lists the earlier tasks whose outputs the attempt must still wait for.
+    """
     if is_task_ready(state, key):
         return MoreInputs(list_inputs(state, key))
     all_producers = range(len(state.stages[key[0] - 1].tasks))
@@ -108,7 +111,9 @@ def _convert_outputs(state: JobState, key: TaskKey, numbers: Collection[int]) ->
 def _list_sources(
     task: JobTask, grouping: Grouping, producers: Sequence[JobTask], numbers: Collection[int]
 ) -> Iterable[tuple[int, int]]:
-    """Return the (producer, label) pairs that a task reads from the producers in `numbers`.
+    """List the outputs that a task reads from the previous stage's tasks in `numbers`.
+
+    Each output is identified by a pair of the producing task's number and a label (partition).
 
     A producer may have written nothing under the label that it is paired with.
     """

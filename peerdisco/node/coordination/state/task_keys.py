@@ -60,7 +60,7 @@ def has_cache_keys(state: JobState, stage: int) -> bool:
 
 
 def list_finished_tasks(state: JobState) -> list[Iterator[StoredTask]]:
-    """Return, for each stage of an ended job, the tasks that a resuming job may reuse."""
+    """List the finished tasks of an ended job, by stage, for reuse by a job that resumes it."""
     stages: list[Iterator[StoredTask]] = []
     for number, stage in enumerate(state.stages):
         if stage.is_outdated or not has_cache_keys(state, number):
@@ -126,7 +126,9 @@ def _identify_input(job_input: Input) -> object:
 
 
 def _hash_common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
-    """Return two hashes of what all tasks of a stage receive, for use in their cache keys.
+    """Hash the data that all tasks of a stage receive, for use in their cache keys.
+
+    Returns two hashes.
 
     Both hashes cover schema corrections, and the values that earlier stages stored with `put`. The
     first hash is for tasks that read the job's inputs. The second is for all other tasks, and also

@@ -102,7 +102,9 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The replicated state of one task. Once `done` is set, later tasks read exactly `outputs`.
+    """The replicated state of one task.
+
+    Once `done` is set, the outputs that later tasks read are exactly those in `outputs`.
 
     Attributes:
         label: The label (partition number) of the task's input group.
@@ -234,7 +236,10 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def is_lost_too_often(self) -> bool:
-        """True if the task was lost, or could not read its inputs, too often to be retried."""
+        """True if the task has been lost too often to be retried.
+
+        Too many attempts that could not read their inputs have the same effect.
+        """
         return self.losses >= LOSSES_MAX or self.starved >= STARVED_MAX
 
 

@@ -69,7 +69,9 @@ class FailedInputs:
 def _count_by_pool(
     spec: JobSpec, inputs: Sequence[Input], stages: Sequence[StageState]
 ) -> Iterator[tuple[int, int]]:
-    """Yield (failed, total) for each separately counted group (pool) of inputs.
+    """Yield the numbers of failed and total inputs for each pool of inputs.
+
+    A pool is a group of inputs whose failures are counted separately.
 
     Only the stages that have skipped a task are examined.
     """

@@ -1,4 +1,6 @@
-"""`Items`: the replicated state of a job over items, such as a `peerdisco.map`.
+"""`Items`: the replicated state of a job that calls a function on each of many items.
+
+`peerdisco.map` creates such a job.
 
 Each task processes a *batch*, which is a range of items. It may complete with results for only the
 first items of its batch, or for none. The remaining items become new batches
@@ -83,7 +85,10 @@ class Items(msgspec.Struct, array_like=True):
         return ItemBatch(first, count, offset, slice_s, self.blocks[number])
 
     def is_reused(self, item: int) -> bool:
-        """Return True if an item was submitted in a block that reuses an earlier map's results."""
+        """Return True if an item's result is reused from an earlier map.
+
+        This is decided for the whole block in which the item was submitted.
+        """
         block = self.blocks[bisect_right(self.starts, item) - 1]
         return block.taken == block.count
 
@@ -125,7 +130,10 @@ class Items(msgspec.Struct, array_like=True):
         return ""
 
     def record_crash(self, item: int, error: TaskError, items_done: int) -> TaskError | None:
-        """Record an error as an item's result. Return the job's error if too many have crashed."""
+        """Record that an item has crashed its worker, and store the error as its result.
+
+        Returns the error with which the job must fail if too many items have crashed, or else None.
+        """
         shortened = replace(error, traceback=error.traceback[-TRACEBACK_CHARACTERS_MAX:])
         self.done.append(DoneBatch(first=item, count=1, error=shortened))
         self.crashed += 1
@@ -153,7 +161,7 @@ def can_item_cause(error: TaskError) -> bool:
 
 
 def _count_early_failures(batch: DoneBatch) -> int:
-    """Return how many of the job's first `FIRST_ITEMS` items have failed in this batch."""
+    """Count the failed items in a batch that are among the job's first `FIRST_ITEMS`."""
     if batch.first >= FIRST_ITEMS:
         return 0
     try:

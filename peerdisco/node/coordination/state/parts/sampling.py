@@ -46,5 +46,8 @@ class Sampling:
         self.ranges = ranges
 
     def start_over(self, reuse: Reuse | None) -> None:
-        """Forget the sampled key ranges, unless they come from a job whose tasks are reused."""
+        """Discard the key ranges that were sampled for a sort.
+
+        If the job reuses another job's tasks, that job's key ranges are kept.
+        """
         self.ranges = reuse.ranges if reuse else None

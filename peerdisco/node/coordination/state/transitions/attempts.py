@@ -130,7 +130,10 @@ def on_ended(state: JobState, event: AttemptEnded) -> None:
 
 
 def _retire_reported(state: JobState, event: AttemptEnded) -> Attempt | None:
-    """Record the end of a reported attempt. Return the attempt, or None to ignore its outcome."""
+    """Record the end of an attempt whose node has reported its outcome.
+
+    Returns the attempt, or None if the outcome must be ignored.
+    """
     end_state, reason = describe_outcome(event.outcome)
     since = event.since
     until = event.until or event.at
@@ -332,7 +335,11 @@ def _avoid_node(state: JobState, attempt: Attempt) -> None:
 
 
 def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
-    """Handle a task's permanent failure: fail its one item, skip its input, or fail the job."""
+    """Handle the permanent failure of a task.
+
+    Depending on the job and the error, this fails the task's single map item, skips the task's
+    input, or fails the whole job.
+    """
     error = state.locate_error(error, attempt)
     if state.items is not None and can_item_cause(error):
         _fail_item(state, state.items, attempt, error, at)
@@ -450,7 +457,10 @@ def on_node_lost(state: JobState, event: NodeLost) -> None:
 def _count_loss(
     state: JobState, attempt: Attempt, reason: str, at: float, *, lacked_inputs: bool = False
 ) -> None:
-    """Count an attempt that was lost or lacked its inputs. Give up on the task after too many."""
+    """Count an attempt that was lost, or that could not read its inputs.
+
+    After too many such attempts, the task fails permanently.
+    """
     task = state.task(attempt.task_key)
     if lacked_inputs:
         task = change_task(state, attempt.stage, attempt.task, starved=task.starved + 1)

@@ -94,7 +94,9 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
 
 
 def close_reopened(state: JobState) -> None:
-    """Mark tasks that are recomputing lost outputs as done, because the job has succeeded.
+    """Cancel the recomputation of lost outputs, because the job has succeeded.
+
+    The tasks that were due to run again are marked as done.
 
     Nothing needs their outputs any more.
     """

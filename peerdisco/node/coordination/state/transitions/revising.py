@@ -121,7 +121,10 @@ def _stop_later_attempts(state: JobState, stage: int, at: float) -> None:
 
 
 def _undo_task(state: JobState, key: TaskKey, at: float) -> None:
-    """Discard a task's work. Keep its output digest, to detect whether a rerun differs."""
+    """Discard a task's work, so that the task runs again.
+
+    The hash of its outputs is kept, to detect whether the next run produces different outputs.
+    """
     stage, number = key
     for attempt in state.task(key).running:
         retire_attempt(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)

@@ -151,7 +151,10 @@ def pass_on_outputs(state: JobState, stage: int, number: int) -> None:
 
 
 def _index_tasks_by_group(state: JobState, stage: int) -> dict[tuple[int, str], int]:
-    """Return a stage's task numbers, keyed by the (label, node) of their input groups."""
+    """Map each input group of a stage to the number of the task that reads it.
+
+    A group is identified by its label (partition number) and its node.
+    """
     if stage not in state.cached.tasks_by_group:
         state.cached.tasks_by_group[stage] = {
             (task.label, task.node): number for number, task in enumerate(state.stages[stage].tasks)
