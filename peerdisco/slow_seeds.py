@@ -30,7 +30,10 @@ T = TypeVar("T")
 
 
 async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitable[T]]) -> T:
-    """Call `attempt` with increasing numbers from 1, retrying while it fails and a seed is slow."""
+    """Call `attempt`, and retry it after a failure for as long as some seed node is slow.
+
+    Each call receives the number of the attempt, starting at 1.
+    """
     loop = asyncio.get_running_loop()
     started_at = loop.time()
     numbers = itertools.count(1)
@@ -57,7 +60,10 @@ async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitabl
 
 
 async def _watch(seed: Address, slow: list[Address]) -> None:
-    """Add a seed to `slow` once it proves slow. Probing begins only after `PROMPT_S`."""
+    """Probe a seed node, and add it to `slow` if it is reachable but responds slowly.
+
+    Probing begins only after `PROMPT_S` seconds.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # nothing is sent
     while seed not in slow:
@@ -75,7 +81,10 @@ async def _watch(seed: Address, slow: list[Address]) -> None:
 
 
 async def _takes_datagrams(seed: Address) -> bool:
-    """Return True unless the host refuses a UDP datagram on the seed's port. A node ignores it."""
+    """Return True unless the seed's host refuses a UDP datagram that is sent to its port.
+
+    A running node ignores this test datagram.
+    """
     refused = asyncio.Event()
 
     class Probe(asyncio.DatagramProtocol):

@@ -184,7 +184,9 @@ def optional_params(stream: Callable[..., Any], params: Any) -> tuple[Any, ...]:
 
 
 def fourth_option(stream: Callable[..., Any]) -> inspect.Parameter | None:
-    """Return a stream function's fourth and last parameter if it looks like an option, else None.
+    """Return a stream function's fourth parameter if that looks like an option, or else None.
+
+    The function must have exactly four positional parameters.
 
     An option is not named `params`, and its default value is a string, bytes or a number.
     """

@@ -66,7 +66,10 @@ class ByValue:
         self.is_active = False
 
     def imports(self) -> Imports:
-        """Return the modules that everything pickled so far needs. Safe in any thread."""
+        """Return the modules that the objects pickled so far depend on.
+
+        This method may be called from any thread.
+        """
         return merge_imports(self._imports, named_imports(self._data_imports.copy()))
 
     def contents(self, *, of_data: bool = False) -> Contents:
@@ -106,7 +109,9 @@ class ByValue:
     def dump(
         self, named: Mapping[str, Any], contents: Contents, dump: Callable[[object], T]
     ) -> tuple[T, tuple[Package, ...]]:
-        """Pickle `named` by calling `dump`, and return the result and the packages that it needs.
+        """Pickle the objects in `named`, using the function `dump`.
+
+        Returns the result of `dump`, and the user's packages whose files the objects need.
 
         Call this method inside an `active()` block.
         """
@@ -122,7 +127,10 @@ class ByValue:
         return result, needed_packages(functions, self.warnings.setdefault, self._packages)
 
     def _record_code(self, function: FunctionType) -> bool:
-        """Record a function's code, and return True if it is new code for a name seen before."""
+        """Record a function's code, and return True if the function has been redefined.
+
+        That is the case if the code is new, but its name has been seen before.
+        """
         module = home_of(function)
         if not module:
             return False

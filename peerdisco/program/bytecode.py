@@ -151,7 +151,10 @@ def attributes_assigned(code: CodeType) -> list[str]:
 
 
 def passes_self_on(method: FunctionType) -> bool:
-    """Return True if a method uses `self` itself, as in `f(self)`, not just its attributes."""
+    """Return True if a method uses `self` as a value, for example in `f(self)`.
+
+    Accessing an attribute of `self` does not count.
+    """
     self_name = method.__code__.co_varnames[:1]
     for code in walk_code(method.__code__):
         for step, following in pairwise(_instructions(code)):
@@ -190,7 +193,10 @@ def compares_with_none(code: CodeType, variable: str) -> bool:
 def _classify_use(
     step: dis.Instruction, following: dis.Instruction
 ) -> Literal["none", "truth", "other"]:
-    """Return how a variable is tested, given the two instructions after it is loaded."""
+    """Classify a use of a variable as a comparison with None, a truth test, or other.
+
+    The arguments are the two instructions that follow the loading of the variable.
+    """
     if step.opname.endswith("_NONE"):  # A jump, such as POP_JUMP_IF_NONE.
         return "none"
     if step.argrepr == "None" and following.opname in ("IS_OP", "COMPARE_OP"):

@@ -66,7 +66,7 @@ def give_id(kind: type, pickled_id: str, named: dict[str, type], *, claims: bool
 
 
 def name_of(kind: type) -> str:
-    """Hash a class's name and fields into the prefix of its id."""
+    """Return the prefix of a class's pickle ID, which is a hash of its name and fields."""
     is_global = False
     with suppress(KeyError, AttributeError):
         is_global = attrgetter(kind.__qualname__)(sys.modules[kind.__module__]) is kind
@@ -143,7 +143,9 @@ class RecordUnpickler(submodules.Unpickler):
 
 
 def _reuse_or_make_class(reused: set[int], make: Callable[..., type], *arguments: Any) -> Any:
-    """Return this process's version of a pickled class, or else create the class with `make`.
+    """Return the matching class of this process for a pickled class, if there is one.
+
+    Otherwise, the class is created by calling `make`.
 
     The `id` of a reused class is added to `reused`, so that `_fill_class` leaves it unchanged.
     """
@@ -185,7 +187,7 @@ def _instance_attributes(kind: type) -> list[str]:
 
 
 def _factory_inputs(kind: type) -> Iterator[object]:
-    """Yield the values that distinguish the classes that one factory function creates."""
+    """Yield the values that distinguish a class from others made by the same factory function."""
     yield from kind.__bases__
     for name, value in sorted(vars(kind).items()):
         if not name.startswith("_"):

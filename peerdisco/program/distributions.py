@@ -112,7 +112,9 @@ def find_distribution(name: str) -> Distribution:
 
 
 def local_build(name: str) -> str:
-    """Return the file hashes of a distribution that was not installed from an index, or "".
+    """Return the file hashes of a package that was installed from a folder or a URL.
+
+    Returns "" for a package that was installed from a package index.
 
     A package that is installed from a folder or a repository often changes without a new version.
     """

@@ -75,7 +75,10 @@ def _init(*_: object) -> None:
 
 @by_value
 def set_attributes(kind: Any, attributes: dict[tuple[str, str], Any]) -> None:
-    """Give members their attributes, by their names and those of the attributes."""
+    """Restore the custom attributes of an Enum's members.
+
+    `attributes` maps each pair of (member name, attribute name) to a value.
+    """
     members = kind._member_map_
     # An `__init__` can give two members one value. Here they are one, which gets nothing of either.
     merged = {members[name]._name_ for name, _ in attributes if members[name]._name_ != name}

@@ -1,4 +1,6 @@
-"""Pickles a job's functions together with the *extras* that they need but do not refer to.
+"""Pickles a job's functions together with their indirect dependencies, called *extras*.
+
+The functions need these objects, but do not refer to them directly.
 
 The extras are:
 
@@ -144,7 +146,7 @@ def hinted_classes(definitions: Iterable[object]) -> Iterator[object]:
 
 
 def own_subclasses(contents: Contents) -> list[type]:
-    """Return the user's subclasses of the pickled classes, if a function looks them up.
+    """Return the user's subclasses of the pickled classes, for code that uses `__subclasses__`.
 
     The list is empty unless a pickled function mentions `__subclasses__`. Its order is consistent
     with the result of each base's `__subclasses__()`.
@@ -168,7 +170,10 @@ def own_subclasses(contents: Contents) -> list[type]:
 
 
 def _registrations(definitions: Iterable[Any]) -> Iterator[CallOnLoad]:
-    """Yield calls that register the program's functions with libraries' `singledispatch`."""
+    """Yield the calls that repeat the user's `singledispatch` registrations on a worker.
+
+    Only registrations with the dispatch functions of libraries are included.
+    """
     own = own_names()
     for dispatcher in definitions:
         if is_dispatcher(dispatcher) and dispatcher.__module__ not in own:
@@ -181,7 +186,7 @@ def _registrations(definitions: Iterable[Any]) -> Iterator[CallOnLoad]:
 
 @dataclass(frozen=True, slots=True)
 class _WholeModule:
-    """Pickles a module of the program with all its variables that can be pickled."""
+    """A wrapper that pickles one of the user's modules with all of its picklable variables."""
 
     module: ModuleType
 

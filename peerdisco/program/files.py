@@ -164,7 +164,7 @@ def _reads_resources(function: FunctionType) -> bool:
 
 
 def _related_modules(function: FunctionType) -> Iterator[str]:
-    """Yield the name of a function's module, and of each module that its variables come from.
+    """Yield the names of a function's own module, and of the modules that it refers to.
 
     Only variables that hold a module or a function are considered.
     """

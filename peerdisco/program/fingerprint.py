@@ -1,4 +1,6 @@
-"""Hashes a value and all of the user's code that it reaches, identically in every process.
+"""Computes a hash of a value and of all user code that the value refers to.
+
+The hash is the same in every process.
 
 Hashing a pickle would not work, because pickles vary with paths, line numbers, hash seeds and
 random class ids. This module instead walks through what a pickle would contain, using the same
@@ -444,7 +446,9 @@ class Fingerprint(ValueHash):
 
 
 class LastingFingerprint(Fingerprint):
-    """A fingerprint that survives an upgrade of peerdisco, even if its names change modules.
+    """A fingerprint that stays the same when peerdisco is upgraded.
+
+    This holds even if peerdisco's functions and classes move to other modules.
 
     Attributes:
         paths: The `Path` objects within the value.

@@ -117,7 +117,7 @@ def with_requirements(libraries: Iterable[Library]) -> dict[str, str]:
 
 
 def lacking_in(lock: str, libraries: Iterable[Library]) -> list[Library]:
-    """Return the libraries that are needed for unpickling but certainly missing from a lock.
+    """Return the libraries that unpickling needs, but that a lock file certainly lacks.
 
     `lock` contains one `name==version` line per package. Different packages can provide the same
     module, as `psycopg2` and `psycopg2-binary` do. A library is therefore not reported if the lock
@@ -138,7 +138,7 @@ def _imports_of_options(options: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _must_be_installed(location: ModuleLocation, options: Mapping[str, Any]) -> bool:
-    """Return True if workers can import a module only from their node's own `sys.path`.
+    """Return True if a module must be installed on a node for workers to import it.
 
     Returns False if the module may instead come from a file that is sent with the job, or from a
     folder that the job or a library adds to the path.

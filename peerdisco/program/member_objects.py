@@ -1,4 +1,4 @@
-"""Guards the objects in the attributes of Enum members, which a node may be unable to load.
+"""Protects a job from Enum member attributes that a node may be unable to unpickle.
 
 A job sends all attributes of an Enum's members, although it may use none of them. An object that
 belongs to a library, or that runs code when it is unpickled, is therefore sent as a nested pickle.
@@ -96,7 +96,9 @@ def _load_or_stand_in(data: bytes, outer: tuple[object, ...]) -> object:
 
 
 def has_bad_cycle(value: object, own_modules: Collection[str]) -> bool:
-    """Return True if unpickling would hash an object before restoring its attributes, and fail.
+    """Return True if `value` contains a reference cycle that would make unpickling fail.
+
+    Unpickling fails if it has to hash an object before that object's attributes are restored.
 
     This happens when a reference cycle passes through a set. The check pickles and unpickles
     `value`, copying only containers and plain objects.

@@ -226,7 +226,10 @@ def _library_directories() -> tuple[str, ...]:
 
 @functools.lru_cache(FOLDERS_REMEMBERED_MAX)
 def _installed_in(folder: str) -> tuple[tuple[str, ...], bool]:
-    """Return the paths that an installer created in a folder, and whether any is compiled."""
+    """Return the paths in a folder that a package installer has created.
+
+    Also returns whether any installed file is a compiled extension module.
+    """
     if _is_installed(folder, _standard_directories()):
         return (), False
     files: list[str] = []

@@ -240,7 +240,10 @@ class Objects:
         return bool(self._slots)
 
     def slot_for(self, key: bytes) -> _Once:
-        """Return the slot for the object with `key`, replacing an outdated slot."""
+        """Return the cache slot that holds the `per_process` object with this key.
+
+        An outdated slot is replaced with a new one.
+        """
         name = key[:NAME_BYTES]
         version = key[NAME_BYTES:]
         with self._lock:

@@ -103,14 +103,22 @@ class Namespaces:
         self._numbers: dict[int, int] = {}
 
     def label(self, namespace: dict[str, Any]) -> str:
-        """Return a module's name, with `#` and a number unless it is the one in `sys.modules`."""
+        """Return a unique label for a module, given its namespace.
+
+        The label is the module's name. `#` and a number are appended unless the module is the one
+        that `sys.modules` lists under that name.
+        """
         name = str(namespace.get("__name__"))
         if getattr(sys.modules.get(name), "__dict__", None) is namespace:
             return name
         return f"{name}#{self._numbers.setdefault(id(namespace), len(self._numbers))}"
 
     def mark(self, namespace: dict[str, Any], pickled_globals: dict[str, Any]) -> None:
-        """Add `LABEL` to a module's pickled globals if another loaded module has the same name."""
+        """Store a module's unique label in its pickled globals, if its name is ambiguous.
+
+        The name is ambiguous if another loaded module has the same name. The label is stored under
+        the key `LABEL`.
+        """
         label = self.label(namespace)
         if "#" in label and namespace.get("__name__") in sys.modules:
             pickled_globals[LABEL] = label
@@ -364,7 +372,9 @@ def _without_bad_cycles(attributes: dict[tuple[str, str], Any]) -> dict[tuple[st
 
 
 def _guard_objects(attributes: object, contents: Contents) -> None:
-    """Add the objects inside `attributes` that may fail to load to `contents.guarded`.
+    """Find the objects within `attributes` that may fail to unpickle on a node.
+
+    They are added to `contents.guarded`.
 
     The search does not descend into Enum classes.
     """
@@ -437,7 +447,9 @@ def _add_dict_entry(kind: type, namespace: dict[str, Any]) -> None:
 
 
 def _add_equal_overrides(kind: type, attributes: dict[str, Any], unused: dict[str, Any]) -> None:
-    """Add the attributes that cloudpickle omits because a base has the same object.
+    """Add the class attributes that cloudpickle omits as duplicates of a base class's.
+
+    cloudpickle omits an attribute if a base class has the very same object under that name.
 
     Without them, a class that is already loaded would keep its earlier values, and an Enum
     would get its metaclass's `__str__`.
@@ -501,7 +513,10 @@ def _reduce_code(reduce: _Reduce, code: CodeType) -> tuple[Any, tuple[Any, ...]]
 def _reduce_cached_function(
     by_value: tuple[str, ...], function: Any
 ) -> str | tuple[Any, tuple[Any, ...]]:
-    """Reduce an `lru_cache` function; cloudpickle would send a name that nodes may lack."""
+    """Return the pickle reduce value for a function that is wrapped in `lru_cache`.
+
+    cloudpickle would send only the function's name, which may not exist on the nodes.
+    """
     module = function.__module__
     name = getattr(function, "__qualname__", "")
     is_own = f"{module}.".startswith(tuple(f"{own}." for own in by_value))

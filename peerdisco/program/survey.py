@@ -133,7 +133,9 @@ class DependencyScanner:
     def scan(
         self, value: object, others: Iterable[object] = (), *, ties: bool = False
     ) -> VariableVersions:
-        """Compute the versions of the variables that `value` and the `others` sent with it use.
+        """Compute a version hash for each variable that `value` depends on.
+
+        The variables of `others`, the values that are sent together with `value`, are included.
 
         With `ties`, also find the mutable objects that several variables share.
         """
@@ -269,7 +271,10 @@ class DependencyScanner:
         return bytes, (name,), state
 
     def _reduce_function(self, function: FunctionType) -> tuple[bytes, Any]:
-        """Queue a function's globals, and return the name and the state of its placeholder."""
+        """Return the name and the state of the placeholder that is hashed for a function.
+
+        The function's global variables are queued for hashing.
+        """
         code = function.__code__
         namespace = function.__globals__
         summary = self._codes.get(id(code))
@@ -318,7 +323,10 @@ def _add_shared_objects(
 
 
 class _CodeSummary:
-    """The cached facts about a code object. It is kept alive so that its `id` stays unique."""
+    """Cached information about a code object, such as its hash and the globals that it uses.
+
+    The code object is kept alive, so that its `id` stays unique.
+    """
 
     def __init__(self, code: CodeType) -> None:
         self._code = code
@@ -365,7 +373,9 @@ def is_constant(value: Any, depth: int = CONSTANT_DEPTH) -> bool:
 
 
 def has_identity(kind: type) -> bool:
-    """Return True if instances of `kind` may be mutable data, so that sharing them matters.
+    """Return True if instances of the class `kind` may be mutable data.
+
+    For such an instance, it matters whether several variables share it.
 
     A function could distinguish such an instance from an equal copy. Functions, classes and modules
     do not count as data.

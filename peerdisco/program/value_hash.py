@@ -115,7 +115,10 @@ class ValueHash(ABC):
 
     @abstractmethod
     def _outline(self, value: Any) -> Parts:
-        """Return the parts by which `value` is ordered within a set, without side effects."""
+        """Return the parts of `value` that determine its sort order within a set.
+
+        This must have no side effects.
+        """
 
     def _atom(self, value: object) -> bytes | None:
         if type(value) not in ATOMS:

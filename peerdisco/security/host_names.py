@@ -19,7 +19,7 @@ _PATTERN = re.compile(_FORM.format(name=r"[\w*?][\w.*?/-]{0,252}"), re.ASCII)
 
 
 class BadHost(PeerdiscoError):
-    """A text is not a valid host name or pattern."""
+    """Raised when a string is not a valid host name or host pattern."""
 
     exit_code = 2
 

@@ -1,4 +1,4 @@
-"""Folders for the data of jobs and tags, which only the node may read.
+"""Creates folders that only the node's own user can read, for the data of jobs and tags.
 
 The folder's mode keeps other users out, so the files in it can keep any mode.
 """

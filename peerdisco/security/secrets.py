@@ -42,7 +42,7 @@ class ClusterSecret:
 
     @cached_property
     def gossip_key(self) -> bytes:
-        """The key from which senders derive their own keys for datagrams."""
+        """The key from which each node derives the key for the gossip datagrams that it sends."""
         return self._derive(b"datagrams")
 
     @cached_property
@@ -72,7 +72,10 @@ class ClusterSecret:
 
     @cached_property
     def cluster_id(self) -> str:
-        """A public name of the cluster that reveals nothing: 16 base32 characters."""
+        """The cluster's public ID, which consists of 16 base32 characters.
+
+        It reveals nothing about the secret.
+        """
         return base32(self._derive(b"cluster id")[:10])
 
     def _derive(self, purpose: bytes) -> bytes:

@@ -62,7 +62,7 @@ class Token:
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """The contents of a grant whose signature is valid.
+    """The verified contents of a grant, which is the signed part of a token.
 
     Attributes:
         id: Identifies the grant without revealing it.
@@ -76,7 +76,10 @@ class Grant:
 
 
 def grant_in(text: str) -> str:
-    """Extract the grant from any output of `peerdisco token`; other text is returned unchanged."""
+    """Extract the signed part of a token (the grant) from any output of `peerdisco token`.
+
+    Any other text is returned unchanged.
+    """
     match = _GRANT_IN_TOKEN.search(text)
     return match[1] if match else text
 
@@ -110,14 +113,20 @@ def parse_token(text: str, prefix: str) -> Token:
 
 
 def make_grant(secret: ClusterSecret, purpose: str, expires_at: float, nonce: bytes) -> str:
-    """Sign a permission for `purpose` until a wall time in seconds; `nonce` makes it unique."""
+    """Create a grant, which is a signed permission for `purpose`.
+
+    It is valid until `expires_at`, a wall-clock time in seconds. `nonce` makes it unique.
+    """
     assert len(nonce) == _NONCE_BYTES
     body = int(expires_at).to_bytes(6, "big") + nonce
     return base64.urlsafe_b64encode(body + _sign(secret, purpose, body)).decode().rstrip("=")
 
 
 def read_grant(secret: ClusterSecret, purpose: str, grant: str) -> Grant | None:
-    """Decode a grant, even an expired one; None unless this cluster signed it for `purpose`."""
+    """Verify and decode the signed part of a token (a grant), even if it has expired.
+
+    Returns None unless this cluster has signed it for `purpose`.
+    """
     try:
         raw = base64.urlsafe_b64decode(grant + "=" * (-len(grant) % 4))
     except ValueError:
@@ -132,7 +141,10 @@ def read_grant(secret: ClusterSecret, purpose: str, grant: str) -> Grant | None:
 
 
 def check_grant(secret: ClusterSecret, purpose: str, grant: str, now: float) -> Grant:
-    """Return a decoded grant, or raise BadToken if it is invalid for `purpose` or expired."""
+    """Verify and decode the signed part of a token (a grant).
+
+    Raises BadToken if it is not valid for `purpose`, or if it has expired.
+    """
     decoded = read_grant(secret, purpose, grant)
     if decoded is None:
         raise BadToken("the token is from another cluster or incomplete: copy it again in full")

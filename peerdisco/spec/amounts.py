@@ -35,12 +35,18 @@ def integer(name: str, value: Any, minimum: int, maximum: float = math.inf) -> A
 
 
 def priority(name: str, value: Any) -> Any:
-    """Check a priority; the default, 0, becomes None."""
+    """Validate a job's priority.
+
+    The default priority, 0, is converted to None.
+    """
     return integer(name, value, -PRIORITY_MAX, PRIORITY_MAX) or None
 
 
 def seconds(name: str, value: Any) -> float:
-    """Check a time limit in seconds; infinity becomes 0, which means no limit."""
+    """Validate a time limit in seconds.
+
+    Infinity is converted to 0, which means no limit.
+    """
     if not _is_number(value) or not value > 0:
         raise BadOption(
             f"{name} must be a number of seconds above 0, or math.inf for no limit; "
@@ -50,7 +56,10 @@ def seconds(name: str, value: Any) -> float:
 
 
 def retention(name: str, value: Any) -> float:
-    """Check a retention time in seconds; 0 keeps nothing."""
+    """Validate a retention time in seconds.
+
+    A time of 0 means that nothing is kept.
+    """
     if not _is_number(value) or not 0 <= value <= RETENTION_DAYS_MAX * DAY_S:
         raise BadOption(
             f"{name} must be a number of seconds from 0 to {RETENTION_DAYS_MAX * DAY_S} "

@@ -1,4 +1,6 @@
-"""Chooses the number of output labels for the map tasks of a job with `partitions="auto"`. Pure.
+"""Chooses how many partitions (labels) map tasks write, for `partitions="auto"`.
+
+Pure: it does no I/O and reads no clock.
 
 Clients also need this number to resume such a job. `coordination/state/partitions.py` assigns the
 labels to reduce tasks.
@@ -16,7 +18,7 @@ LABELS_MAX = 32_768
 
 
 def label_count(inputs: int, groups: Iterable[FileGroups] = ()) -> int:
-    """Return how many labels each map task may write.
+    """Return how many partitions (labels) each map task may write.
 
     A group of small files counts as one input.
     """

@@ -1,4 +1,6 @@
-"""Counts the records that a job skips, and checks the counts against `max_bad_records`. Pure.
+"""Counts the records that a job skips, and checks the counts against `max_bad_records`.
+
+Pure: it does no I/O and reads no clock.
 
 A task counts its bad records in a counter, and lists the first ones in its side results. The count
 and the list are therefore replaced, cached and resumed together with the task's outputs. The
@@ -32,7 +34,10 @@ class TooManyBadRecords(Exception):
 
 
 class SetAside(Message, frozen=True, array_like=True):
-    """A bad record as it is stored; `BadRecordView` explains the fields."""
+    """The stored description of a bad record that a job has skipped.
+
+    `BadRecordView` explains the fields.
+    """
 
     file: str
     line: int
@@ -51,14 +56,19 @@ def bad_records_in(counters: Iterable[tuple[str, int]]) -> int:
 
 
 def over_count(limit: float, bad: int) -> str:
-    """Return an error message if `bad` exceeds a limit that is a count, or else an empty string."""
+    """Check the number of bad records against a limit that is given as a count.
+
+    Returns an error message if `bad` exceeds the limit, or else "".
+    """
     if 0 < limit < 1 or bad <= limit:
         return ""
     return f"{TOO_MANY}: at least {bad:,}, and max_bad_records is {limit:,.0f}"
 
 
 def over_share(spec: JobSpec, complete: Sequence[Tally], wire: int = WIRE) -> str:
-    """Return an error message if the fraction of bad records is too high, or else an empty string.
+    """Check the number of bad records against a limit that is given as a fraction.
+
+    Returns an error message if the fraction of bad records is too high, or else "".
 
     `complete` contains the record counts of each stage that has finished so far.
     """
@@ -77,7 +87,9 @@ def over_share(spec: JobSpec, complete: Sequence[Tally], wire: int = WIRE) -> st
 
 
 def _count_by_scope(stages: Sequence[StageSpec], complete: Sequence[Tally]) -> Tally:
-    """Return the (bad, total) record counts of each scope to which the limit applies separately.
+    """Count the bad and the total records in each scope of `max_bad_records`.
+
+    The limit applies to each scope separately.
 
     Each stage is a scope, and so is each pool of inputs. All remaining inputs form one scope.
     """
@@ -100,7 +112,10 @@ def _count_by_scope(stages: Sequence[StageSpec], complete: Sequence[Tally]) -> T
 def _add_other_branches(
     scopes: Tally, stages: Sequence[StageSpec], complete: Sequence[Tally]
 ) -> None:
-    """Add the records of a union's other branches to each branch's total, once all are read."""
+    """Count the records of all branches of a union in the total of each single branch.
+
+    A branch is included in `scopes` only once all other branches have been read.
+    """
     for stage in stages:
         if not stage.beside:
             continue

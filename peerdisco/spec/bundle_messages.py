@@ -1,4 +1,6 @@
-"""The messages about the outputs of a large stage; see `coordination/state/bundles.py`.
+"""The messages that describe a large stage's shuffle outputs in per-node groups (bundles).
+
+See `coordination/state/bundles.py`.
 
 Like those in `peerdisco/messages.py`, their fields are appended with a default and never reordered.
 """
@@ -12,7 +14,7 @@ from peerdisco_common.codec import Message
 
 
 class Member(Message, frozen=True, array_like=True, gc=False):
-    """A task whose outputs are on a node.
+    """Identifies a task whose shuffle outputs are stored on a particular node.
 
     Attributes:
         place: Its position in the order in which the stage's outputs are read.
@@ -26,7 +28,7 @@ class Member(Message, frozen=True, array_like=True, gc=False):
 
     @classmethod
     def of(cls, place: int, task: int, url: str, digest: str) -> Member:
-        """Describe a task by the URL of one of its outputs."""
+        """Create a `Member` for a task, given the URL of one of its outputs."""
         return cls(place, task, url.split("/", 3)[-1].rpartition("/")[0], digest)
 
     @property
@@ -35,21 +37,28 @@ class Member(Message, frozen=True, array_like=True, gc=False):
 
 
 class Bundle(Message, frozen=True, array_like=True, gc=False):
-    """Outputs of a stage that one node holds; see `coordination/state/bundles.py`."""
+    """Identifies a group of a stage's shuffle outputs that are stored on one node.
+
+    See `coordination/state/bundles.py`.
+    """
 
     node: str
     id: str
 
 
 class BundleContents(Message, frozen=True, array_like=True):
-    """The tasks in a bundle, and the first label of each reading task, in order."""
+    """The contents of a bundle, which is a group of shuffle outputs on one node.
+
+    `members` lists the tasks that wrote the outputs. `starts` lists the first partition (label) of
+    each task that reads them, in order.
+    """
 
     members: tuple[Member, ...]
     starts: tuple[int, ...]
 
 
 class Bundled(Message, frozen=True, array_like=True):
-    """The inputs of a task that are described by bundles instead of being listed individually.
+    """A task's shuffle inputs, described as per-node groups (bundles) instead of one by one.
 
     Attributes:
         bundles: An encoded tuple of Bundles, since it is the same for thousands of tasks.
@@ -63,7 +72,10 @@ class Bundled(Message, frozen=True, array_like=True):
 
 
 class Sums(Message, frozen=True, array_like=True):
-    """How many bytes and records some tasks have written under each label, in label order."""
+    """The bytes and records that some tasks have written to each partition (label).
+
+    The entries are sorted by label.
+    """
 
     labels: tuple[int, ...] = ()
     sizes: tuple[int, ...] = ()

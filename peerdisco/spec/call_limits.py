@@ -1,4 +1,6 @@
-"""Job-wide limits on the calls of a function, and the messages that enforce them. Pure.
+"""Job-wide limits on the calls of a function, and the messages that enforce them.
+
+Pure: it does no I/O and reads no clock.
 
 A task that makes limited calls sends a request to its coordinator several times a second. Each
 request contains the task's whole state, so duplicates are harmless and a new coordinator needs no
@@ -97,7 +99,7 @@ class Tally(Message, frozen=True, array_like=True):
 
     @property
     def finished(self) -> int:
-        """The items that have a value or an exception."""
+        """The number of items that have finished, with either a value or an exception."""
         return self.returned + self.remembered + self.failed
 
     def plus(self, other: Tally, sign: int = 1) -> Tally:
@@ -185,7 +187,10 @@ class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
 
 
 class Claim(enum.IntEnum):
-    """The coordinator's answer for a memoization key: wait, call, or use a known result."""
+    """How a task must obtain the result for a memoization key, as the coordinator decides.
+
+    The task must wait for another task, call the function itself, or use a known result.
+    """
 
     WAIT = 0
     CALL = 1

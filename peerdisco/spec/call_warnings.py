@@ -1,4 +1,6 @@
-"""Encodes a Python warning from a user's function as the text of a job event. Pure.
+"""Encodes a Python warning from a user's function as the text of a job event.
+
+Pure: it does no I/O and reads no clock.
 
 `worker/call_warnings.py` makes these texts, and `client/items/echo.py` shows them in the program.
 """

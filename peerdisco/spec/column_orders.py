@@ -1,4 +1,6 @@
-"""Detects that the tasks of a job have written their result columns in different orders. Pure.
+"""Detects that the tasks of a job have written their result columns in different orders.
+
+Pure: it does no I/O and reads no clock.
 
 A client that reads all results matches columns by name (`ColumnOrder`). A task of a following job
 reads only one part, so the fields of its pairs would follow the column order of that part.
@@ -18,7 +20,10 @@ Order = tuple[str, int]
 
 
 def order_of(name: str, keys: Sequence[str], columns: Sequence[str]) -> Order:
-    """Return an identifier of a table, and a checksum of the order of its non-key columns."""
+    """Summarize a table's column order, so that the orders of tasks can be compared.
+
+    Returns a string that identifies the table, and a checksum of the order of its non-key columns.
+    """
     values = [column for column in columns if column not in keys]
     names = ", ".join(sorted(values))
     if len(names) > NAMES_LENGTH_MAX:
@@ -28,7 +33,10 @@ def order_of(name: str, keys: Sequence[str], columns: Sequence[str]) -> Order:
 
 
 def order_warnings(first: dict[str, int], orders: Iterable[Order]) -> list[str]:
-    """Return a warning for each order that differs from `first`, and add new tables to it."""
+    """Return a warning for each table whose column order differs from the first one seen.
+
+    `first` maps each table to its first order. New tables are added to it.
+    """
     warnings = []
     for columns, order in orders:
         if len(first) < ORDERS_MAX:

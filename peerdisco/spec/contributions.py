@@ -1,4 +1,6 @@
-"""Contributions: a size and some data that each task publishes under a name for later stages. Pure.
+"""Defines contributions, which are named values that tasks publish for later stages.
+
+Each contribution consists of a size and some data. Pure: it does no I/O and reads no clock.
 
 Contributions are part of a task's side results. The coordinator knows their sizes, and bases
 decisions on the totals (`stage_inputs.py`). Tasks use `peerdisco/functions/contributions.py`, and
@@ -19,7 +21,9 @@ VERSION_BYTES = 16
 
 
 class Contributed(Message, frozen=True, array_like=True):
-    """The summary that a task receives of the contributions published under one name.
+    """A summary of the values (contributions) that tasks have published under one name.
+
+    Each task of a later stage receives such a summary.
 
     Attributes:
         total: The sum of the contributions' sizes, including those of the task's own stage so far.
@@ -34,7 +38,11 @@ class Contributed(Message, frozen=True, array_like=True):
 
 
 class Wanted(NamedTuple):
-    """A task's request for the side results that contain one contribution, encoded as a key."""
+    """A task's request to read one value (contribution) that an earlier task has published.
+
+    The request is sent as a key for looking up side results, the values that tasks store with
+    `put`.
+    """
 
     name: str
     version: str
@@ -52,7 +60,7 @@ class Wanted(NamedTuple):
 
 
 class Gathered(NamedTuple):
-    """The contributions of some stages under one name.
+    """The values (contributions) that the tasks of some stages have published under one name.
 
     Attributes:
         urls: The side results that hold them, one for each task, in the order of the tasks.
@@ -66,7 +74,10 @@ class Gathered(NamedTuple):
 
 
 def version_of(urls: Iterable[str]) -> str:
-    """Return a hash that identifies some contributions, given their content-addressed URLs."""
+    """Return a hash that identifies a list of contributions (values for later stages).
+
+    The hash is computed from their content-addressed URLs.
+    """
     return blake2b(" ".join(urls).encode(), digest_size=VERSION_BYTES).hexdigest()
 
 
@@ -74,7 +85,9 @@ def group_contributions(
     contributions: Iterable[tuple[str, int, str]],
     marks: Mapping[tuple[str, str], bytes] | None = None,
 ) -> dict[str, Gathered]:
-    """Group contributions, each a name, a size and a URL, by their names.
+    """Group contributions (values that tasks publish for later stages) by their names.
+
+    Each contribution is given as a name, a size and a URL.
 
     `marks` contains their bitmaps, keyed by name and URL.
     """
@@ -108,7 +121,9 @@ def _unite_marks(
 def summarize_contributions(
     earlier: Mapping[str, Gathered], own: Mapping[str, int]
 ) -> tuple[Contributed, ...]:
-    """Return the summaries of contributions that are sent to a task, sorted by name.
+    """Summarize the values that earlier tasks have published, for sending to a task.
+
+    There is one summary for each name, and they are sorted by name.
 
     `earlier` contains the contributions of earlier stages, and `own` the total sizes that the
     task's own stage has contributed so far.

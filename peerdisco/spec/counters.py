@@ -1,4 +1,6 @@
-"""Counters as tasks report them, their limits, and their compact form in a job's state. Pure.
+"""Defines the counters that tasks report, their limits, and their compact encoding.
+
+A job's state stores counters in that encoding. Pure: it does no I/O and reads no clock.
 
 Functions count with `peerdisco/functions/counters.py`. A task's counters belong to its outcome, so
 they are replaced, cached and resumed with its outputs.
@@ -29,7 +31,10 @@ SPREAD = f"{INTERNAL}spread"
 
 
 def step_counts(counters: Iterable[tuple[str, int]]) -> dict[str, int]:
-    """Return the counters of a query's operators, under names such as `3 rows`."""
+    """Return the counters of a query's operators.
+
+    Each name consists of the operator's number and what is counted, as in `3 rows`.
+    """
     return {name.removeprefix(STEP): count for name, count in counters if name.startswith(STEP)}
 
 

@@ -1,4 +1,8 @@
-"""Recognises the queries of earlier releases, whose tasks may not fit today's plans. Pure."""
+"""Recognizes dataset queries from earlier releases, whose plans may differ from current ones.
+
+The tasks of such a query may not match the plan that this release would make. Pure: it does no I/O
+and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,10 @@ def is_earlier_query(spec: JobSpec) -> bool:
 
 
 def may_be_replanned(spec: JobSpec) -> bool:
-    """Return True for a query from before 0.7.0, whose planner had other rules."""
+    """Return True if the job is a query that was planned by a release before 0.7.0.
+
+    The planner of those releases had other rules.
+    """
     return _is_query(spec) and all(stage != OF_READ_OPTIONS for stage, _, _ in spec.traits)
 
 

@@ -1,4 +1,6 @@
-"""Groups similar errors by their tracebacks, using a bounded amount of space. Pure.
+"""Groups similar errors by their tracebacks, using a bounded amount of space.
+
+Pure: it does no I/O and reads no clock.
 
 Workers group the errors of a batch of items, and a job's history groups the errors of all attempts.
 Errors are in the same group if they have the same type and were raised at the same place, even if
@@ -114,7 +116,10 @@ def with_group(
 
 
 def commands_failed(groups: Sequence[ErrorGroup]) -> int:
-    """Return how many items are failed shell commands. Such items still have a value."""
+    """Count the items of a map that are shell commands which have failed.
+
+    Unlike other failed items, they still have a result value.
+    """
     signature = _NUMBER.sub("", FAILED_COMMAND)
     return sum(group.count for group in groups if group.signature == signature)
 

@@ -1,4 +1,6 @@
-"""The length-prefixed messages that a node and its exporter process exchange. Pure.
+"""The messages between a node and the process that makes its previews and downloads.
+
+Each message is prefixed with its length. Pure: it does no I/O and reads no clock.
 
 An exporter is a short-lived process that creates a preview or a download from some sources, which
 are blobs or task outputs. The node sends `Export`, and then only answers `Open` and `Read`
@@ -52,7 +54,10 @@ class Export(Message, frozen=True, array_like=True):
 
     @property
     def is_converted(self) -> bool:
-        """Whether even a single file must be converted, for example to add partition columns."""
+        """Whether the export must convert its data, even if it consists of a single file.
+
+        That is necessary, for example, to add partition columns.
+        """
         return bool(self.form or self.columns or (self.parts and "/" in self.parts[0]))
 
 

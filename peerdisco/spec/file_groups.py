@@ -1,4 +1,6 @@
-"""File groups: one task of a dataset reads several consecutive small files. Pure.
+"""Groups small, consecutive input files of a dataset, so that one task reads several.
+
+Pure: it does no I/O and reads no clock.
 
 The client measures the files (`client/jobs/small_files.py`), and the coordinator forms the groups.
 A hash of each file's name decides whether a group ends after that file. Adding or removing a file
@@ -22,7 +24,10 @@ LONGEST_FACTOR = 2
 def group_files(
     numbers: Iterable[int], inputs: Sequence[Input], rules: Sequence[FileGroups]
 ) -> Iterator[range]:
-    """Divide the ascending `numbers` of some job inputs into one range per task."""
+    """Divide some of a job's inputs into groups, one for each task.
+
+    `numbers` contains the input numbers in ascending order. Each group is a range of these numbers.
+    """
     lengths = {rule.name: rule.length for rule in rules}
     teams = {rule.name: rule.team for rule in rules if rule.team}
     large = {url for rule in rules for url in rule.large}
@@ -56,7 +61,10 @@ def group_files(
 
 
 def add_teams(rules: Iterable[FileGroups], stages: Sequence[StageSpec]) -> tuple[FileGroups, ...]:
-    """Add a grouping rule for each input that shares a task with others and has no rule yet."""
+    """Add file grouping rules for the named inputs that must be read by a common task.
+
+    An input that already has a rule keeps it.
+    """
     by_name = {rule.name: rule for rule in rules}
     for entry in (entry for stage in stages for entry in stage.inputs if entry.team):
         by_name.setdefault(entry.name, FileGroups(entry.name, 1, team=entry.team))

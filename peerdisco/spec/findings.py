@@ -1,4 +1,6 @@
-"""Findings: facts about a job's inputs that one task discovers and all tasks need to know. Pure.
+"""Defines findings: facts about a job's inputs that one task discovers and all tasks need.
+
+Pure: it does no I/O and reads no clock.
 
 If any task reports a finding, such as a schema update, its whole stage runs again with the findings
 of all tasks, and the first round's outputs are discarded. Tasks report findings through
@@ -21,7 +23,7 @@ TOO_LARGE = (
 
 
 def data_under(findings: Findings, key: str, *, is_repeated: bool) -> tuple[bytes, ...] | None:
-    """Return the data of all findings that have this key.
+    """Return the data of all findings (facts that tasks have discovered) with this key.
 
     If there are none, return an empty tuple if the stage was already repeated, and otherwise None,
     because findings may still be reported.
@@ -32,10 +34,16 @@ def data_under(findings: Findings, key: str, *, is_repeated: bool) -> tuple[byte
 
 
 def merge_findings(reports: Iterable[Iterable[tuple[str, bytes]]]) -> Findings:
-    """Merge the findings of several tasks or stages, sorted and without duplicates."""
+    """Merge the findings (facts about the inputs) that several tasks or stages have reported.
+
+    The result is sorted, and has no duplicates.
+    """
     return tuple(sorted({finding for findings in reports for finding in findings}))
 
 
 def size_of(found: Iterable[tuple[str, bytes]]) -> int:
-    """Return the total size of the findings' keys and data, which `BYTES_MAX` limits."""
+    """Return the total size of some findings (facts about a job's inputs).
+
+    Both keys and data count. `BYTES_MAX` limits this size.
+    """
     return sum(len(key) + len(data) for key, data in found)

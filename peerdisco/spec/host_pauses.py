@@ -1,4 +1,7 @@
-"""Tracks the web hosts that have asked a crawl to pause by sending `Retry-After`. Pure."""
+"""Tracks the web hosts that have asked a job to pause its requests, with `Retry-After`.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,11 @@ HOSTS_MAX = 256
 
 
 class HostPauses:
-    """The end time of each host's pause. Messages carry remaining seconds, as clocks differ."""
+    """Records until when requests to each web host are paused.
+
+    Messages contain the remaining seconds instead of the end times, because the clocks of nodes
+    differ.
+    """
 
     def __init__(self) -> None:
         self._ends: dict[str, float] = {}

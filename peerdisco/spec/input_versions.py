@@ -1,4 +1,6 @@
-"""Detects whether an input has changed. Three parts of a job check this in different ways.
+"""Detects whether an input has changed.
+
+Three parts of a job check this, in different ways:
 
 - A reader must not mix two versions of a local file (`unchanged`). A file that has only grown, such
   as a log, is accepted if checksums show that the bytes already read are the same.
@@ -207,7 +209,10 @@ def info_differs(before: Mapping[str, Any], now: Mapping[str, Any]) -> bool:
 
 
 def checksum(read_at: ReadAt, size: int, validator: str) -> str:
-    """Return a hash of a Parquet file's size and footer, plus samples if it has no validator.
+    """Return a hash that identifies the version of a Parquet file.
+
+    It covers the file's size and footer. If the file has no validator, such as an ETag, it also
+    covers samples of the content.
 
     The modification time of a `file://` URL is not a validator, because each node may have its own
     copy. A rewrite therefore goes unnoticed if it preserves the samples and the whole footer.
@@ -264,11 +269,17 @@ class InputVersions:
         self.by_url: dict[str, str] = {}
 
     def note(self, url: str, version: str) -> None:
-        """Note the version of an input; one that is seen in two versions counts as unknown."""
+        """Record the version of an input.
+
+        If an input is seen in two different versions, its version counts as unknown.
+        """
         self.by_url[url] = version if self.by_url.get(url, version) == version else ""
 
     def note_file(self, url: str, file: IO[bytes]) -> None:
-        """Note the version of an open local file, by its ctime, which only the system sets."""
+        """Record the version of an open local file.
+
+        The version includes the file's ctime, which only the operating system can set.
+        """
         version = ""
         with suppress(OSError, ValueError):  # it has no descriptor, or was closed
             now = os.fstat(file.fileno())
@@ -277,7 +288,7 @@ class InputVersions:
         self.note(url, version)
 
     def note_info(self, url: str, info: Mapping[str, Any]) -> None:
-        """Note the version in the metadata of fsspec.
+        """Record the version of a remote file, based on its fsspec metadata.
 
         For a chained URL the version is unknown: the metadata may be a cache's or an archive's.
         """

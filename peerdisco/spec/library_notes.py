@@ -1,4 +1,6 @@
-"""The messages about libraries that nodes lack, or have in another version. Pure.
+"""Builds the messages about libraries that are missing on nodes, or have other versions there.
+
+Pure: it does no I/O and reads no clock.
 
 Coordinators, workers and clients share these words; `docs/packages.md` shows them.
 """
@@ -64,7 +66,11 @@ def remedy(libraries: Iterable[Library], installers: Iterable[str]) -> str:
 
 
 def _commands(installers: Iterable[str], packages: Sequence[str]) -> str:
-    """Format one install command for all deployed nodes, and one for each other installer."""
+    """Format the commands that install `packages` on the nodes.
+
+    The nodes that `peerdisco deploy` has set up share one command. Every other distinct installer
+    gets its own command.
+    """
     distinct = sorted(dict.fromkeys(command or "pip install" for command in installers))
     commands = [
         " ".join((command, *packages)) for command in distinct if not command.startswith(DEPLOY)

@@ -1,4 +1,6 @@
-"""Limits of a job's shape, which `docs/reference/limits.md` lists. Pure.
+"""Limits on the size of a job, such as its numbers of stages and partitions.
+
+`docs/reference/limits.md` lists them. Pure: it does no I/O and reads no clock.
 
 Stages and outputs are written to the job's log, where an entry has a limited size, and a label
 names a file. The limits are far above real use. A job that would hang or exhaust a node's memory

@@ -1,4 +1,7 @@
-"""`Mask`: hides the values of a job's secrets in what its tasks print and raise. Pure."""
+"""`Mask`: hides the values of a job's secrets in the output and the errors of its tasks.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,9 @@ _JSON_VALUE = re.compile(r'":\s*"([^"]+)"')
 
 
 class Mask:
-    """Replaces each byte of a secret by `*`. The length stays, so a pickle remains valid.
+    """Hides secrets by replacing each of their bytes with `*`.
+
+    The length does not change, so a masked pickle remains valid.
 
     Attributes:
         current: The mask of the job that this worker process runs.
@@ -39,11 +44,14 @@ class Mask:
         return bool(self._forms)
 
     def apply(self, value: T) -> T:
-        """Mask a string or bytes, or all of these within tuples and messages."""
+        """Mask the secrets in a string or in bytes.
+
+        For a tuple or a message, all strings and bytes within it are masked.
+        """
         return cast("T", self._apply(value)) if self else value
 
     def apply_to_fields(self, message: T, *names: str) -> T:
-        """Mask only those of the named fields that a message has."""
+        """Mask the secrets in the named fields of a message, skipping fields that it lacks."""
         if not self:
             return message
         present = (name for name in names if hasattr(message, name))

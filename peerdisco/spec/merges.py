@@ -1,4 +1,6 @@
-"""The layout of a file that merges many small task outputs for the shuffle. Pure.
+"""The layout of a file that merges many small task outputs for the shuffle.
+
+Pure: it does no I/O and reads no clock.
 
 For each reading task, the file contains a table of contents followed by the outputs' bytes, exactly
 as they are sent. Either the daemon or a data transfer process writes the file. See
@@ -52,7 +54,10 @@ class Merge:
         return sum(self._sizes) < TINY_BYTES * (sum(map(len, self._blocks)) // 3)
 
     def cut(self, index: bytes) -> None:
-        """Note which entries of the next task's index each reader gets."""
+        """Assign the outputs of the next writing task to the tasks that will read them.
+
+        `index` is the writing task's output index.
+        """
         number = len(self._indexes)
         last = -1
         self._indexes.append(index)
@@ -67,7 +72,7 @@ class Merge:
             last = reader
 
     def passes(self) -> Iterator[range]:
-        """Yield ranges of adjacent readers whose bytes fit into memory together."""
+        """Divide the reading tasks into consecutive ranges whose data fits in memory."""
         start = total = 0
         for reader, size in enumerate(self._sizes):
             if total + size > PASS_BYTES:
@@ -81,7 +86,10 @@ class Merge:
         yield range(start, len(self._sizes))
 
     def ranges(self, readers: range) -> dict[int, FileRange]:
-        """Return the file range that these readers need from each task, by task number."""
+        """Return the byte range that `readers` need from each writing task's data file.
+
+        The result is keyed by the number of the writing task.
+        """
         starts: dict[int, int] = {}
         stops: dict[int, int] = {}
         for reader in readers:
@@ -97,7 +105,10 @@ class Merge:
         return ranges
 
     def steps(self, readers: range, read: Mapping[int, tuple[int, bytes]]) -> Iterator[list[bytes]]:
-        """Yield the next pieces of the file; `read` has the offset and bytes of each range."""
+        """Yield the pieces of the merged file that belong to the tasks in `readers`.
+
+        `read` maps each writing task to the offset and the bytes that were read from its data file.
+        """
         attempts = [member.attempt.encode() for member in self._members]
         pieces: list[bytes] = []
         count = 0

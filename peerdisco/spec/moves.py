@@ -1,4 +1,6 @@
-"""The settings of data transfer processes (movers), and the files that peers may read. Pure.
+"""The settings of data transfer processes (movers), and the rule for which files they serve.
+
+The rule defines the files that peers may read. Pure: it does no I/O and reads no clock.
 
 Real and simulated movers share this module. See `Movers` in `peerdisco/machine.py`.
 """
@@ -48,7 +50,9 @@ class MoversConfig:
 
 @dataclass(frozen=True, slots=True)
 class WebRange:
-    """A GET that a mover sends directly, and the only response that it accepts.
+    """An HTTP range request for a data transfer process to send, with the expected response.
+
+    The process accepts no other response.
 
     Attributes:
         url: Where the redirects have ended, without credentials.

@@ -42,7 +42,7 @@ None if it means that the option is not set. Raises BadOption."""
 
 
 def switch(_name: str, value: Any) -> bool | None:
-    """Convert a true value to True, and a false one to None, which means not set."""
+    """Convert an on/off option to True if it is on, or else to None, which means unset."""
     return True if value else None
 
 
@@ -54,19 +54,22 @@ def boolean(name: str, value: Any) -> bool:
 
 
 def truth(text: str) -> bool:
-    """Parse the `true` or `false` of a flag. Raises ValueError."""
+    """Parse a command-line value of `true` or `false` as a bool.
+
+    Raises ValueError for an invalid value.
+    """
     if text.lower() not in ("true", "false"):
         raise ValueError(f"{text!r} is neither true nor false")
     return text.lower() == "true"
 
 
 def unless_empty(check: Check) -> Check:
-    """Wrap a check so that an empty value, or 0, means that the option is not set."""
+    """Wrap a validator so that an empty or zero input value leaves the option unset."""
     return lambda name, value: check(name, value) if value else None
 
 
 def unless_zero(check: Check) -> Check:
-    """Wrap a check so that an empty result, or 0, means that the option is not set."""
+    """Wrap a validator so that an empty or zero validated result leaves the option unset."""
     return lambda name, value: check(name, value) or None
 
 
@@ -157,7 +160,10 @@ def string(name: str, value: Any) -> str:
 
 
 def cache(name: str, value: Any) -> bool | str | None:
-    """Check that a value is a bool, or a version string that the cache compares instead of code."""
+    """Check that the `cache` option is a bool or a version string.
+
+    A version string replaces the job's code in the cache key.
+    """
     if not isinstance(value, bool) and not (isinstance(value, str) and value.strip()):
         raise BadOption(f"{name} must be True, False or a word such as 'v3'; got {value!r:.100}")
     switches = ("true", "false", "yes", "no", "on", "off", "1", "0", "none")
@@ -182,7 +188,7 @@ def cache_word(text: str) -> bool | str:
 
 
 def job_name(name: str, value: Any) -> str:
-    """Convert a job, or its name, to the name."""
+    """Return the name of a job, given either the job or its name."""
     text = value if isinstance(value, str | os.PathLike) else getattr(value, "name", None)
     if not isinstance(text, str) or not text:
         raise BadOption(f"{name} must be a job, or the name of one; got {value!r:.100}")
@@ -197,7 +203,10 @@ def runner(name: str, value: Any) -> Any:
 
 
 def required_files(name: str, files: Any) -> dict[str, bytes]:
-    """Read the required files; return their contents by path in a task's working directory."""
+    """Read the files that a job requires.
+
+    Returns their contents, keyed by their paths within a task's working directory.
+    """
     if isinstance(files, Mapping):
         for path, content in files.items():
             parts = PurePosixPath(with_slashes(path)).parts if isinstance(path, str) else ()
@@ -233,7 +242,7 @@ def required_modules(name: str, modules: Any) -> tuple[str, ...]:
 
 
 def scheme_openers(name: str, schemes: Any) -> dict[str, Callable[..., Any]]:
-    """Check a mapping from schemes of URLs to the functions that open them."""
+    """Validate a mapping from URL schemes to the functions that open such URLs."""
     if not isinstance(schemes, Mapping) or not all(map(callable, schemes.values())):
         raise BadOption(f"{name} must map schemes of URLs to functions; got {schemes!r:.100}")
     return dict(schemes)

@@ -35,7 +35,10 @@ _SECTION = struct.Struct(">IIIB")
 
 
 class IndexEntry(NamedTuple):
-    """One output in the data file; for `by_url` see `Output`."""
+    """The index entry that locates one of a task's outputs in its data file.
+
+    `Output` explains the field `by_url`.
+    """
 
     label: int
     offset: int
@@ -107,7 +110,10 @@ def entry_at(index: bytes, position: int) -> IndexEntry:
 
 
 def outputs_of(index: bytes, directory: str, listed_max: int = 0) -> tuple[Output, ...]:
-    """List the outputs of an index; more than `listed_max` are summarised as one."""
+    """List the outputs that an index describes.
+
+    If there are more than `listed_max`, a single `Output` summarizes them all.
+    """
     entries = list(ENTRY.iter_unpack(index))
     if 0 < listed_max < len(entries):
         size, records = (sum(map(itemgetter(field), entries)) for field in (2, 3))
@@ -120,7 +126,7 @@ def outputs_of(index: bytes, directory: str, listed_max: int = 0) -> tuple[Outpu
 
 
 class IndexPart(NamedTuple):
-    """Adjacent entries of an index, and the position of the first."""
+    """A range of consecutive entries of an output index, starting at position `start`."""
 
     start: int
     entries: bytes
@@ -157,7 +163,10 @@ class Pages:
         return range(start, max(start, bisect_right(self._keys, key_of(last_label))))
 
     def checked(self, pages: range, data: bytes) -> IndexPart | None:
-        """Check the data of some pages, and return their entries; None if they are damaged."""
+        """Verify some pages of an index against their checksums, and return their entries.
+
+        Returns None if the pages are damaged.
+        """
         starts = range(0, len(pages) * PAGE_BYTES, PAGE_BYTES)
         actual = b"".join(checksum_of(data[at : at + PAGE_BYTES]) for at in starts)
         expected = self._checksums[pages.start * CHECKSUM_BYTES : pages.stop * CHECKSUM_BYTES]
@@ -176,12 +185,18 @@ def span_of(index: bytes, start: int, stop: int) -> tuple[int, int]:
 
 
 def section(place: int, attempt: bytes, start: int, entries: bytes) -> bytes:
-    """Encode a part of an index as a section of a table; `place` orders the tasks."""
+    """Encode some of a task's index entries as one section of a table of outputs.
+
+    `place` is the task's position in the order in which outputs are read.
+    """
     return _SECTION.pack(place, start, len(entries) // ENTRY.size, len(attempt)) + attempt + entries
 
 
 def outputs_in(table: bytes) -> Iterator[tuple[int, str, int, int, int, int, bytes]]:
-    """Yield (place, attempt, position, label, records, size, checksum) for a table's outputs."""
+    """Decode an encoded table of shuffle outputs, and yield one tuple for each output.
+
+    The tuple is (place, attempt, position, label, records, size, checksum).
+    """
     offset = 0
     while offset < len(table):
         place, start, count, length = _SECTION.unpack_from(table, offset)

@@ -1,4 +1,6 @@
-"""Which parts of an input need no scan task, because a join would discard all their rows. Pure.
+"""Finds the inputs that a query can skip, because a join would discard all of their rows.
+
+Pure: it does no I/O and reads no clock.
 
 A `Pruning` belongs to the stage that computes one side of a join, and applies to later stages:
 
@@ -27,7 +29,10 @@ _FILE = Struct(f"<{_NAME_BYTES}sH")
 
 
 def find_mark(column: str, value: object) -> int:
-    """Return the bit of a join key. Clients and nodes of all releases must agree on it."""
+    """Return the position of the bit that represents a join key in a pruning bitmap.
+
+    Clients and nodes of all releases must compute the same position.
+    """
     return int.from_bytes(_hash(f"{column.lower()}={value}")) % MARK_BITS
 
 
@@ -37,7 +42,10 @@ def encode_marks(marks: Iterable[int]) -> bytes:
 
 
 def encode_files(marks: Mapping[str, int]) -> bytes:
-    """Encode the bit of each file, given by the file's name, for `Pruning.files`."""
+    """Encode which bit of the pruning bitmap belongs to each file, for `Pruning.files`.
+
+    `marks` maps each file's name to the position of its bit.
+    """
     return b"".join(_FILE.pack(_hash(name), mark) for name, mark in marks.items())
 
 
@@ -47,7 +55,7 @@ def prune(
     prunings: Iterable[Pruning],
     known: Mapping[str, Gathered],
 ) -> list[int]:
-    """Return the `numbers` of those job inputs that still need a scan task."""
+    """Filter the input numbers in `numbers` down to the inputs that still must be scanned."""
     skipped: set[str] = set()
     dropped: set[str] = set()
     unmatched: dict[str, set[bytes]] = {}

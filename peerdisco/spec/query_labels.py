@@ -1,4 +1,7 @@
-"""The line that tells a query apart from other queries in a list of jobs. Pure."""
+"""Builds the short description that identifies a query in a list of jobs.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The file format of memoized results. Results are stored in runs, and each run is one blob.
+"""The format of the files that store memoized results.
+
+Each file is called a run, and is stored as one blob.
 
     head     MAGIC, and the number of results
     index    for each result its key, and the sizes of its value and of its arguments
@@ -40,7 +42,10 @@ CHANGES_SHOWN_MAX = 6
 
 
 class Listing(NamedTuple):
-    """The stored state of one `remember` name. Any function may use a name that has no runs."""
+    """Lists the files of memoized results that are stored under one `remember` name.
+
+    If there are no such files (`runs`), any function may use the name.
+    """
 
     runs: tuple[str, ...] = ()
     code: str = ""
@@ -52,7 +57,10 @@ class MemoStore(Protocol):
     """Storage for the memoized results of one name. Methods raise StorageError and OSError."""
 
     def try_lock(self, job: str, locks: ExitStack) -> str:
-        """Exclude other clusters until `locks` closes. If one has the lock, describe its job."""
+        """Try to lock the store against other clusters, until `locks` is closed.
+
+        If another cluster holds the lock, this returns a description of that cluster's job.
+        """
 
     async def list(self, known: Listing) -> Listing:
         """Return the current listing of stored results, or `known` if nothing has changed."""
@@ -61,19 +69,27 @@ class MemoStore(Protocol):
         """Record the hash of the function that computes the stored results."""
 
     async def note(self, key: str, text: str) -> None:
-        """Set one of the NOTES, after `mark`."""
+        """Store a metadata entry under `key`, which must be one of `NOTES`.
+
+        Call `mark` first.
+        """
 
     async def put(self, run: bytes) -> str:
-        """Store a run, and return its name for `add`."""
+        """Store a file of memoized results, and return the name to pass to `add`."""
 
     async def add(self, known: Listing, run: str, instead_of: Collection[str]) -> Listing | None:
-        """Add a run to the listing, replacing the runs in `instead_of`, and return the new listing.
+        """Add a stored result file to the listing, and return the new listing.
+
+        The file `run` replaces the files in `instead_of`.
 
         Return None if `known` is outdated, in which case the caller must call `list` first.
         """
 
     async def read(self, run: str, offset: int, size: int) -> bytes:
-        """Read a part of a run, up to its end. Raises LookupError if it is lost."""
+        """Read a byte range of the result file `run`, stopping at the end of the file.
+
+        Raises LookupError if the file is lost.
+        """
 
 
 def objection(found: Listing, limits: CallLimits) -> str:
@@ -103,7 +119,7 @@ def _changes(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
 
 
 def encode_note(entries: Mapping[str, str]) -> str:
-    """Encode as many of the first entries as fit into an attribute."""
+    """Encode a mapping as JSON for a tag attribute, dropping the last entries if it is too long."""
     kept = dict(entries)
     while len(text := json.dumps(kept)) > NOTE_BYTES_MAX:
         kept.popitem()
@@ -119,14 +135,17 @@ def decode_note(text: str | None) -> dict[str, str]:
 
 
 def run_of(results: Collection[Result]) -> bytes:
-    """Encode results as a run."""
+    """Encode memoized results as the content of one result file (a run)."""
     index = (ENTRY.pack(result.key, len(result.value), len(result.arguments)) for result in results)
     records = (part for result in results for part in (result.value, result.arguments))
     return b"".join([HEAD.pack(MAGIC, len(results)), *index, *records])
 
 
 def records_offset(head: bytes) -> int:
-    """Return the offset at which a run's records start. Raises ValueError for an invalid header."""
+    """Return the offset at which the records of a result file start.
+
+    Raises ValueError if the file's header is invalid.
+    """
     if len(head) < HEAD.size or not head.startswith(MAGIC):
         raise ValueError("it does not hold remembered results")
     count: int = HEAD.unpack_from(head)[1]
@@ -134,7 +153,10 @@ def records_offset(head: bytes) -> int:
 
 
 def results_in(run: bytes) -> Iterator[Result]:
-    """Decode a run. Raises ValueError."""
+    """Decode a file of memoized results (a run), and yield the results.
+
+    Raises ValueError if the file is invalid.
+    """
     end = records_offset(run)
     for key, value_bytes, argument_bytes in ENTRY.iter_unpack(run[HEAD.size : end]):
         start = end
@@ -144,7 +166,7 @@ def results_in(run: bytes) -> Iterator[Result]:
 
 
 def merge_runs(runs: Sequence[bytes]) -> bytes:
-    """Merge several encoded runs of memoized results into one run."""
+    """Merge several encoded files of memoized results into one."""
     offsets = [records_offset(run) for run in runs]
     parts = [(run[HEAD.size : end], run[end:]) for run, end in zip(runs, offsets, strict=True)]
     index = b"".join(index for index, _ in parts)

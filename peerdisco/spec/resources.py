@@ -1,4 +1,6 @@
-"""What tasks ask for (`Resources`) and what nodes have (`Capacity`). Pure.
+"""Defines the resources that tasks request (`Resources`) and that nodes offer (`Capacity`).
+
+Pure: it does no I/O and reads no clock.
 
 `startup/capacity.py` finds what a node has, and `coordination/` reserves it.
 """

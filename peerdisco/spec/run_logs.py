@@ -1,4 +1,6 @@
-"""The format of a run's two append-only logs: its journal and its output. Pure.
+"""The format of the journal and the output log of a run, which is a job that runs a program.
+
+Both logs are append-only. Pure: it does no I/O and reads no clock.
 
 Each log is a tag. An entry is either a record, which is stored inline or as a blob, or a marker
 that nodes can read without decoding any record.
@@ -50,7 +52,9 @@ class OutputChunk(Message, frozen=True, array_like=True):
 
 
 class TableAppend(Message, frozen=True, array_like=True):
-    """An append that a scheduled run has announced, whether or not the append has taken effect.
+    """Records that a scheduled program intends to append to a table.
+
+    The append may or may not have taken effect.
 
     Attributes:
         table: The URL of a tag or a folder, or the name of a table in a database.
@@ -72,7 +76,10 @@ class TableAppend(Message, frozen=True, array_like=True):
 
 
 def find_appends(entries: Iterable[str]) -> list[TableAppend]:
-    """Return the appends that these entries announce. Raises BadMessage and ValueError."""
+    """Decode the table appends that are announced in these journal entries.
+
+    Raises BadMessage or ValueError if an entry is invalid.
+    """
     return [decode(b64decode(value), TableAppend) for value in find_markers(entries, APPEND)]
 
 
@@ -87,23 +94,26 @@ def output_tag(run: str) -> str:
 
 
 def appends_tag(run: str) -> str:
-    """Return the name of the tag that lists the appends of a run that holds its schedule."""
+    """Return the name of the tag that lists a failed run's appends to tables.
+
+    The tag exists for a run whose failure has stopped its schedule.
+    """
     return f"{RUN_TAG}appends:{run}"
 
 
 def find_markers(entries: Iterable[str], prefix: str) -> list[str]:
-    """Return the distinct values of the markers with this prefix, in order."""
+    """Return the distinct values of the log entries that start with `prefix`, in order."""
     values = (entry.removeprefix(prefix) for entry in entries if entry.startswith(prefix))
     return list(dict.fromkeys(values))
 
 
 def is_record(entry: str) -> bool:
-    """Return True unless the entry is a marker."""
+    """Return True if a log entry holds a data record, and False if it is only a marker."""
     return entry.startswith((INLINE, BLOB))
 
 
 def encode_inline(record: bytes) -> str:
-    """Return an entry that contains a small record."""
+    """Encode a small record as a log entry that contains the record's data directly."""
     return INLINE + b64encode(record).decode()
 
 

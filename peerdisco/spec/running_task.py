@@ -29,7 +29,7 @@ class RowWatcher(Protocol):
 
     @property
     def skips(self) -> bool:
-        """Whether the job has `max_bad_records`."""
+        """Whether the job may skip bad records, because it has set `max_bad_records`."""
 
     def set_aside(
         self,
@@ -180,7 +180,10 @@ class CurrentTask:
 
     @property
     def watcher(self) -> RowWatcher | None:
-        """The object to which readers report lines and bad rows, or None outside a `step`."""
+        """The `RowWatcher` to which input readers report line numbers and bad rows.
+
+        The value is None outside a `step` block.
+        """
         facts = self._stepping.get()
         return facts.watcher if facts else None
 
@@ -216,7 +219,10 @@ class CurrentTask:
     def lent(
         self, ask: Ask, pipe: Pipe, call_host: Callable[[], CallHost], temporary_folder: str = "."
     ) -> Iterator[None]:
-        """Set these attributes for an inline job's task, and restore the outer task afterwards."""
+        """Temporarily set the running task's callbacks, for a job that runs in this process.
+
+        When the `with` block ends, the previous task and its attributes are restored.
+        """
         outer = self.facts
         before = self.ask, self.pipe, self.call_host, self.temporary_folder
         self.ask = ask
@@ -230,7 +236,10 @@ class CurrentTask:
             self.enter(outer)
 
     def note_fork(self) -> None:
-        """Call this in a forked child, so that counting raises there."""
+        """Record that this process is a forked child, in which updating a counter is an error.
+
+        Call this in the child, after the fork.
+        """
         self.counts, self.is_forked = {}, self.facts is not None
 
 

@@ -1,4 +1,6 @@
-"""Chooses the samples from which a job with `sort="total"` computes its key ranges. Pure.
+"""Chooses the samples from which a job with `sort="total"` computes its key ranges.
+
+Pure: it does no I/O and reads no clock.
 
 Such a job runs its two stages twice. In the first round, map tasks sample the keys of some inputs,
 and one reduce task computes the ranges as a side result. These are ordinary tasks, with retries and

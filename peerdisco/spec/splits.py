@@ -1,4 +1,4 @@
-"""Splits: a large Parquet file is several inputs, each with some of its row groups.
+"""Splits a large Parquet file into several inputs, each with some of its row groups.
 
 The client chooses the files and notes their versions (`client/jobs/splitting.py`), and the
 coordinator lists each split as an input. Only tasks decode footers (`dataflow/columns/parquet.py`).

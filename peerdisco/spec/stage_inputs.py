@@ -1,4 +1,6 @@
-"""Determines which stage reads each named input of a job. Pure.
+"""Determines which stage reads each named input of a job.
+
+Pure: it does no I/O and reads no clock.
 
 The first stage reads every input that no stage lists. A later stage lists inputs with conditions.
 It has a scan task for each part of an input whose conditions hold, after the tasks of its grouping.

@@ -40,7 +40,9 @@ class StageInput(Message, frozen=True, array_like=True):
 
 
 class Decision(Message, frozen=True, array_like=True):
-    """A run-time choice that depends on whether a total size stays within `limit`.
+    """A choice between two query plans that is made at run time, based on a data size.
+
+    The choice depends on whether a total size stays within `limit`.
 
     The total is the sum of the sizes that tasks contribute under `name` (`spec/contributions.py`).
 
@@ -56,7 +58,9 @@ class Decision(Message, frozen=True, array_like=True):
 
 
 class Pruning(Message, frozen=True, array_like=True):
-    """The inputs that later stages may skip, depending on one side of a join (`spec/pruning.py`).
+    """Describes the inputs that later stages may skip, depending on the rows of a join input.
+
+    See `spec/pruning.py`.
 
     Attributes:
         sizes: The names of the side's contributions, whose totals are all 0 if it has no rows. The

@@ -1,4 +1,7 @@
-"""Outputs that are partitioned, or that keep parts of earlier jobs: what a write changes. Pure.
+"""Determines which files a write adds to and removes from a table.
+
+This concerns outputs that are partitioned, or that keep the part files of earlier jobs. Pure: it
+does no I/O and reads no clock.
 
 The path of each part says all that a commit must know of it, so a tag needs nothing but its list:
 
@@ -66,7 +69,7 @@ class PartName(NamedTuple):
 
     @property
     def keeps_columns(self) -> bool:
-        """Whether the part has no rows, and is only there to keep the table's columns."""
+        """Whether this is an empty file that only preserves the table's columns."""
         return bool(self.write) and not self.number
 
 
@@ -88,12 +91,14 @@ def kind_of(columns: bytes) -> str:
 
 
 def trim_fraction(timestamp: str) -> str:
-    """Remove the trailing zeros from the fraction of a second."""
+    """Remove the trailing zeros from the fractional seconds of a timestamp."""
     return _TRAILING_ZEROS.sub(r"\1", timestamp)
 
 
 def in_partitions(folders: Iterable[str], partitions: Collection[str]) -> set[str]:
-    """Return the folders that belong to one of the partitions, in this or in 0.5.0's spelling.
+    """Return those of `folders` that belong to one of the given table partitions.
+
+    Folder names may be in the current format, or in the format of release 0.5.0.
 
     A partition may name only some of the columns, as `day=1/` does for `shop=a/day=1/`.
     """
@@ -138,7 +143,7 @@ class Write(NamedTuple):
 
     @property
     def id(self) -> str:
-        """The ID that this write shares with the jobs that resume it.
+        """The ID of this write, which stays the same in the jobs that resume it.
 
         It is longer than a job's mark, because a collision would cause an append to be skipped.
         """
@@ -149,7 +154,10 @@ class Write(NamedTuple):
 
     @property
     def applies_once(self) -> bool:
-        """Whether jobs that resume this write must not repeat it. Replacing twice is safe."""
+        """Whether this write must be applied at most once, even if its job is resumed.
+
+        This is False for a plain replacement, which is safe to repeat.
+        """
         return self.change.mode == APPEND or self.change.snapshot is not None
 
     @property
@@ -158,7 +166,10 @@ class Write(NamedTuple):
         return self.change.mode == REPLACE and self.change.snapshot is None
 
     def is_done_by(self, mark: str, write: str) -> bool:
-        """Return True if the commit with this job mark and write ID has applied this write."""
+        """Return True if an earlier commit has already applied this write.
+
+        The commit is identified by `mark`, the hash of its job's name, and by its write ID.
+        """
         return write == self.id and (mark == self.mark or self.applies_once)
 
     def paths(self, form: str, kind: str, folders: Sequence[str], *, has_rows: bool) -> list[str]:
@@ -216,7 +227,10 @@ class Write(NamedTuple):
     def _limit_to_snapshot(
         self, affected: set[str], snapshot: TableSnapshot, own_folders: Collection[str]
     ) -> set[str]:
-        """Return those of the affected parts that the write removes. Raises Misfit."""
+        """Return the files to remove, for a write that is based on a snapshot of the table.
+
+        Raises Misfit if the table has changed in a conflicting way since the snapshot.
+        """
         listed = self._affected(_parts(snapshot.listed), own_folders)
         if gone := listed - affected:
             raise Misfit(f"{min(gone)} was removed")
@@ -232,7 +246,11 @@ class Write(NamedTuple):
     def _check_fit(
         self, parts: Mapping[str, PartName], ignored: Collection[str], kind: str
     ) -> None:
-        """Raise Misfit unless the parts form one table with new parts of this kind."""
+        """Check that the table's existing files are compatible with the new files.
+
+        `kind` is the hash of the new files' columns and partitioning. Raises Misfit for an
+        incompatible file.
+        """
         kinds = self._kinds_equal_to(kind)
         if self.change.checked is not None and not self.change.depends_on_values:
             kinds.update(self.change.fitting)  # the new schema extends theirs
@@ -260,7 +278,9 @@ class Write(NamedTuple):
 
 
 def _check_new_partitions(added: set[str], listed: set[str], own_folders: Collection[str]) -> None:
-    """Raise Misfit if a rewrite fills a new partition that another write has just replaced.
+    """Check that no concurrent write has replaced a partition that this rewrite creates.
+
+    Raises Misfit if one has.
 
     No listed part is gone in that case, yet the rows of both writes would add up.
     """

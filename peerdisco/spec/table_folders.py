@@ -1,4 +1,6 @@
-"""Parses the file names of Hive-style partitioned tables, as Spark and pandas write them. Pure.
+"""Parses the file names of Hive-style partitioned tables, as Spark and pandas write them.
+
+Pure: it does no I/O and reads no clock.
 
     sales/_SUCCESS
     sales/year=2026/city=Oslo/part-0.parquet

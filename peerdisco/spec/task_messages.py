@@ -24,7 +24,9 @@ from peerdisco_common.codec import Message
 
 
 class ItemBatch(Message, frozen=True, array_like=True):
-    """The items that one task processes, all from one block; see `scheduling/batches.py`.
+    """The range of a map's items (function calls) that one task processes.
+
+    All of them come from one submitted block. See `scheduling/batches.py`.
 
     Attributes:
         first: The index of the batch's first item within the job.

@@ -1,4 +1,7 @@
-"""Measures how much time task attempts spend in each phase, such as fetching or sorting. Pure."""
+"""Measures how much time task attempts spend in each phase, such as fetching or sorting.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,9 @@ MICROSECONDS = 1_000_000
 
 
 class Timing(Message, frozen=True, array_like=True, gc=False):
-    """The phases of one attempt or of many, in whole microseconds, which are short on the wire.
+    """The time that one or several attempts have spent in each phase.
+
+    Times are whole microseconds, because integers have a shorter encoding.
 
     Attributes:
         loading: Starting a process, imports, the job's functions and `per_process` objects.
@@ -51,7 +56,10 @@ class Timing(Message, frozen=True, array_like=True, gc=False):
 
 
 class Phase(enum.IntEnum):
-    """`with Phase.SORTING:` counts a block's time for the running task, if there is one.
+    """A phase of a task's work, which can be used as a context manager to measure time.
+
+    For example, `with Phase.SORTING:` counts the block's duration for the running task, if there is
+    one.
 
     That reads a clock twice, so it goes around chunks and never around single records.
     """
@@ -74,7 +82,10 @@ class Phase(enum.IntEnum):
 
 
 class Stopwatch:
-    """Attributes elapsed time to phases. The phase that any thread entered last is charged."""
+    """Measures how much time a task spends in each phase.
+
+    Elapsed time counts for the phase that was entered most recently, by any thread.
+    """
 
     def __init__(self, clock: Callable[[], float], first: Phase) -> None:
         self._clock = clock

@@ -1,4 +1,6 @@
-"""What each wire version can do, which one a job uses, and which nodes support it. Pure.
+"""Defines the protocol (wire) versions and their features, and chooses a version for each job.
+
+It also finds the nodes that support a version. Pure: it does no I/O and reads no clock.
 
 While a cluster is upgraded node by node, it runs releases that read inputs, partition keys, log and
 report in different ways. A release is known by its highest wire version. A job gets that of the
@@ -102,7 +104,9 @@ OUTPUTS_WIRE = 4
 
 
 def outputs_wire(needed: int, wire: int) -> int:
-    """Return the format version of a job's outputs. Outputs are reused only between equal versions.
+    """Return the format version of a job's outputs.
+
+    A job can reuse only outputs that have the same format version as its own.
 
     `needed` is the lowest wire version that the job requires, and `wire` the version that it uses.
     """
@@ -119,7 +123,10 @@ def common_wire(wires: Wires) -> int:
 
 
 def wire_of_new_job(wires: Wires, needed: int) -> int:
-    """Return the wire version of the oldest running release that supports version `needed`."""
+    """Choose the protocol version for a new job that requires at least version `needed`.
+
+    The result is the version of the oldest running release that is new enough.
+    """
     return min((highest for _, highest in wires.values() if highest >= needed), default=needed)
 
 

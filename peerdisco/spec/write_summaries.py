@@ -1,4 +1,7 @@
-"""The phrases with which a table's history describes a write, in terms of rows. Pure."""
+"""Builds the phrases that describe a write in a table's history, such as its row count.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The output that a job's tasks write: formats, names, and what its stages pass on. Pure.
+"""Defines the formats and names of a job's output files, and how they are committed.
+
+Pure: it does no I/O and reads no clock.
 
 The last of the job's own stages writes *parts*: as blobs for a tag, or to a hidden place in a
 folder. Each task also writes a *manifest*, which names its parts and their columns. One more stage,
@@ -61,13 +63,21 @@ def is_writing(spec: JobSpec, stage: int) -> bool:
 
 
 def commit_inputs(written: Sequence[Input]) -> list[Input]:
-    """Select the commit's inputs: the manifests, and the parts only if their columns differ."""
+    """Select the inputs of the task that commits a job's output.
+
+    It reads the manifests, which list the output files. It reads the files themselves only if their
+    columns differ.
+    """
     kinds = {output.label for output in written} - {MANIFEST}
     return [output for output in written if output.label == MANIFEST or len(kinds) > 1]
 
 
 def final_parts(written: Sequence[Input], committed: Sequence[Input]) -> list[Input]:
-    """Return the parts to store in a tag: the commit's rewritten parts, or else the originals."""
+    """Return the output files to store in a job's output tag.
+
+    These are the files that the commit task has rewritten, or the original files if it has
+    rewritten none.
+    """
     replaced = [output for output in committed if output.label not in (MANIFEST, PATHS)]
     return replaced or [output for output in written if output.label != MANIFEST]
 
@@ -85,7 +95,10 @@ def mark_of(job: str) -> str:
 
 
 def is_mark(name: str) -> bool:
-    """Return True if a name in the `_temporary` folder is a job's hash, rather than Spark's."""
+    """Return True if a name in the `_temporary` folder belongs to a peerdisco job.
+
+    Such a name is a hash of the job's name. Spark uses the same folder, with other names.
+    """
     return _MARK.fullmatch(name) is not None
 
 
@@ -101,12 +114,12 @@ def is_later_part(name: str) -> bool:
 
 
 def is_tag(output: str) -> bool:
-    """Whether an output is a tag rather than a folder."""
+    """Return True if a job's output is a tag, and not a folder."""
     return output.startswith(TAG)
 
 
 def is_folder(output: str) -> bool:
-    """Whether a job has an output, and that is a folder."""
+    """Return True if a job has an output, and that output is a folder."""
     return bool(output) and not is_tag(output)
 
 
@@ -119,7 +132,7 @@ def resumed_writers(spec: JobSpec) -> tuple[str, ...]:
 
 
 def shown(url: str) -> str:
-    """A URL without its login and its query, which may be credentials."""
+    """Return a URL for display, without its login and query, which may contain credentials."""
     return split_token(url)[0] if is_tag(url) else _QUERY.sub("", _LOGIN.sub("", url))
 
 

@@ -1,4 +1,7 @@
-"""Waits for a copy that a store makes in the background. No simulated store does that."""
+"""Waits for a copy that an object store performs in the background.
+
+No simulated store copies in the background.
+"""
 
 from __future__ import annotations
 

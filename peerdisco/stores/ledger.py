@@ -28,7 +28,7 @@ COPIED = (
 
 
 class Ledger(NamedTuple):
-    """A commit manifest: the files of a table's folder at one moment, grouped by their status.
+    """The files in a table's folder at one moment, grouped by their commit status.
 
     Attributes:
         records: Maps each commit record's name to the paths that its job has yet to delete.

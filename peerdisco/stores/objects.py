@@ -26,7 +26,10 @@ class NoBucket(FileNotFoundError):
 
 
 class Upload(NewFile):
-    """An object being uploaded, which appears when closed. `ended` runs on close or discard."""
+    """A file that is being uploaded to an object store, and appears there when it is closed.
+
+    The callback `ended` is called when the upload is closed or discarded.
+    """
 
     def __init__(self, file: Any, ended: Callable[[], None] = lambda: None) -> None:
         super().__init__(file, ended)
@@ -67,7 +70,10 @@ class ObjectStore(Store):
     """A store of objects, reached through an asynchronous file system of fsspec."""
 
     def missing_bucket(self) -> str:
-        """Return "", because writing never creates a bucket here. It raises NoBucket instead."""
+        """Always return "", because writing to an object store never creates a bucket.
+
+        Writing to a bucket that does not exist raises NoBucket instead.
+        """
         return ""
 
     def create(self, path: str) -> NewFile:
@@ -90,7 +96,10 @@ class ObjectStore(Store):
             raise _no_bucket(self.root) from error
 
     def move(self, paths: Mapping[str, str], *, temporary: bool = True) -> dict[str, Exception]:
-        """Copy, then delete the sources. A source that cannot be deleted stays, without error."""
+        """Move objects, by copying them and then deleting the sources.
+
+        A source that cannot be deleted is left in place, and is not reported as an error.
+        """
 
         def copy(source: str) -> Awaitable[str]:
             return self._copy(source, paths[source], source if temporary else paths[source])
@@ -124,7 +133,10 @@ class ObjectStore(Store):
 
     @contextmanager
     def _reading(self, path: str) -> Iterator[None]:
-        """Raise FileNotFoundError where AWS says "forbidden" because we may not list the bucket."""
+        """Turn a PermissionError for a nonexistent object into FileNotFoundError.
+
+        AWS reports a missing object as forbidden if the user may not list the bucket.
+        """
         try:
             yield
         except PermissionError:

@@ -69,7 +69,10 @@ class S3Store(ObjectStore):
         return Upload(file, lambda: self.remove(notes) if notes else None)
 
     async def _copy(self, source: str, target: str, scratch: str) -> str:
-        """Copy without asking for the size first, unlike s3fs. Above 5 GB it needs an upload."""
+        """Copy an object without first requesting its size, as s3fs would.
+
+        An object larger than 5 GB is copied by a multipart upload instead.
+        """
         call = self._system._call_s3
         with suppress(OSError):
             copy = await call(
@@ -86,7 +89,10 @@ class S3Store(ObjectStore):
         return str(head.get("VersionId", ""))
 
     async def _copy_in_pieces(self, source: str, target: str, scratch: str, size: int) -> None:
-        """Copy a large object by multipart upload. After a failure, a marker names the upload."""
+        """Copy a large object by multipart upload.
+
+        A marker file records the upload's ID, so that the upload can be found after a failure.
+        """
         call = partial(self._system._call_s3, **self._object(target))
         upload = (await call("create_multipart_upload"))["UploadId"]
         call = partial(call, UploadId=upload)
@@ -106,7 +112,11 @@ class S3Store(ObjectStore):
             await self._system._rm_file(note)
 
     def _delete(self, versions: Mapping[str, str]) -> list[Exception]:
-        """Delete many objects in one request; the rest are tried singly, to learn why they fail."""
+        """Delete objects in bulk, and return the errors.
+
+        Objects that the bulk request has not deleted are tried one by one, to find out why they
+        fail.
+        """
         left = dict(versions)
         paths = list(versions)
         for start in range(0, len(paths), DELETIONS_MAX):
@@ -134,7 +144,10 @@ class S3Store(ObjectStore):
         self._call("abort_multipart_upload", Key=key, UploadId=upload)
 
     def _call(self, method: str, of: str = "", **arguments: object) -> list[Any]:
-        """Send a request about the bucket, and return the list `of` in its response."""
+        """Call an S3 API method on the bucket, and return one list from its response.
+
+        `of` is the key of that list in the response.
+        """
         response = self._system.call_s3(method, Bucket=self._object("")["Bucket"], **arguments)
         return list(response.get(of, ()))
 

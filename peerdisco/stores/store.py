@@ -60,7 +60,10 @@ class Store:
         )
 
     def files(self, folder: str) -> list[tuple[str, int]]:
-        """List the base name and size of each file below a folder; none if it is missing."""
+        """List the base name and the size of each file below a folder.
+
+        The list is empty if the folder does not exist.
+        """
         entries = {entry["name"]: entry for entry in self._entries(folder)}
         # Use `find` only for subfolders: s3fs would ask whether an empty prefix is an object.
         if any(entry["type"] == "directory" for entry in entries.values()):
@@ -96,7 +99,10 @@ class Store:
             return bytes(self._system.cat_file(self._path(path)))
 
     def missing_bucket(self) -> str:
-        """Return the URL's bucket if it does not exist, since writing might create it; else ''."""
+        """Return the name of the URL's bucket if that bucket does not exist, or else "".
+
+        This check is needed because writing might create the bucket.
+        """
         bucket = self.root.partition("/")[0]
         return bucket if bucket and not self._system.exists(bucket) else ""
 
@@ -120,11 +126,13 @@ class Store:
             raise
 
     def put(self, source: str) -> None:
-        """Copy a file of this machine to the URL itself."""
+        """Upload the local file `source` to this store's own URL."""
         self._system.put_file(source, self.root)
 
     def move(self, paths: Mapping[str, str], *, temporary: bool = True) -> dict[str, Exception]:
-        """Move each source to its target; return an error for each source that was not moved.
+        """Move each source file to its target path.
+
+        Returns an error for each source that could not be moved.
 
         If `temporary` is true, a versioned store also deletes the source's only version.
         """
@@ -137,7 +145,10 @@ class Store:
         return {}
 
     def can_move(self) -> bool:
-        """Return False if the store can neither rename nor copy files. The test writes nothing."""
+        """Return True if the store can rename or copy files.
+
+        Finding this out writes nothing to the store.
+        """
         try:
             self._try_copy()
         except Exception as error:  # a store that can copy misses the source
@@ -174,7 +185,7 @@ class Store:
         return list(self._system.ls(path, detail=True))
 
     def _strict_find_options(self) -> dict[str, object]:
-        """Return options that make fsspec's own `find` raise for folders that it cannot list."""
+        """Return the options that make fsspec's `find` raise an error for an unreadable folder."""
         from fsspec import AbstractFileSystem
 
         walks = type(self._system).find is AbstractFileSystem.find and not self._system.async_impl

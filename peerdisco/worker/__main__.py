@@ -21,7 +21,10 @@ from peerdisco.worker.process.task import run_tasks
 
 
 def main(arguments: list[str]) -> None:
-    """Run as the parent or as a task process, as the first argument says."""
+    """Run this process as the node's parent worker process, or as a task process.
+
+    The first argument selects the role.
+    """
     is_task = arguments[0] == TASK_ROLE
     # The parent gets SIGTERM, since it has to end its task processes.
     die_with_parent(signal.SIGKILL if is_task else signal.SIGTERM)

@@ -1,7 +1,9 @@
-"""Tracks the records that a task skips under `max_bad_records`, and lets a map continue.
+"""Tracks the bad records that a task skips, as allowed by `max_bad_records`.
+
+It also lets a map continue after its function has failed on a record.
 
 Readers report to `BadRecords` through the `RowWatcher` interface. The job's totals are checked in
-`coordination/state/bad_records.py`.
+`coordination/state/transitions/job.py`.
 """
 
 from __future__ import annotations
@@ -119,7 +121,11 @@ class BadRecords:
             raise too_many from error
 
     def _list(self, record: SetAside) -> None:
-        """Insert a bad record in line order, since table readers run ahead of functions."""
+        """Add a bad record to the list, keeping the list in the order of line numbers.
+
+        Records can be reported out of order, because table readers run ahead of the job's
+        functions.
+        """
         later = takewhile(
             lambda other: other.file == record.file and 0 < record.line < other.line,
             reversed(self.listed),

@@ -22,14 +22,20 @@ TASK_WARNINGS_MAX = 20
 
 
 class _Current:
-    """The warnings of the running item task. Not a context variable: calls may start threads."""
+    """Holds the warnings of the running map task.
+
+    This is not a context variable, because the user's function may start threads.
+    """
 
     reported: ClassVar[dict[str, None] | None] = None
 
 
 @contextmanager
 def reported_in(reported: dict[str, None]) -> Iterator[None]:
-    """Add the block's warnings to `reported`, if the process has called `intercept`."""
+    """Collect the Python warnings from the `with` block in `reported`.
+
+    This works only if the process has called `intercept`.
+    """
     _Current.reported = reported
     try:
         yield
@@ -67,7 +73,7 @@ def _describe_warning(message: str, category: type[Warning], file: str, line: in
 
 
 def _report(reported: dict[str, None], warning: CallWarning) -> bool:
-    """Add a warning to those that are reported; False if there are too many."""
+    """Add a warning to `reported`, and return False if there are already too many."""
     text = escape_surrogates(warning.text())
     if text not in reported:
         if len(reported) >= TASK_WARNINGS_MAX:

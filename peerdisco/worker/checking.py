@@ -1,4 +1,4 @@
-"""`CheckTask`: the checks that a node needs from a worker before it restores stored outputs.
+"""`CheckTask`: performs checks in a worker process before a node reuses stored outputs.
 
 It calls none of the job's functions. Files are opened here since one that hangs must not block the
 node, and fsspec is loaded only in workers. See also `runner/restore_or_run.py`.

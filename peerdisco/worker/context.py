@@ -100,7 +100,7 @@ class TaskContext:
 
     @property
     def findings(self) -> Findings:
-        """The findings that the task has reported.
+        """The facts about the job's inputs (findings) that the task has reported.
 
         A sampling task has none, as the real maps follow.
         """
@@ -116,7 +116,7 @@ class TaskContext:
         self._facts = replace(self._facts, inputs=known)
 
     def steps(self, task: Task) -> Generator[None, None, list[Segment]]:
-        """Run the task's steps; returns its segments."""
+        """Run the task step by step, and return its output files (segments)."""
         self._write_required_files()
         self._facts = replace(
             self._facts,

@@ -30,7 +30,10 @@ _ADDRESS = re.compile(r" at 0x[0-9a-f]+>")
 def describe_record(
     calls: Sequence[TracebackType], maps: Sequence[Callable[..., Any] | None]
 ) -> str:
-    """Format the failed record as `line = 'text'`; `calls` are user frames, outermost first."""
+    """Describe the record at which a function has failed, for example as `line = 'text'`.
+
+    `calls` contains the traceback's frames in the user's code, outermost first.
+    """
     if not calls:
         return ""
     with suppress(Exception):  # the user's objects may fail in any way

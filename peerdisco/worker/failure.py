@@ -1,4 +1,7 @@
-"""Turns an exception in a task into a TaskError: its kind, its traceback, and the record."""
+"""Converts an exception in a task to a `TaskError`.
+
+The result contains the kind of the error, its traceback, and the record that caused it.
+"""
 
 from __future__ import annotations
 
@@ -143,7 +146,10 @@ def note_missing_integer(error: TypeError) -> None:
 
 
 def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:
-    """Format the end of a traceback with lines from `sources`; empty without a user's frame."""
+    """Format the end of an exception's traceback, with source lines from `sources`.
+
+    Returns "" if the traceback has no frame in the user's code.
+    """
     with sources_shown(*sources):
         trace = mask_credentials(_user_traceback(error), error)
     return escape_surrogates(trace)[-TRACEBACK_CHARACTERS_MAX:]
@@ -284,7 +290,9 @@ def _chain(
 
 
 def as_data(error: BaseException) -> bytes:
-    """Pickle an error as (module, class name, arguments, attributes); empty if that fails.
+    """Pickle an exception as plain data: (module, class name, arguments, attributes).
+
+    Returns empty bytes if that fails.
 
     The client rebuilds the exception from it without running any code from a node
     (`dataflow/values/exceptions.py`). What cannot be pickled, such as an open connection, is left
@@ -317,7 +325,10 @@ def as_data(error: BaseException) -> bytes:
 
 
 def _loadable_or_none(value: Any) -> Any:
-    """Replace an attribute for which a client would refuse the whole exception."""
+    """Return an exception's attribute value if a client can safely unpickle it, or else None.
+
+    A value that the client refuses would make it refuse the whole exception.
+    """
     data = LimitedBuffer(EXCEPTION_BYTES_MAX)
     try:
         pickle.Pickler(data, 5).dump(value)

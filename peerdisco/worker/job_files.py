@@ -1,4 +1,4 @@
-"""Files that come with a job, and why one cannot be created.
+"""Reports errors in creating the files that are sent with a job.
 
 A bad file name is the job's fault, since every node would fail alike.
 """

@@ -42,7 +42,10 @@ class Loader(Protocol):
     """Unpickles what one task needs of a job."""
 
     def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
-        """Unpickle; `modules` names the program's own modules, which were pickled by value."""
+        """Unpickle `data`.
+
+        `modules` names the program's own modules, which were pickled by value.
+        """
 
 
 class PlainLoader:
@@ -84,7 +87,9 @@ class StageOptions:
 
 @dataclass(frozen=True, slots=True)
 class WorkerOptions:
-    """The options that `peerdisco/spec/job_options.py` sends to workers, under their pickled names.
+    """The job options that workers receive, under the names that they have in the pickle.
+
+    `peerdisco/spec/job_options.py` defines which options are sent to workers.
 
     Attributes:
         stages: The stages of a pipeline by name; None for a classic job.
@@ -188,7 +193,10 @@ class Functions:
 
 
 class FunctionCache:
-    """Caches recently used job packs. `loader` creates an unpickler for each task from a path."""
+    """Caches the pickled functions of recently used jobs.
+
+    `loader` takes a path, and creates the unpickler for one task.
+    """
 
     def __init__(self, files: Files, loader: Callable[[str], Loader] | None = None) -> None:
         self._files = files
@@ -198,7 +206,10 @@ class FunctionCache:
         self._prepared: dict[tuple[str, str], Functions] = {}
 
     def prepare(self, pack_id: str, path: str) -> Functions | None:
-        """Load the functions ahead of `load`. Return None on failure, which `load` will raise."""
+        """Unpickle a job's functions in advance, so that a later `load` is fast.
+
+        Returns None if that fails. `load` will then raise the error.
+        """
         try:
             functions = self.load(pack_id, path)
         except Exception:

@@ -79,7 +79,7 @@ HERE = "this process"
 
 
 class Setting(Enum):
-    """Which parts of a worker process's environment are provided to a task that runs locally."""
+    """How much of a real worker's environment a locally running task gets."""
 
     WORKER = "its own working directory, the ready-made functions as builtins, and shell commands"
     DISCREET = "only the side results of other tasks, and a folder for temporary files"
@@ -151,7 +151,10 @@ class LocalRunner:
         """The side results of the stages before `_stage`."""
 
     def sample(self, inputs: Sequence[Input]) -> None:
-        """Sample the inputs to find the key ranges, if the job needs them. Call before its maps."""
+        """Sample the inputs to find the key ranges for a total sort, if the job needs them.
+
+        Call this before running the job's map tasks.
+        """
         if not self._spec.by_ranges:
             return
         chosen = choose_sample_inputs(inputs)
@@ -170,7 +173,10 @@ class LocalRunner:
         self._tallies.clear()
 
     def repeats(self) -> bool:
-        """Return True if the last stage must run again, and if so discard its first round."""
+        """Return True if the stage that has just run must be repeated.
+
+        In that case, the results of its first round are discarded.
+        """
         if not self._reported:
             return False
         self.findings = merge_findings([self.findings, self._reported])

@@ -1,4 +1,4 @@
-"""The files of a real worker: those below one directory."""
+"""File access for a real worker process, relative to one directory."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
 
 class LocalFiles:
-    """`Files` on this machine's disk; relative paths start at `root`, absolute ones do not."""
+    """A `Files` implementation for this machine's disk.
+
+    Relative paths are resolved against `root`, and absolute paths are used as they are.
+    """
 
     def __init__(self, root: Path) -> None:
         self._root = str(root)
@@ -38,7 +41,7 @@ class LocalFiles:
 
 
 class _Bulk(io.FileIO):
-    """A file whose writes fail before they would use the node's reserve of disk space."""
+    """A file that refuses any write which would use the node's reserved disk space."""
 
     def write(self, data: ReadableBuffer, /) -> int | None:  # type: ignore[override]  # overloads
         with memoryview(data) as view:

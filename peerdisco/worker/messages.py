@@ -1,4 +1,6 @@
-"""The messages between a node and its worker processes. Pure.
+"""The messages between a node and its worker processes.
+
+Pure: it does no I/O and reads no clock.
 
 The node sends a RunTask; the worker responds with any Progress and Waiting, and one Completed. The
 node responds to each SideResultWanted with a SideResultFound, to each InputsWanted with an
@@ -39,7 +41,9 @@ class Extent(Message, frozen=True, array_like=True, gc=False):
 
 
 class Stream(Message, frozen=True, array_like=True):
-    """Bytes that hold one or more inputs; without `extents` and `data`, they are being downloaded.
+    """A byte stream that contains one or more of a task's inputs.
+
+    If it has neither `extents` nor `data`, the node is still downloading it.
 
     Attributes:
         number: Identifies the stream within the attempt, from 1.
@@ -131,7 +135,7 @@ class Observed(Message, frozen=True, array_like=True):
 
 
 class RunTask(Message, frozen=True, array_like=True, tag="run"):
-    """Run one attempt.
+    """A node's request to a worker process to run one task attempt.
 
     Attributes:
         inputs: The assignment's inputs, in its order.
@@ -212,13 +216,15 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
 
 
 class SideResultWanted(Message, frozen=True, array_like=True, tag="wanted"):
-    """The task's code requests a side result of the job."""
+    """A task's request for a value that another task has stored with `put`."""
 
     key: str
 
 
 class SideResultFound(Message, frozen=True, array_like=True):
-    """The response to SideResultWanted: all side results of the last task that `put` that key.
+    """The response to `SideResultWanted`, with the values that a task has stored with `put`.
+
+    It contains all values of the last task that stored the requested key.
 
     Attributes:
         records: That task's record stream, which only workers decode; None if no task put the key.
@@ -250,7 +256,9 @@ class InputsArrived(Message, frozen=True, array_like=True):
 
 
 class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
-    """Asks the node for a stream's bytes from an offset. With `keep`, the task reads them later.
+    """A task's request to its node for the bytes of a stream, starting at an offset.
+
+    With `keep`, the task will read these bytes later.
 
     Attributes:
         size: If set, only this many bytes are fetched, and nothing ahead.

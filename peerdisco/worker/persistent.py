@@ -1,4 +1,6 @@
-"""A *persistent* process keeps its loaded functions for the job's next tasks of the same stage.
+"""Lets a worker process keep a job's loaded functions for the next tasks of the same stage.
+
+Such a process is called *persistent*.
 
 A process becomes one with a task that has a batch, or that has built a `per_process` object. Its
 globals, threads, children and working directory stay, since the objects may need any of them. Next:
@@ -31,7 +33,10 @@ class Persistent:
 
     @classmethod
     def after(cls, request: RunTask, functions: Functions) -> Persistent | None:
-        """Return what the process keeps after a task; None if it is not persistent."""
+        """Return the state that the process should keep after a task.
+
+        Returns None if the process must not be kept alive for later tasks.
+        """
         task = request.assignment
         may_last = functions.options.isolated in (False, UNLESS_PERSISTENT)
         if not may_last or not (task.batch or functions.objects):

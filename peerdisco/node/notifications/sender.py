@@ -1,4 +1,4 @@
-"""`Sender` delivers the messages of the outbox to the webhook, in order and at least once.
+"""`Sender`: delivers queued notifications to the webhook, in order and at least once.
 
 A message leaves the outbox only after the webhook has accepted it. If the sending node fails in
 between, its successor sends the message again, with the same ID.
@@ -43,7 +43,10 @@ class Sender:
         self._config = config
 
     async def find_url(self, secret: str) -> URL:
-        """Return the webhook URL stored in a secret. Raises NotDelivered if missing or invalid."""
+        """Return the webhook URL that is stored in a secret.
+
+        Raises NotDelivered if the secret is missing, or if the URL is invalid.
+        """
         try:
             ((_, text),) = await self._secrets.values(((secret, secret),))
         except MissingSecret as error:

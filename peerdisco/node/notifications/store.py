@@ -1,4 +1,8 @@
-"""`NotificationStore` keeps the webhook's settings, cursors and outbox in one register."""
+"""`NotificationStore`: keeps the webhook's state in one entry of the replicated key-value store.
+
+The state consists of the webhook's settings, the record of which events were already reported, and
+the queue of undelivered messages.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Formats a stored report as the JSON message that the webhook receives. Pure."""
+"""Formats a stored notification as the JSON message that the webhook receives.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +60,9 @@ def build_notification(report: Report, cluster: str) -> Notification:
 
 
 def _quote(text: str) -> str:
-    """Format text as inline code, in which chat programs see no mentions, links or markup."""
+    """Format text as inline code, so that chat programs do not interpret it.
+
+    They would otherwise act on mentions, links and markup in the text.
+    """
     line = " ".join(text.replace("`", "'").split())
     return f"`{escape(line, quote=False)}`"

@@ -289,7 +289,9 @@ class EntryTags:
         raise Unavailable("a running job keeps adding to this cache; retry when it has ended")
 
     async def expire(self, tag: str) -> tuple[float, float] | None:
-        """Remove the expired and replaced cache entries in a tag, or the whole tag if it expired.
+        """Remove the expired and the replaced cache entries from a tag.
+
+        If the tag itself has expired, the whole tag is deleted.
 
         Returns the time at which the next entry expires and the lifetime of entries in seconds, or
         None if the tag no longer exists. Raises Conflict if the tag is changed concurrently.
@@ -362,7 +364,10 @@ class EntryTags:
         )
 
     async def _release_rest(self, contents: TagContents, kept: Sequence[EncodedEntry]) -> None:
-        """Delete a cache tag's blobs, unless a `kept` entry or another owner still needs them."""
+        """Release the blobs of a cache tag that none of the `kept` entries needs.
+
+        A released blob is deleted, unless it has another owner.
+        """
         blobs: dict[str, None] = {}
         async for row in in_steps(contents.tag.urls):
             blobs |= dict.fromkeys(ids_in(row))
@@ -372,7 +377,9 @@ class EntryTags:
         await self._release(contents.tag.name, list(blobs))
 
     async def _release(self, tag: str, blobs: Sequence[str]) -> None:
-        """Remove a cache tag as an owner of `blobs`, which deletes those that have no other owner.
+        """Give up a cache tag's ownership of `blobs`.
+
+        Blobs that have no other owner are deleted.
 
         If a cache entry that needs a deleted blob is added concurrently, it becomes a cache miss.
         """

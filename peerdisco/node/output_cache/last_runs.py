@@ -18,7 +18,9 @@ PARTS_NAMED_MAX = 8
 
 
 class LastRun(Message, frozen=True, array_like=True):
-    """A stage's fingerprint in the latest job with a given name, kept to explain cache misses.
+    """The fingerprint that a stage had in the latest job with a given name.
+
+    It is kept in order to explain cache misses.
 
     `change` explains why that job could not reuse the outputs of the job before it. It is stored so
     that a new coordinator reports the same explanation after a failover.
@@ -30,7 +32,9 @@ class LastRun(Message, frozen=True, array_like=True):
 
 
 async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty: bool) -> str:
-    """Save a stage's fingerprint, and compare it with that of the last job with the same name.
+    """Save a stage's fingerprint, and explain any change since the previous job.
+
+    The previous job is the latest one with the same name.
 
     Returns an explanation of why the stage cannot reuse that job's cached outputs, or "".
     `is_empty` tells whether the stage's cache has no entries. Raises Unavailable.

@@ -1,4 +1,7 @@
-"""Builds the names of the tags that hold cached outputs and the outputs of failed jobs. Pure."""
+"""Builds the names of the tags that hold cached outputs and the outputs of failed jobs.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The format in which a tag stores cache entries and the times of their use. Pure.
+"""The format in which a tag stores cache entries, and the times at which they were used.
+
+Pure: it does no I/O and reads no clock.
 
 A tag is an append-only list of *rows*, which is read newest first. There are two kinds of row:
 

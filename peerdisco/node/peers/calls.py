@@ -1,4 +1,6 @@
-"""Multiplexes calls to each peer over one WebSocket, and serves a node's calls to itself.
+"""Sends remote procedure calls to each peer over one shared WebSocket.
+
+This module also executes the calls that a node addresses to itself.
 
 A separate HTTP request would cost about ten times as much as a small call itself. Calls are
 therefore sent as frames on a WebSocket that the caller opens. Responses may return in any order,
@@ -197,7 +199,10 @@ class Calls:
             stream.fail(error)
 
     async def _receive(self, stream: _Stream, socket: aiohttp.ClientWebSocketResponse) -> bool:
-        """Receive a peer's response to a call. Return False if the connection ends or is idle."""
+        """Receive one response from a peer, and deliver it to its caller.
+
+        Returns False if the connection has ended or is idle.
+        """
         try:
             message = await socket.receive(IDLE_S)
         except TimeoutError:
@@ -224,7 +229,10 @@ class OwnCalls:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Allow this node's calls to itself during the `with` block, then cancel any left."""
+        """Allow this node to call itself during the `with` block.
+
+        Calls that are still running at the end of the block are cancelled.
+        """
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 yield

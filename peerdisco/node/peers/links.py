@@ -1,4 +1,4 @@
-"""Links are long-lived, ordered, one-way streams of frames to peers. Raft uses them.
+"""Manages links: long-lived, one-way connections that carry Raft's messages in order.
 
 A link is a WebSocket that the sender opens on its first frame, and reopens when it breaks. Delivery
 is not guaranteed. Frames are dropped when a peer's queue is full, and frames in flight are lost
@@ -107,7 +107,10 @@ class Links:
 
 
 async def _pump(queue: asyncio.Queue[bytes], socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Send the messages in `queue` over a WebSocket until it closes. The last few may be lost."""
+    """Send the messages in `queue` over a WebSocket, until the WebSocket closes.
+
+    The last few messages may be lost.
+    """
 
     async def send() -> None:
         try:

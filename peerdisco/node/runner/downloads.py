@@ -127,7 +127,10 @@ class Downloads:
         self.expect(1)
 
     def expect(self, streams: int) -> None:
-        """Set the download range size so that `streams` inputs can be buffered on disk at once."""
+        """Choose the size of download ranges, given the number of inputs (`streams`).
+
+        The size is chosen so that all of these inputs can be buffered on disk at once.
+        """
         buffer = self._config.fetch_buffer_bytes
         fair_bytes = buffer // (WINDOWS_HELD * max(1, streams))
         self.window_bytes = max(fair_bytes, min(PIECE_BYTES, buffer))

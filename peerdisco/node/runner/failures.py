@@ -1,4 +1,4 @@
-"""Decides what an attempt reports when it fails, which tells the coordinator how to go on.
+"""Builds the report of a failed attempt, which tells the coordinator how to recover.
 
 A `Failed` outcome makes the coordinator retry the task or fail the job, depending on the kind of
 the error. `InputsLost` makes the coordinator first recompute the outputs of earlier tasks. For

@@ -94,7 +94,9 @@ class _MoverAccess:
         self._is_usable = proxy_for(request.url) is None
 
     async def move(self, offset: int, size: int, file: FileWriter) -> AsyncGenerator[int, None]:
-        """Append a byte range of the web document to `file`, yielding the size of each new part.
+        """Download a byte range of the web document, and append it to `file`.
+
+        The number of new bytes is yielded after each step.
 
         This may stop early, or deliver nothing. The caller must then download the rest itself.
         """
@@ -150,7 +152,9 @@ async def open_http(
     on_version: OnVersion,
     movers: Movers,
 ) -> Document | None:
-    """Return a `Document` if the URL is large and can be read in ranges.
+    """Open a large web document for range requests, if its server supports them.
+
+    Returns a `Document` in that case.
 
     Otherwise, copy the whole document to `file` and return None.
     """
@@ -298,7 +302,10 @@ def _translate_errors(target: URL, proxy: URL | None, silence_s: float) -> Itera
 
 
 def _parse_content_range(response: aiohttp.ClientResponse) -> tuple[int, int, int] | None:
-    """Return the start, end and document size of an uncompressed partial response, or None."""
+    """Parse a response's `Content-Range` header into (start, end, document size).
+
+    Returns None unless the response is partial and uncompressed.
+    """
     found = _CONTENT_RANGE.fullmatch(response.headers.get("Content-Range", "").strip())
     coding = _coding(response)
     if response.status != PARTIAL or found is None or coding in WINDOW_BITS or coding == "br":
@@ -334,7 +341,7 @@ async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: st
 
 
 def _size_in_ranges(response: aiohttp.ClientResponse) -> int:
-    """Return a web document's size, or 0 if it cannot be downloaded again with range requests."""
+    """Return a web document's size if it can be downloaded with range requests, or else 0."""
     size = response.content_length or 0
     has_ranges = response.headers.get("Accept-Ranges", "").strip().lower() == "bytes"
     return size if has_ranges and _coding(response) in PLAIN and _version(response, size) else 0
@@ -349,7 +356,7 @@ async def _copy_with_mover(
     config: ExecutionConfig,
     movers: Movers,
 ) -> None:
-    """Download a web document to `file`, leaving as much as possible to a data transfer process.
+    """Download a web document to `file`, using a data transfer process as far as possible.
 
     This process downloads whatever is still missing. The already open `response` is kept as a last
     resort, because the URL may work only once.

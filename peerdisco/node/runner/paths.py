@@ -1,4 +1,4 @@
-"""The layout of the runner's files, and the rule for which of them other nodes may read.
+"""Defines where a node stores the files of its tasks, and which of them peers may read.
 
     segments/<job>/<attempt>.<run>/data      intermediate outputs, served to peers
     segments/<job>/<attempt>.<run>/index     their labels, offsets and checksums

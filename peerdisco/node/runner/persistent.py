@@ -1,4 +1,4 @@
-"""Decides which idle persistent processes must end before a task can start.
+"""Decides which idle, long-lived worker processes must exit to make room for a task.
 
 A persistent process (`worker/persistent.py`) keeps its memory and GPUs between tasks, but the node
 reserves those resources only for running tasks. The pool (`pool.py`) must therefore end idle

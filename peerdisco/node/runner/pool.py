@@ -305,7 +305,7 @@ class WorkerPool:
                         await worker.process.wait()
 
     def forget(self, pack: str) -> None:
-        """End a finished job's idle worker processes, and the parent process that forked them."""
+        """End the idle worker processes of a finished job, and the process that forked them."""
         processes = self._starters.pop(pack, self._processes)
         if self._tasks.pop(pack, None) is None:
             return
@@ -605,7 +605,7 @@ class WorkerPool:
 async def _await_without_timeout(
     waiting: Awaitable[bytes | None], limit: asyncio.Timeout
 ) -> bytes | None:
-    """Await `waiting`, and do not count the elapsed time towards the task's timeout `limit`."""
+    """Await `waiting` while the task's timeout, `limit`, is paused."""
     loop = asyncio.get_running_loop()
     end = limit.when()
     began = loop.time()

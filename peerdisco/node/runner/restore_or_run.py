@@ -171,7 +171,9 @@ class OutputReuser:
         )
 
     def _compare_facts(self, assignment: Assignment, stamp: Stamp, installed: Installed) -> None:
-        """Raise _Miss if a task's cached outputs are outdated, using only checks that need no I/O.
+        """Check that a task's cached outputs are still valid, as far as possible without I/O.
+
+        Raises _Miss if they are outdated.
 
         `stamp` records what those outputs depended on when they were computed.
         """
@@ -312,7 +314,9 @@ def _may_reuse(assignment: Assignment) -> bool:
 
 
 def _make_check_assignment(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:
-    """Return a copy of a task assignment for a worker that only checks, and does not run, the task.
+    """Return a copy of a task's assignment, for a worker that only performs checks.
+
+    That worker does not run the task.
 
     The copy reads only `inputs`, and has no shuffle inputs or cached outputs.
     """

@@ -139,7 +139,9 @@ class OutputRestorer:
         return await self._copy(self._read_blob(blob), outcome, data)
 
     async def _restore_from_segments(self, outcome: Finished, target: str) -> bytes:
-        """Link or copy a task's outputs from a failed job's files on any node to `target`.
+        """Restore a task's outputs to `target` from the files that a failed job has left.
+
+        The files may be on any node, and are linked or copied.
 
         Returns the encoded index that lists those outputs.
         """

@@ -147,7 +147,7 @@ class JobServices:
 
 
 def _mark_as_stored(local: LocalInput) -> LocalInput:
-    """Relabel a task input that is another job's temporary output as a stored result.
+    """Make another job's temporary output look like a stored result to the reading task.
 
     The worker then reads both kinds of input in the same way.
     """
@@ -348,7 +348,10 @@ class Runner:
         return list(self._running.values())
 
     def taken(self) -> Reserved:
-        """Return the resources reserved by running attempts, except slots lent to other jobs."""
+        """Return the resources that running attempts have reserved.
+
+        Slots that are lent to other jobs are not counted.
+        """
         tasks = (
             (running.assignment.resources, running.devices) for running in self._running.values()
         )
@@ -356,7 +359,7 @@ class Runner:
         return taken_by(tasks, self.capacity)._replace(slots=busy)
 
     def busy_s(self) -> float:
-        """Return the seconds that slots have been busy since the start, summed over all slots."""
+        """Return the total busy time of all slots since this node started, in seconds."""
         return self._busy_s + sum(map(self._slot_seconds, self._running.values()))
 
     def _slot_seconds(self, running: Running) -> float:
@@ -424,7 +427,7 @@ class Runner:
             return await self._disk.read(paths[url])
 
     def release(self, job: str, stage: int, last: int) -> None:
-        """Delete the outputs of a stage's attempts whose numbers are at most `last`.
+        """Delete the outputs of a stage's attempts, up to the attempt number `last`.
 
         Calling this again is harmless. Outputs that were written before this node restarted stay
         until the job ends.

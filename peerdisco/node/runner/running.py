@@ -51,7 +51,9 @@ class PrintBuffer:
         self._last.extend(map(self._decode_line, lines[-(self._last.maxlen or 0) :]))
 
     def take(self, *, last: bool = False) -> tuple[str, ...]:
-        """Return the lines printed since the last call, and any unfinished line if `last` is set.
+        """Return the lines that the task has printed since the last call.
+
+        If `last` is set, an unfinished final line is included too.
 
         If there are too many, the oldest are replaced by a line that reports how many were omitted.
         """

@@ -1,4 +1,6 @@
-"""Formats the stack dump of a task's process for users. Pure.
+"""Formats the stack dump of a task's process for users.
+
+Pure: it does no I/O and reads no clock.
 
 The dump has the format of Python's `faulthandler`; see `worker/process/stacks.py`.
 """

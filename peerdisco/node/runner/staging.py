@@ -1,4 +1,4 @@
-"""Stages the inputs of an attempt as files and streams that its worker can open.
+"""Makes an attempt's inputs available as files and streams that its worker can open.
 
 | URL                       | becomes                                                   |
 |---------------------------|-----------------------------------------------------------|

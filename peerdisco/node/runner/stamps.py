@@ -1,4 +1,6 @@
-"""Stamps record what a task's outputs depend on, other than the task's key and its functions.
+"""Records what a task's outputs depend on, to decide whether later jobs may reuse them.
+
+This record is called a stamp. It covers everything except the task's cache key and its functions.
 
 A stamp is a fingerprint of what the task read, such as the versions of its inputs. The node builds
 the stamp while the task runs. Later, `restore_or_run.py` restores the outputs only if the stamp
@@ -108,7 +110,7 @@ class Dependencies:
 
 
 def facts_of(assignment: Assignment, node: str) -> dict[str, str]:
-    """Return the values of the `Task` attributes that are not part of a task's cache key.
+    """Return the values of those `Task` attributes that the task's cache key does not cover.
 
     If the task's code reads such an attribute, its cached outputs are valid only for the same
     value; see `Observed.asked`.

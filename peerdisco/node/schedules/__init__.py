@@ -1,4 +1,4 @@
-"""Schedules start runs at fixed times, or after a tag has changed.
+"""Job schedules, which start a program at fixed times or whenever a tag has changed.
 
 `state.py` defines a schedule, and `store.py` keeps all schedules in one register. `core.py` has the
 rules for runs, which `scheduler.py` applies on one node. `cron.py`, `clock.py`, `watched_tags.py`

@@ -1,4 +1,6 @@
-"""The rules that decide when a schedule starts a run, and which interval the run covers. Pure.
+"""Decides when a schedule starts a run, and which time interval that run processes.
+
+Pure: it does no I/O and reads no clock.
 
 A run is first recorded here under a fixed name, and only then submitted. Submitting is idempotent,
 so any node can finish what another node has begun. The next run begins only after this one's end
@@ -92,7 +94,7 @@ class Outcome(NamedTuple):
 
 
 def covered_until(schedule: Schedule, now: Now) -> float | None:
-    """Return the time after which to look for a schedule's next cron time.
+    """Return the time from which to search for a schedule's next cron time.
 
     That is the time of the latest run or the schedule's start time, whichever is later. Times far
     in the future come from a wrong clock, and are ignored. Returns None if all times are ignored.
@@ -157,7 +159,7 @@ def is_overdue(schedule: Schedule, now: Now) -> bool:
 
 
 def follow_clock(schedule: Schedule, now: Now) -> Schedule:
-    """Reset a schedule's start time to now if the clocks were set far back.
+    """Reset a schedule's start time to the current time, if the clocks were set far back.
 
     This is assumed if the schedule's start time and the times of all its runs are far in the
     future.
@@ -296,7 +298,7 @@ def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
 
 
 def withdraw_run(schedule: Schedule) -> Schedule:
-    """Remove an unstarted run from a schedule, so that the run becomes due again.
+    """Cancel a schedule's run that has not started, so that the run becomes due again.
 
     The run must be the active run, and it must be certain that its job will never start.
     """
@@ -364,7 +366,9 @@ def _build_hold(run: Run, outcome: Outcome) -> Hold:
 
 
 def release_hold(schedule: Schedule) -> Schedule:
-    """Return a schedule that a failed run has stopped to normal operation.
+    """Restart a schedule that was stopped because of a failed run.
+
+    Returns the updated schedule.
 
     The stored list of the tables to which that run has appended is marked for deletion.
     """

@@ -30,7 +30,9 @@ class StillWriting(Exception):
 async def find_outcome(
     ports: Ports, jobs: Jobs, run: JobStatus
 ) -> tuple[Outcome, Sequence[TableAppend]]:
-    """Return how a scheduled run ended, including the tables that a retry would append to twice.
+    """Determine how a scheduled run has ended.
+
+    The outcome includes the tables to which a retry would append the same rows twice.
 
     Raises StillWriting, JobUnreachable and storage errors.
     """

@@ -1,4 +1,6 @@
-"""The rules by which the requests of users change a schedule. Pure.
+"""Applies the requests of users, such as pausing or triggering, to a schedule's state.
+
+Pure: it does no I/O and reads no clock.
 
 A function raises Conflict if the schedule's state forbids the request.
 """

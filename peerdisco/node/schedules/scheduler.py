@@ -230,7 +230,9 @@ class Scheduler:
         return core.begin_run(schedule, job_name(name, now.earliest, self._entropy), now, contents)
 
     async def _measure_chain(self, name: str, tag: str) -> int:
-        """Count the scheduled runs that triggered each other in a row to cause a tag's last change.
+        """Return the length of the chain of scheduled runs that led to a tag's latest change.
+
+        In such a chain, each run was triggered by the run before it.
 
         Raises ValueError if there are so many that the schedules probably trigger each other in a
         cycle.

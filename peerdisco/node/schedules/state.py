@@ -1,4 +1,6 @@
-"""The stored state of a schedule. Pure.
+"""Defines the stored state of a schedule.
+
+Pure: it does no I/O and reads no clock.
 
 All schedules share one register, so every field counts against that register's size. Fields are
 only ever appended, and their defaults describe a schedule that 0.6.0 has stored.

@@ -70,7 +70,9 @@ class Undo:
             await self._remove_from(tag, authors, Caller(name=user))
 
     async def _list_tags(self) -> dict[str, set[str]]:
-        """Map each tag that the failed run appended to, to the names of the jobs that appended.
+        """Find the tags to which the failed run has appended rows.
+
+        The result maps each tag to the names of the jobs that appended to it.
 
         The tag's history lists those names as the authors of its changes.
         """
@@ -187,7 +189,10 @@ class Undo:
 
 
 def _has_rows(entry: Urls) -> bool:
-    """Return False if a tag entry is the empty file that only preserves a table's columns."""
+    """Return True unless a tag entry is a table's empty placeholder file.
+
+    That file has no rows, and only preserves the table's columns.
+    """
     file = file_name(entry)
     part = parse_part_path(file.name) if file else None
     return part is None or not part.keeps_columns

@@ -337,7 +337,9 @@ def _build_config(
 
 
 def _check_worker_user(options: Options, users: LocalUsers) -> None:
-    """Raise ConfigurationError if the `--worker-user` account needs no token for the REST API.
+    """Check that the `--worker-user` account cannot use the REST API without a token.
+
+    Raises ConfigurationError if it can.
 
     That account could then read the node's data, which the option is meant to prevent.
     """

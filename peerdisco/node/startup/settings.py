@@ -54,7 +54,10 @@ _ATTRIBUTE = re.compile(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", re.MULTILINE)
 
 
 def known_settings() -> Mapping[str, Number]:
-    """Return the default of every setting by name. Some defaults differ for a node on loopback."""
+    """Return the default value of every setting, by name.
+
+    A node that listens only on the loopback interface uses other defaults for some settings.
+    """
     defaults: dict[str, Number] = {}
 
     def record(name: str, default: T) -> T:

@@ -171,7 +171,9 @@ def predict_node_name(root: Path, given: str | None) -> str:
 
 
 def list_machine_names() -> tuple[str, ...]:
-    """Return a tuple with the machine's host name, or an empty tuple if no URL can contain it.
+    """Return this machine's host name as a tuple of one element.
+
+    The tuple is empty if the name is not valid in a URL.
 
     Disco's clients connect to this name by default.
     """

@@ -1,4 +1,4 @@
-"""Detects whether other nodes see different members, or a different layout, than this node.
+"""Detects whether other nodes disagree with this node about the members or storage nodes.
 
 Gossip takes a few seconds to reach all nodes, so short differences are normal. A difference counts
 as a disagreement only if every comparison with the same node has shown it for `DISAGREEMENT_S`.

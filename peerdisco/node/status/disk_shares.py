@@ -1,4 +1,7 @@
-"""Advises the operator to set `--capacity` if the storage nodes' disks differ widely. Pure."""
+"""Advises the operator to set `--capacity` if the storage nodes' disks differ widely in size.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

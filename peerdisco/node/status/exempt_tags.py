@@ -1,4 +1,4 @@
-"""Announces the tags to which the cluster's promise of fault tolerance does not apply.
+"""Announces the tags that are less fault tolerant than the rest of the cluster's data.
 
 Such a tag has asked for only one or two replicas, or has already lost a blob. Each node announces a
 few tags of each kind by gossip, so that `peerdisco status` can name them.

@@ -1,4 +1,7 @@
-"""The messages in which a node describes itself to the cluster through gossip. Pure."""
+"""The messages in which a node describes itself to the cluster through gossip.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -173,7 +176,9 @@ def is_permanent(member: Member, layout: Layout) -> bool:
 
 
 def lacks_register_sets(member: Member) -> bool:
-    """Return True if a member is known to be too old to replicate metadata separately.
+    """Return True if a member's release cannot place metadata separately from blobs.
+
+    The result is False if the member's release is not known.
 
     Such a member chooses the nodes for metadata, such as tags, in the same way as for blobs.
     """

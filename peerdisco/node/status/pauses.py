@@ -115,7 +115,9 @@ class Pauses:
             logger.warning("pause_unreadable path=%s error=%s", PATH, error)
 
     async def run(self) -> None:
-        """Keep checking that not too many nodes refuse tasks because of their own failures.
+        """Periodically make sure that not too many nodes have paused themselves.
+
+        A node pauses itself when too many tasks fail on it.
 
         If too many do, and this node was among the last to pause itself, it accepts tasks again.
         This runs until it is cancelled.

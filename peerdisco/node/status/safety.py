@@ -1,4 +1,6 @@
-"""Derives from the nodes' reports what must finish before a machine can safely fail. Pure.
+"""Determines which repairs must finish before the cluster can safely lose a machine.
+
+Pure: it does no I/O and reads no clock.
 
 Each node reports its pending repairs by gossip (`load.py`). A report names the placement that it
 refers to, so an old report does not count after the layout has changed. The status never promises
@@ -159,7 +161,10 @@ def list_joining_nodes(layout: Layout, living: Sequence[Member]) -> list[Member]
 
 
 def warn_of_overdue_joins(layout: Layout, overdue: Sequence[Member]) -> tuple[str, ...]:
-    """Return a notice that says what the nodes which should already store data are waiting for."""
+    """Return a notice that explains why some new nodes are not storing data yet.
+
+    The nodes in `overdue` should have been added to the storage nodes by now.
+    """
     if not overdue:
         return ()
     nodes = few([f"{name_of(member)} ({format_address(member.address)})" for member in overdue])

@@ -1,4 +1,4 @@
-"""Encodes which schedules need attention, for the scheduling node to announce by gossip."""
+"""Encodes alerts about schedules, which the node that runs the schedules spreads by gossip."""
 
 from __future__ import annotations
 

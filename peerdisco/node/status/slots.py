@@ -1,4 +1,6 @@
-"""Changes the number of task slots of a running node, as Disco's table of nodes does.
+"""Lets an operator change the number of task slots of a running node.
+
+Disco offers the same feature through its node table.
 
 The node saves the new number on its disk, so the change survives a restart. It also saves the value
 that `--slots` had, because an operator who changes that option expects the option to win.

@@ -1,4 +1,4 @@
-"""Encodes the number of undelivered notifications, for the sending node to announce by gossip."""
+"""Encodes the counts of undelivered notifications, which their sender spreads by gossip."""
 
 from __future__ import annotations
 

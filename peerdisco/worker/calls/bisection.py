@@ -1,4 +1,6 @@
-"""Deciding whether it is worth halving a failed batch to find its bad rows. Pure.
+"""Decides whether to split a failed batch in halves in order to find its bad rows.
+
+Pure: it does no I/O and reads no clock.
 
 Halving finds one bad row among 64 in twelve calls. But if the function fails for every row, halving
 sends each row seven times, and the function may pay for a request each time. So while most rows
@@ -28,7 +30,10 @@ class Bisection:
 
     @property
     def sends_single_rows(self) -> bool:
-        """Whether most rows have recently failed, so that the halves of a batch would fail too."""
+        """Whether a failed batch should be retried row by row instead of in halves.
+
+        That is the case if most recent rows have failed, because both halves would then fail too.
+        """
         return self._excess_bad_rows >= BAD_ROWS_MIN
 
     @property

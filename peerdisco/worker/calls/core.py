@@ -1,4 +1,6 @@
-"""The state machine that decides which calls a task starts, and when. It performs no I/O. Pure.
+"""The state machine that decides which function calls a task starts, and when.
+
+Pure: it does no I/O and reads no clock.
 
 The driver (`dispatcher.py`) passes in items, the outcomes of calls, the coordinator's grants and
 the time. It takes out the calls to begin and the requests to send.
@@ -86,7 +88,10 @@ LONG_PAUSE_S = 10.0
 
 
 class State(enum.Enum):
-    """The states of a task; the module's docstring has the transitions."""
+    """The states of a task that makes calls under call limits.
+
+    The module's docstring describes the transitions.
+    """
 
     READING = "further items may arrive"
     FINISHING = "all items have arrived, and some are not done"
@@ -331,7 +336,7 @@ class DispatcherCore:
         self._pause(call, now)
 
     def _apply_verdict(self, suspect: Call, now: float) -> None:
-        """Fail or retry a batch whose error has been classified as an outage or a bad record.
+        """Handle a failed batch once it is known whether an outage or a bad record caused it.
 
         A batch of several items with a bad record is retried in halves. Otherwise, the items fail.
         """
@@ -502,7 +507,7 @@ class DispatcherCore:
         return now - self._first_call_at >= max(self._slice_s, least_s) and not is_held_up
 
     def _offer_slot(self, now: float) -> bool:
-        """Return True if the job's next task may start in this task's worker slot.
+        """Return True if the job's next task may already start in this task's slot.
 
         The slot is offered only when this task has nothing left to do but wait.
         """

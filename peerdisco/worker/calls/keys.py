@@ -79,7 +79,10 @@ class _Graph(LastingFingerprint):
 
 
 class _Tree(_Graph):
-    """An argument hash that ignores object identity, as `==` does, and rejects cyclic values."""
+    """A hash of a call's arguments that ignores object identity, as `==` does.
+
+    Values that contain a reference cycle are rejected.
+    """
 
     def __init__(self, value: object, *, with_code: bool) -> None:
         self._entered: dict[int, None] = {}

@@ -1,4 +1,7 @@
-"""The policy that decides whether a failed call is retried, and after what delay. Pure."""
+"""The policy that decides whether a failed call is retried, and after what delay.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

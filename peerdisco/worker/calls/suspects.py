@@ -1,4 +1,6 @@
-"""Distinguishing bad items from a server outage, in jobs that skip bad records. Pure.
+"""Distinguishes bad items from a server outage, in jobs that skip bad records.
+
+Pure: it does no I/O and reads no clock.
 
 A lost connection or a 401 does not say whether the item is at fault, as with a dead link, or
 whether every call would fail. Such an item is a *suspect*, and is held back:

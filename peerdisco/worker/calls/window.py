@@ -154,7 +154,11 @@ class Window:
             self.begun += 1
 
     def resume(self, call: Call) -> None:
-        """Requeue a paused item. If it was never tried, its key must be claimed again."""
+        """Put a paused item back in the queue.
+
+        If the item was never tried, the task must ask the coordinator again whether it may compute
+        the item's memoization key.
+        """
         if call.tries:
             self.held.pop(call.key, None)
             self.ready.appendleft(call)

@@ -1,1 +1,4 @@
-"""Tasks of workers in other languages. Their protocol and packs are in `peerdisco/foreign/`."""
+"""Runs tasks whose workers are written in other languages.
+
+Their protocol and job format are implemented in `peerdisco/foreign/`.
+"""

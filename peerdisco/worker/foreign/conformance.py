@@ -82,7 +82,9 @@ def check(
     timeout_s: float,
     files: Mapping[str, bytes] = {},
 ) -> Iterator[CaseResult]:
-    """Run a worker, a command for the shell, through some cases.
+    """Run a worker through some protocol test cases, and yield their results.
+
+    `command` is the shell command that starts the worker.
 
     `task` is the response to TASK, and `files` are put into the worker's directory.
     """

@@ -1,4 +1,6 @@
-"""The "master" of one foreign worker: an HTTP server on loopback that serves its task's inputs.
+"""A local HTTP server that serves a task's inputs to a worker in another language.
+
+It listens on the loopback interface, and takes the place of Disco's master for that worker.
 
 Workers expect one at the port that TASK names. It serves the files of one directory to whoever
 knows its secret path, whole or in part, and ends with the task. Only the users of this process and
@@ -57,7 +59,9 @@ class InputServer(ThreadingHTTPServer):
         self.address = f"http://127.0.0.1:{self.port}{self.prefix}"
 
     def verify_request(self, request: Any, client_address: Any) -> bool:
-        """Accept only the allowed users, since anyone can see URLs in a worker's command line.
+        """Accept a connection only if it comes from one of the allowed local users.
+
+        The secret URL is not enough, because any user can see URLs in a worker's command line.
 
         Where the kernel does not report a socket's owner, only the secret path protects the files.
         """
@@ -65,7 +69,10 @@ class InputServer(ThreadingHTTPServer):
         return not self._is_known or self._socket_owners.from_own_user(*ends)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Print an error, unless the worker just stopped reading: printed lines become events."""
+        """Print a request's error, unless the worker has merely closed the connection.
+
+        Printed lines become job events, so harmless errors are left out.
+        """
         if not isinstance(sys.exception(), ConnectionError):
             super().handle_error(request, client_address)
 

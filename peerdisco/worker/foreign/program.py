@@ -1,4 +1,4 @@
-"""The process of a foreign worker: reads its frames and writes our responses.
+"""Runs the process of a worker in another language, reads its messages, and responds.
 
 Its standard output and error are one pipe, which must carry nothing but frames.
 """
@@ -75,7 +75,9 @@ class ForeignWorker:
         self._started = self._last_output = time.monotonic()
 
     def converse(self, conversation: Conversation) -> Iterator[None]:
-        """Respond to the worker until it is done, yielding regularly.
+        """Answer the worker's messages until the worker is done.
+
+        This generator yields regularly, so that its caller can do other work.
 
         Raises WorkerError and WorkerFatal.
         """
@@ -115,7 +117,10 @@ class ForeignWorker:
             raise WorkerError(self._start_problem() or message) from None
 
     def send(self, response: bytes) -> None:
-        """Send a response in one write if the pipe has space; third-party workers rely on that."""
+        """Send a response to the worker, in a single write if the pipe has enough space.
+
+        Third-party workers rely on receiving each response in one piece.
+        """
         assert self._process.stdin
         while response:
             if not select.select([], [self._process.stdin], [], FRAME_S)[1]:

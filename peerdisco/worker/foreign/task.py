@@ -1,4 +1,6 @@
-"""A task of a Disco job pack: its worker runs in a directory of its own.
+"""Runs a task of a Disco job, whose worker program gets its own working directory.
+
+The task's files are laid out as follows:
 
     inputs/N                    copies of the inputs, which an HTTP server on loopback serves
     HOST/HH/JOB/                the worker's working directory, with the job's files and `jobfile`
@@ -147,7 +149,7 @@ class ForeignTask(Task):
         self.arrived, inputs.complete = [], not self.lacks_inputs
 
     def _replicas(self, local: LocalInput, id_: int) -> tuple[str, ...]:
-        """Copy an input for the worker, and return its URLs.
+        """Make a local copy of an input for the worker, and return the URLs to read it from.
 
         A `raw://` URL comes first, because some workers read only the first URL.
         """
@@ -190,7 +192,11 @@ class ForeignTask(Task):
         }
 
     def _master(self) -> str:
-        """Return the node's address if the worker may use it, or else the input server's."""
+        """Return the address that the worker should use as Disco's master.
+
+        This is the node's address if the worker may use it, and otherwise the address of the input
+        server.
+        """
         is_reachable = self._user is None and self._request.client.startswith("127.")
         return self._request.client if is_reachable else f"127.0.0.1:{self._server.port}"
 
@@ -200,7 +206,10 @@ class ForeignTask(Task):
         self._outputs.append(output)
 
     def _keep(self, output: ForeignOutput, path: str) -> Segment:
-        """Copy a worker's output to `path`, and return its segment. Raises WorkerError."""
+        """Copy one of the worker's outputs to `path`, and return a `Segment` that describes it.
+
+        Raises WorkerError if the output cannot be read.
+        """
         try:
             source = self._locations.open(output.location)
         except (OSError, HTTPException) as error:
@@ -219,7 +228,11 @@ class ForeignTask(Task):
 
 
 def _print_as_events(message: str) -> None:
-    """Print a message in lines that are short enough for events; only the last one may be cut."""
+    """Print a message, split into lines that are short enough to become job events.
+
+    Each line of the message is split into a limited number of pieces, so its last piece may still
+    be too long.
+    """
     for line in message.split("\n"):
         rest = line
         for _ in range(MESSAGE_EVENTS_MAX - 1):

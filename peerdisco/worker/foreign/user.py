@@ -49,13 +49,19 @@ class WorkerUser(NamedTuple):
                 above.chmod(ENTERED)
 
     def grant_input(self, copy: Path) -> None:
-        """Give this user the copy of an input, in a directory that it cannot change."""
+        """Make this user the owner of a copied input file, with read-only access.
+
+        The file is in a directory that this user cannot change.
+        """
         os.chown(copy, self.user, self.group)
         copy.chmod(0o400)
 
     @contextmanager
     def connecting(self) -> Iterator[None]:
-        """Within this context connections belong to this user, so the node does not trust them."""
+        """Open connections as this user during the `with` block.
+
+        The node then does not trust these connections, as it would trust those of its own user.
+        """
         own = os.geteuid()
         os.seteuid(self.user)
         try:

@@ -1,4 +1,4 @@
-"""Notices when a `StopIteration` in the user's code cuts off the records that a function returns.
+"""Warns when a `StopIteration` in the user's code silently truncates a function's output.
 
 In `return map(f, records)`, Python takes a `StopIteration` that `f` raises for the end of the
 records. Some programs stop that way on purpose, so it is a warning. A generator needs no watching:
@@ -21,7 +21,10 @@ Warn = Callable[[str], None]
 
 
 def watch_early_end(name: str, warn: Warn, records: Iterable[Any]) -> Iterable[Any]:
-    """Pass on the records that the job's function `name` has returned; warn if they end early."""
+    """Wrap the records that a job's function returns, to warn if they are cut short.
+
+    `name` is the name of that function.
+    """
     return _watching(name, warn, iter(records)) if type(records) in _PASSING else records
 
 

@@ -118,7 +118,10 @@ class EntryCounter:
         self._further_rows += rows
 
     def add(self, count: int) -> None:
-        """Add to the count. Iterators that `through` returned earlier stop being counted."""
+        """Add `count` to the number of counted items.
+
+        Iterators that `through` has returned earlier are no longer counted afterwards.
+        """
         self._left = repeat(True, length_hint(self._left) - count)
 
     def through(self, items: Iterator[Any]) -> Iterator[Any]:
@@ -186,7 +189,7 @@ class Entries:
 
     @property
     def position(self) -> int:
-        """Number of the last entry in the current input, from 0; -1 when there is none."""
+        """The zero-based index of the latest entry within the current input, or -1 if none."""
         return self.count - self._input_began - 1 if self.url and self.pointed != -1 else -1
 
     @property
@@ -238,23 +241,30 @@ class Entries:
         return bool(first) and not isinstance(first[0], Batch)
 
     def holding(self, tables: Sequence[Columns]) -> Entries:
-        """Use tables in memory in place of inputs, and return `self`."""
+        """Read these in-memory tables instead of the task's inputs, and return `self`."""
         self._begun = iter(tables)
         return self
 
     def check_value_columns(self) -> None:
-        """From now on, report tables with different columns when they are read as pairs."""
+        """Start checking that tables which are read as key-value pairs have the same columns."""
         self._order.on_ordered = ValueColumns(self.warn, is_strict=self.are_records).add_table
 
     def counted(self, records: Iterator[Any]) -> Iterator[Any]:
-        """Pass on records, such as sorted ones, and count them in place of the entries."""
+        """Wrap an iterator so that its records are counted as the task's input entries.
+
+        This is used for records that replace the entries, such as sorted records.
+        """
         return self._counter.through(records)
 
     def close(self) -> None:
         self._opening.close()
 
     def by_file(self, name: str) -> Iterator[Iterator[Any]]:
-        """Yield the counted entries of each file of a named input, for reading in this order."""
+        """Yield one iterator of entries for each file of the named input.
+
+        The iterators must be consumed in the order in which they are yielded. Their entries are
+        counted.
+        """
         for local in self._inputs:
             if local.name == name:
                 self._opening.close()
@@ -273,7 +283,9 @@ class Entries:
         self._named.readers = {**self._named.readers, name: reader}
 
     def open_local(self, name: str, ending: ExitStack) -> list[tuple[LocalInput, BinaryIO]]:
-        """Open all files of a named input, or none unless all are on this machine's disk.
+        """Open all files of a named input, provided that all are on this machine's disk.
+
+        Otherwise, no file is opened and the list is empty.
 
         Closing `ending` closes the files, and raises InputError if a file has changed. The caller
         reports what it has read with `count_read`.
@@ -300,7 +312,10 @@ class Entries:
 
     @property
     def names(self) -> list[str]:
-        """The input name of each file, or nothing if the task reads an earlier stage."""
+        """For each input file, the name of the job input to which the file belongs.
+
+        The list is empty if the task reads the outputs of an earlier stage.
+        """
         return [local.name for local in self._inputs if local.name]
 
     @property
@@ -309,7 +324,7 @@ class Entries:
         return origin_of(self._position.name)[0]
 
     def batches(self) -> Iterator[Batch]:
-        """Iterate over all inputs as batches of records, which are not added to `count`."""
+        """Iterate over all inputs as batches of records, without adding them to `count`."""
         if self._begun is not None:
             return chain.from_iterable(batches_in(stored, self._order) for stored in self._begun)
         is_tiny = self.stored_bytes < TINY_BYTES * len(self._inputs)
@@ -318,7 +333,10 @@ class Entries:
         return chain.from_iterable(self._opening)
 
     def tables(self, *, counted: bool = True) -> Iterator[Columns]:
-        """Yield all inputs as tables. `counted` adds their rows to `count`."""
+        """Yield the content of all inputs as tables.
+
+        If `counted` is set, their rows are added to `count`.
+        """
         if self._begun is None:
             self._opening = self._open_each(self._tables)
         for stored in self._begun or chain.from_iterable(self._opening):
@@ -519,7 +537,7 @@ class Entries:
         return header
 
     def warn(self, message: str) -> None:
-        """Add a warning, unless there are too many."""
+        """Record a warning for the task, unless it already has too many."""
         if len(self.warnings) < WARNINGS_MAX:
             self.warnings[message] = None
 
@@ -624,6 +642,9 @@ def _read_decompressed(
 
 
 def _returning(value: Any) -> Generator[Any, None, Any]:
-    """Yield no entries and return `value`, which `tables_of` may need from a reader."""
+    """Create an empty generator whose return value is `value`.
+
+    `tables_of` may need a reader's return value.
+    """
     yield from ()
     return value

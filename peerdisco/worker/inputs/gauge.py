@@ -1,4 +1,4 @@
-"""`Gauge`: how far a task has read its input, so that a sampling task can stop early."""
+"""`Gauge`: measures how much of its input a task has read, so that sampling can stop early."""
 
 from __future__ import annotations
 

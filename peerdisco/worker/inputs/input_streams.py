@@ -1,4 +1,4 @@
-"""Inputs that are ranges of streams, which the node may still be downloading.
+"""Reads a task's inputs from byte streams that the node may still be downloading.
 
 `InputStreams` stands in for a task's `Files`, and opens such an input by its URL like any file. An
 output of another task is checked first, so no function sees a damaged one. The node's side is
@@ -53,7 +53,10 @@ class InputStreams:
     def add(
         self, streams: Iterable[Stream], inputs: Sequence[LocalInput]
     ) -> tuple[LocalInput, ...]:
-        """Register streams and inputs; return these inputs and those that the streams list."""
+        """Register some streams and inputs, and return all inputs that they provide.
+
+        The result contains `inputs`, and the inputs that the streams themselves list.
+        """
         bundled: list[tuple[int, LocalInput]] = []
         for stream in streams:
             self._streams[stream.number] = _StreamReader(stream, self._files, self._ask)
@@ -219,11 +222,11 @@ class _FileSource:
         return self._files.open_read(extent.path)
 
     def close(self) -> None:
-        """The node removes the files, with those of the attempt."""
+        """Do nothing, because the node removes the files when the attempt ends."""
 
 
 class _InputFile(RangeFile):
-    """A large input as a file that behaves like the BytesIO of a small one."""
+    """A seekable file over a large input, which behaves like the `BytesIO` of a small input."""
 
     stops_at_start = True
 

@@ -1,4 +1,6 @@
-"""Notices a join whose keys can never match, such as "7" and 7, which get different partitions.
+"""Detects a join whose keys can never match because their types differ, as "7" and 7 do.
+
+Such keys are sent to different partitions.
 
 Every partition has every table, even without rows, so each task that reads them can tell.
 """
@@ -35,7 +37,10 @@ class KeyKinds:
         self._of_pairs: set[str] = set()
 
     def add_table(self, table: Any, keys: Sequence[str], name: str, join: str = "") -> None:
-        """Check a table's key types against those of the others of its join. Raises BadRecord."""
+        """Check that a table's key types can match those of the other tables in its join.
+
+        A mismatch raises BadRecord in strict mode, and otherwise causes a warning.
+        """
         kinds = tuple(_column_kind(table[key]) for key in keys)
         if not kinds or (join, name, kinds) in self._tables:
             return
@@ -51,7 +56,10 @@ class KeyKinds:
         self._tables[join, name, kinds] = described
 
     def add_pairs(self, keys: Sequence[Any]) -> None:
-        """Sample a batch's first and last key. Mixed kinds may be intended, so they only warn."""
+        """Check the types of a batch's first and last keys against the keys seen so far.
+
+        A mix of types causes only a warning, because it may be intended.
+        """
         self._of_pairs.update(filter(None, map(_value_kind, [*keys[:1], *keys[-1:]])))
         if len(self._of_pairs) > 1:
             kinds = " and ".join(sorted(self._of_pairs))

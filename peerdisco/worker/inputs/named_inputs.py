@@ -29,7 +29,10 @@ class NamedInputs:
         self.current = ""
 
     def enter(self, inputs: Sequence[LocalInput]) -> None:
-        """Set `current` for entries that may come from any of these inputs."""
+        """Set `current` to the name of the input that is about to be read.
+
+        If `inputs` have several different names, `current` becomes "".
+        """
         if self.readers and (names := {local.name for local in inputs if local.name}):
             self.current = names.pop() if len(names) == 1 else ""
 

@@ -92,7 +92,10 @@ class OrderedInput(ReduceInput):
             return collector.finish()
 
     def _read(self, part: Segment) -> Entries:
-        """Open a spilled part. Its size is left out, so that it is not split again."""
+        """Open a key range that was spilled to disk.
+
+        Its size is not passed on, so that it is not split again.
+        """
         return self._reading.entries(
             [LocalInput(f"part {part.label}", InputKind.RECORDS, part.path)]
         )
@@ -105,7 +108,10 @@ class OrderedInput(ReduceInput):
         return chain.from_iterable(self._rows())
 
     def _rows(self) -> Iterator[Iterator[Any]]:
-        """Yield rows as pairs in range order; Python sorts nulls and categories differently."""
+        """Yield the table rows as key-value pairs, in the order of the sorted tables.
+
+        They are not sorted again in Python, which orders nulls and categories differently.
+        """
         from peerdisco.dataflow.columns.tables import rows
 
         order = ColumnOrder()

@@ -19,7 +19,10 @@ _TABLES = frozenset({"Table", "RecordBatch", "DataFrame"})
 
 
 class Place(NamedTuple):
-    """A place in a file. Lines and rows count from 1, and are 0 if unknown."""
+    """A position in an input file.
+
+    Lines and rows are counted from 1, and are 0 if unknown.
+    """
 
     file: str = ""
     line: int = 0
@@ -66,7 +69,11 @@ class Position:
     def through(
         self, entries: Iterator[Any], count: Callable[[int], None]
     ) -> Iterator[Iterator[Any]]:
-        """Pass the entries on, in parts. While they are tables, `count` gets the rows of each."""
+        """Wrap an input's entries so that the position in the file is tracked.
+
+        The entries are yielded as a sequence of iterators. For as long as the entries are tables,
+        `count` is called with the number of rows in each table.
+        """
         self._is_streamed = True
         if self._has_reader:
             yield self._tables(entries, count)

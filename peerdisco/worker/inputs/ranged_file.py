@@ -45,20 +45,29 @@ class RangeSource(Protocol):
     block_bytes: int
 
     def fetch(self, offset: int, size: int, *, goes_on: bool) -> bytes | None:
-        """Fetch a range, shorter only at the end of the file; None if a `copy` is needed.
+        """Fetch a byte range of the remote file.
+
+        The result is shorter than `size` only at the end of the file. Returns None if the caller
+        must use `copy` instead.
 
         `goes_on` says that the following bytes will probably be wanted next.
         """
 
     def copy(self) -> BinaryIO:
-        """Copy the whole file to this machine and open it; it may have grown."""
+        """Download the whole file to this machine, and open the copy.
+
+        The file may have grown in the meantime.
+        """
 
     def close(self) -> None:
         """Release the file."""
 
 
 def open_ranged(source: RangeSource, url: str) -> BinaryIO:
-    """Open a source as a seekable file, which closes it and raises its failures as InputError."""
+    """Open a `RangeSource` as a seekable file.
+
+    Closing the file closes the source. The source's errors are raised as InputError.
+    """
     file = _RangedFile(source, url)
     try:
         is_parquet = detect(file.read(HEAD_BYTES)) is PARQUET
@@ -71,14 +80,20 @@ def open_ranged(source: RangeSource, url: str) -> BinaryIO:
 
 
 def check_whole(file: BinaryIO) -> None:
-    """Raise a ranged file's read error again, since its reader may have taken it for the end."""
+    """Re-raise any error that occurred while a remote file was being read in ranges.
+
+    The file's reader may have mistaken that error for the end of the file.
+    """
     if isinstance(raw := getattr(file, "raw", file), _RangedFile) and raw.failure is not None:
         raise raw.failure
 
 
 @contextmanager
 def failures_naming(url: str) -> Iterator[None]:
-    """Turn whatever an opener of the job or of a library raises into an InputError."""
+    """Re-raise errors from the `with` block as an InputError that names `url`.
+
+    This covers whatever the job's own opener functions or a library may raise.
+    """
     try:
         with Phase.FETCHING:
             yield
@@ -111,7 +126,10 @@ class _RangedFile(RangeFile):
         return self.copied().fileno()
 
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        """Seek in the local copy too, since a reader may use its descriptor."""
+        """Seek in this file, and also in its local copy if there is one.
+
+        A reader may use the copy's file descriptor directly.
+        """
         position = super().seek(offset, whence)
         if self._copy is not None:
             self._copy.seek(position)
@@ -136,7 +154,10 @@ class _RangedFile(RangeFile):
         self._source.close()
 
     def copied(self) -> BinaryIO:
-        """Return the local copy, made at first use and checked against what was read so far."""
+        """Return a local copy of the whole file, downloading it on first use.
+
+        The copy is checked against the bytes that have already been read.
+        """
         if self._copy is None:
             with self._failing():
                 self._copy = self._source.copy()

@@ -71,7 +71,10 @@ class ReduceInput:
         self._keys: dict[str, Sequence[str]] = {}
 
     def __iter__(self) -> Iterator[Any]:
-        """Return an iterator that runs in C, with no Python step per record."""
+        """Return an iterator over the records.
+
+        It is implemented in C, so it runs no Python code for each record.
+        """
         return self._pairs
 
     def __next__(self) -> Any:
@@ -129,7 +132,7 @@ class ReduceInput:
 
     @property
     def source_files(self) -> Entries:
-        """For datasets: the task's inputs, which can be read one file at a time."""
+        """The task's inputs, which dataset queries can read one file at a time."""
         return self._entries
 
     def point_at(self, row: int | None) -> None:

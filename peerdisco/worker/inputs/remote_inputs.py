@@ -1,4 +1,6 @@
-"""Opens the inputs that a node leaves to its worker: by the job's functions, or by fsspec.
+"""Opens the remote inputs that a worker must fetch itself, because its node does not.
+
+They are opened with the job's own opener functions, or with fsspec.
 
 A large file of fsspec is read in ranges as its reader asks for them (`ranged_file.py`). Any other
 is first copied, so that readers can seek. Each range and each copy is checked against the file's
@@ -49,7 +51,9 @@ class RemoteInputs:
         self._copies = 0
 
     def open(self, url: str, validator: str = "") -> BinaryIO:
-        """Open a URL; with a validator, the file must still have that version.
+        """Open a URL for reading.
+
+        If a `validator`, such as an ETag, is given, the file must still have that version.
 
         Raises what its opener raises, OSError and ImportError.
         """
@@ -64,13 +68,16 @@ class RemoteInputs:
         return source.copy()
 
     def look_up(self, url: str) -> None:
-        """Note the version that `open` would read now. Raises the same errors as `open`."""
+        """Record the current version of the file at `url`, without reading the file.
+
+        Raises the same errors as `open`.
+        """
         if url.partition(":")[0] not in self._schemes:
             _Source(url, "", self._files, "", partial(self.versions.note_info, url))
 
 
 class _Source:
-    """A file of fsspec, as a `RangeSource`."""
+    """A `RangeSource` that reads a remote file through fsspec."""
 
     block_bytes = 1
 
@@ -106,7 +113,7 @@ class _Source:
         self.is_read_at_once = self._is_encoded or (is_small and self._system.async_impl)
 
     def open(self) -> bool:
-        """Prepare for `fetch`; False if the file system cannot seek."""
+        """Open the file for `fetch`, and return False if its file system cannot seek."""
         self._file = self._opened.enter_context(open_exact(self._system, self._path))
         with suppress(AttributeError, OSError, ValueError):
             if self._file.seekable():
@@ -194,7 +201,10 @@ def open_exact(system: Any, path: str) -> closing[Any]:
 
 
 def current_info(system: Any, path: str) -> Mapping[str, Any]:
-    """Fetch a file's current metadata; empty on any error, which opening the file will show."""
+    """Fetch a remote file's current metadata, or return an empty mapping after any error.
+
+    Opening the file will report that error.
+    """
     system.invalidate_cache()
     with suppress(Exception):  # the errors of fsspec's file systems have no common base
         return dict(system.info(path))

@@ -14,7 +14,7 @@ from peerdisco.spec.warning_texts import COLUMNS_MIXED
 
 
 class ValueColumns:
-    """Compares the columns that supply the values of one input's pairs.
+    """Checks that tables which are read as key-value pairs have the same value columns.
 
     Args:
         is_strict: Whether tables of one name must have the same columns. Any other difference only

@@ -1,4 +1,4 @@
-"""Undoes what a call sets on the functions among its arguments.
+"""Undoes the attribute changes that a call makes to functions passed as its arguments.
 
 Arguments are copies, but a process has only one object of a function without state, so that it
 equals the global of that name. See also `loading.py`, which finds these functions.

@@ -34,7 +34,10 @@ _loading = _thread.allocate_lock()
 
 
 class CallsTask(ItemsTask):
-    """Runs a batch of items under call limits, and finishes those that start in its time slice."""
+    """A task that calls a map's function for a batch of items, within the job's call limits.
+
+    Every item that starts during the task's time slice is finished.
+    """
 
     def _prepare(self) -> Any:
         return self._loader.prepare(builds=False)

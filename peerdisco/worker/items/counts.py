@@ -1,4 +1,6 @@
-"""What each item of a map has counted, so that a retry or a resumed map counts it once.
+"""Records how each item of a map has changed the job's counters.
+
+A retry or a resumed map can then count each item exactly once.
 
 The counts follow a frame of results as a second pickle, which clients do not read.
 """
@@ -17,7 +19,10 @@ Nothing is noted until the task has a counter, so the first rows may be missing.
 
 
 def counted_by(frame: FrameCounts, from_end: int) -> Counters:
-    """Return what one item added to the counters. `from_end` is -1 for the frame's last item."""
+    """Return the amounts that one item has added to the job's counters.
+
+    `from_end` is the item's negative index in its frame of results: -1 is the last item.
+    """
     names, rows = frame
     if len(rows) <= -from_end:
         return ()

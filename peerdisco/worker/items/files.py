@@ -1,4 +1,7 @@
-"""Warnings and errors about files, since items run in a temporary directory on a node."""
+"""Builds the warnings and errors about files that a map's function reads or writes.
+
+They are needed because the function runs in a temporary directory on a node.
+"""
 
 from __future__ import annotations
 

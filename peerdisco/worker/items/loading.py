@@ -1,4 +1,4 @@
-"""Unpickles a job's items in a worker process, with the shared objects (parcels) they use.
+"""Unpickles a map's items in a worker process, with the shared objects (parcels) that they use.
 
 Functions and classes are loaded once, and `variables.py` decides what becomes of the program's
 variables in them. Each call gets its own copy of everything else; arrays are mapped from their
@@ -77,7 +77,9 @@ SLOW_COPYING = (
 
 @dataclass(slots=True, eq=False)
 class _Loaded(Loaded):
-    """A loaded parcel, with the variable assignments of itself and of the parcels that it uses.
+    """An unpickled shared object (parcel), with the variable values that it needs.
+
+    These include the variable values of the other parcels that it uses.
 
     Attributes:
         stamp: The stamp of the `Variables` when all its assignments were last made.
@@ -159,7 +161,7 @@ class ItemLoader:
         )
 
     def _content(self, place: bytes | str) -> BlockContent:
-        """Read a block of items, and use its table of parcels from now on."""
+        """Read a block of items, and make its table of shared objects (parcels) the current one."""
         if (content := self._blocks.use(place)) is None:
             try:
                 content = BlockContent.of(
@@ -196,7 +198,7 @@ class ItemLoader:
         return resolve_per_process(function) if builds and function is not None else function
 
     def end(self) -> None:
-        """Drop the task's large texts."""
+        """Drop the large strings that were cached for the task that has just ended."""
         self._texts.clear()
 
     def restore(self) -> None:
@@ -250,7 +252,11 @@ class ItemLoader:
             ) from error
 
     def _resolve(self, reference: Reference) -> _Loaded:
-        """Load a parcel: anew for each call, except for definitions, texts and shared values."""
+        """Return the loaded shared object (parcel) that a reference points to.
+
+        Definitions, strings and shared values are cached. Any other parcel is loaded again for each
+        call.
+        """
         key, role, _ = reference
         if reference == self.setup.function and self._function is not None:
             return self._function
@@ -313,7 +319,10 @@ class ItemLoader:
         return False
 
     def _own(self, label: str, name: str, version: bytes, since: int = 0) -> Any:
-        """Return the existing object for an `Alias` in the current call, or `MISSING`."""
+        """Return the already loaded object to which an `Alias` refers in the current call.
+
+        Returns `MISSING` if there is no such object.
+        """
         if label != NO_LABEL:
             return self._variables.sent(self._holder(label), name, version, since)
         if (leader := self._leader) is None or (label, name, version) not in leader.aliases:
@@ -411,7 +420,9 @@ class ItemLoader:
 
 
 def _kept_functions(outer: Loaded, skipped: Loaded | None = None) -> Iterator[Any]:
-    """Yield the program's functions in a call or a parcel that outlive a call.
+    """Yield the user's functions within a loaded object that stay alive after a call.
+
+    `outer` is a loaded call or a shared object (parcel).
 
     One that is a global of its own parcel is left out: its attributes may belong with other
     globals, such as a flag that says that they are set.
@@ -432,7 +443,10 @@ def _kept_functions(outer: Loaded, skipped: Loaded | None = None) -> Iterator[An
 
 
 def _global_functions(outer: Loaded) -> Iterator[Function]:
-    """Yield the functions that the parcels within a call or a parcel have as variables."""
+    """Yield the functions that are variable values in the shared objects within `outer`.
+
+    `outer` is a loaded call or a shared object (parcel).
+    """
     inner: Any
     for inner in outer.inner.values():
         yield from inner.in_variables
@@ -462,7 +476,7 @@ class _ItemUnpickler(pickle.Unpickler):
         self._outside = outside
 
     def persistent_load(self, given: Any, /) -> Any:
-        """Return the object that a `Reference`, a `Member` or an `Alias` stands for."""
+        """Resolve a pickled `Reference`, `Member` or `Alias` to the object that it refers to."""
         return self._outside(given)
 
 
@@ -470,5 +484,9 @@ class _ParcelUnpickler(_ItemUnpickler, ProgramUnpickler):
     replaced: dict[Any, Any]
 
     def _fill_function(self, fill: Callable[..., Any], function: FunctionType, state: Any) -> Any:
-        """Fill the parcel's own copy, since a function that replaces it keeps its state."""
+        """Restore a function's pickled state, without changing a function that replaces it.
+
+        If the function was replaced by an already loaded one, the state goes to the pickle's own
+        copy, because the replacement must keep its state.
+        """
         return super()._fill_function(fill, self.replaced.get(function, function), state)

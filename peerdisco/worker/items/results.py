@@ -1,4 +1,6 @@
-"""Writes the results of a batch, each as it is when the function has returned or raised it.
+"""Writes the results of a batch of calls, capturing each result as soon as its call ends.
+
+A result is the value that the function has returned, or the exception that it has raised.
 
 The format is described in `peerdisco/dataflow/values/item_results.py`, which reads it.
 """
@@ -82,7 +84,10 @@ class ResultWriter:
         return self._writer.records + len(self.values)
 
     def add(self, value: Any) -> bool:
-        """Add a value, and return whether the frame is full. If pickling raises, add nothing."""
+        """Add a call's return value, and return True if the current frame of results is full.
+
+        If the value cannot be pickled, nothing is added.
+        """
         kind = type(value)
         if ((kind is str or kind is bytes) and len(value) < PLAIN_TEXT_MAX) or (
             kind is tuple and len(value) < PLAIN_TUPLE_MAX and SCALARS.issuperset(map(type, value))
@@ -95,7 +100,10 @@ class ResultWriter:
         return self.size - self._flushed_size >= BATCH_BYTES_TARGET
 
     def add_pickled(self, data: bytes, classes: dict[str, bytes]) -> bool:
-        """Add a pickled value with its classes, and return whether the frame is full."""
+        """Add an already pickled value, together with the classes that it needs.
+
+        Returns True if the current frame of results is full.
+        """
         self._pickles[len(self.values)] = data
         self.values.append(None)
         self._classes |= classes
@@ -111,7 +119,10 @@ class ResultWriter:
         return zlib.compress(self._failed.ljust(self.count, b"\0")) if self._failed else b""
 
     def add_failure(self, error: BaseException, trace: str) -> bool:
-        """Add as much of an exception as can be pickled; return whether the frame is full."""
+        """Add a call's exception, keeping as much of it as can be pickled.
+
+        Returns True if the current frame of results is full.
+        """
         line = last_line(error)
         pickled = b""
         arguments, attributes = content_of(without_credentials(error))
@@ -200,7 +211,10 @@ class ResultPickles:
 
 
 class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
-    """Writes skeletons of the program's classes, and puts the whole ones into `classes`."""
+    """A pickler for results that stores the user's class definitions separately.
+
+    The pickle contains only a skeleton of each class. The complete classes are put into `classes`.
+    """
 
     def __init__(
         self, parts: list[bytes], classes: dict[str, bytes], reductions: dict[int, tuple[type, Any]]

@@ -50,7 +50,11 @@ class OldResults:
     def entries(
         self, skip: int, count: int, source: Callable[[], Iterator[Entry]]
     ) -> Iterator[Entry | KeptResult]:
-        """Yield each item's earlier result, or its entry from `source`. Raises InputError."""
+        """Yield the earlier result of each item, if it has one.
+
+        For an item that must be computed, its entry from `source` is yielded instead. Raises
+        InputError if an earlier result is missing.
+        """
         places = self._plan.places[skip : skip + count]
         entries: Iterator[Entry] = source() if RUN in places else repeat(())
         start = end = 0

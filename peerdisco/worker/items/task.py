@@ -1,4 +1,4 @@
-"""The task for a batch of items: it calls the function for each, until its time is used up.
+"""The task that calls a map's function for each item of a batch, until its time is up.
 
 Whatever goes wrong with an item is its result, from unpickling it to pickling its value. The task
 fails only for a fault of the node, of the initializer, or in loading or building (`per_process`) a
@@ -107,7 +107,7 @@ class ItemsTask(Task):
         return self._loader.sources.values()
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        """Call the function for the first items of the batch, at least for one."""
+        """Call the function for as many items of the batch as time allows, and at least one."""
         batch = self._batch
         loader = self._loader
         path = f"{self._request.output_directory}/0"

@@ -1,4 +1,4 @@
-"""`Variables`: gives a call the program's globals and class attributes as they were sent with it.
+"""`Variables`: restores the globals and class attributes that were sent with each call.
 
 Each parcel of definitions brings the variables that they use, with their versions
 (`program/survey.py`), but a process has only one of each variable. A value that a call assigns
@@ -51,7 +51,7 @@ Assignments = dict[Place, VariableValue]
 
 @dataclass(slots=True)
 class _Holder:
-    """The state of a module's or a class's variables, each by its name.
+    """The versions and values of the variables of one module or class, by name.
 
     Attributes:
         assigned, initial: The version and the value, as last assigned and after the initializer.
@@ -82,7 +82,7 @@ class Variables:
         self.stamp = self.now = 0
 
     def assign(self, assignments: Assignments, held: Container[Place] = ()) -> None:
-        """Assign the given variables, except those whose places are in `held`."""
+        """Assign values to the given variables, except those that are listed in `held`."""
         since = self.last_change(
             (variable.holder, variable.name, variable.version) for variable in assignments.values()
         )
@@ -95,7 +95,9 @@ class Variables:
                 self._set(variable, since)
 
     def admits(self, variable: VariableValue) -> bool:
-        """Return True if the unpickler may assign this value.
+        """Return True if the unpickler may assign this value to its variable.
+
+        If another value must be kept instead, this method assigns that value and returns False.
 
         Otherwise, assign the value to keep.
         """
@@ -118,7 +120,9 @@ class Variables:
         return last
 
     def sent(self, holder: Any, name: str, version: bytes, since: int = 0) -> Any:
-        """Return a variable's value if it has this version and was loaded in call `since` or later.
+        """Return the value that was sent for a variable, if it is still valid.
+
+        It is valid if it has this version, and was loaded in the call numbered `since` or later.
 
         Otherwise return `MISSING`.
         """
@@ -128,7 +132,11 @@ class Variables:
         return value if last == version else MISSING
 
     def keep_initial(self, modules: Iterable[ModuleType]) -> None:
-        """Keep the values that the initializer has left, in place of the versions it began with."""
+        """Save the variable values that the initializer function has left.
+
+        They are later used in place of the versions that the variables had before the initializer
+        ran.
+        """
         for module in modules:
             self._get_state(module)
         for known in self._holders.values():
@@ -141,7 +149,10 @@ class Variables:
                     known.initial[name] = None, value
 
     def _set_names(self, whole: VariableValue, held: Container[Place]) -> None:
-        """Delete the variables that a holder no longer has. Other names count as a change."""
+        """Delete the variables that a module or class no longer has.
+
+        Any difference in its set of variable names is recorded as a change.
+        """
         known = self._get_state(whole.holder)
         if WHOLE in known.assigned and known.assigned[WHOLE][0] != whole.version:
             known.changed[WHOLE] = self.now
@@ -155,7 +166,10 @@ class Variables:
         _put(variable.holder, variable.name, self._choose_value(variable, since))
 
     def _choose_value(self, variable: VariableValue, since: int = 0) -> Any:
-        """Choose and record a variable's value; one that was loaded before `since` is replaced."""
+        """Decide which value a variable gets for the current call, and record that value.
+
+        A value that was loaded before the call numbered `since` is replaced.
+        """
         state = self._get_state(variable.holder)
         name = variable.name
         value = variable.value
@@ -189,7 +203,10 @@ class Variables:
 
 
 def versions_in(trailer: Trailer) -> Versions:
-    """Return a parcel's variable versions. A `WHOLE` entry's version lists its holder's names."""
+    """Return the versions of the variables that a shared object (parcel) uses.
+
+    The version of a `WHOLE` entry is the list of all variable names in its module or class.
+    """
     versions = {label: dict(names) for label, names in (trailer.versions or {}).items()}
     for names in versions.values():
         if WHOLE in names:
@@ -199,7 +216,7 @@ def versions_in(trailer: Trailer) -> Versions:
 
 
 def list_deletions(versions: Versions, holder_of: Callable[[str], Any]) -> Assignments:
-    """Return assignments that delete the variables which a parcel lists as absent."""
+    """Return the assignments that delete the variables which `versions` marks as absent."""
     assignments: Assignments = {}
     for label, names in versions.items():
         if (holder := holder_of(label)) is not None:

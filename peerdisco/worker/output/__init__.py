@@ -1,1 +1,4 @@
-"""Tasks that write a job's output; `spec/written_output.py` says how they work together."""
+"""The tasks that write a job's output files.
+
+`spec/written_output.py` explains how they work together.
+"""

@@ -1,4 +1,6 @@
-"""`ChangedFolder`: commits a write into a folder that has a ledger (`stores/ledger.py`).
+"""`ChangedFolder`: commits a write to a table in a folder that keeps a log of its commits.
+
+That log is called a ledger; see `stores/ledger.py`.
 
 An attempt *claims* what it will change, moves its parts in, writes its record, and deletes what it
 replaces. Any step can be repeated, also by two attempts at once, since nothing is ever moved out.
@@ -39,14 +41,21 @@ REFUSED_BEFORE = "another attempt of this job was refused. Nothing was written: 
 
 
 class Claim(Message, frozen=True, array_like=True):
-    """Announces a commit that is about to happen: its write, its schema hash and its folders."""
+    """Announces to other jobs that a job is about to commit a write to a table.
+
+    It contains the write, the hash of its schema, and its partition folders.
+    """
 
     write: Write
     kind: str
     folders: tuple[str, ...]
 
     def excludes(self, other: Claim) -> bool:
-        """Return True if two concurrent commits might produce a table that no sequence would."""
+        """Return True if two commits conflict, so that they must not run concurrently.
+
+        They conflict if the resulting table might differ from that of running them one after the
+        other.
+        """
         modes = {self.write.change.mode, other.write.change.mode}
         if self.kind != other.kind or self.write.id == other.write.id:
             return True
@@ -63,7 +72,7 @@ class Plan(NamedTuple):
 
 
 class ChangedFolder(Folder):
-    """An output folder with a ledger, into which one job commits its change to a table."""
+    """An output folder with a commit log (ledger), to which one job commits a table change."""
 
     def __init__(self, url: str, write: Write) -> None:
         super().__init__(url, write.job)
@@ -105,7 +114,7 @@ class ChangedFolder(Folder):
             warn(f"the output is complete, but its {TEMPORARY} stays and takes space: {error}")
 
     def discard_others(self, spared: Sequence[str]) -> None:
-        """Do nothing, since other jobs may be writing."""
+        """Do nothing, because the other jobs may still be writing their files."""
 
     def _apply(
         self, claim: Claim, parts: Mapping[str, str], prepared: Callable[[str], str], attempt: int
@@ -161,7 +170,9 @@ class ChangedFolder(Folder):
         return Plan(removed, added, next(filter(None, objections), ""))
 
     def _agree(self, attempt: int, *, is_for: bool) -> bool:
-        """Return whether the job commits, using a vote that gives all attempts the same answer.
+        """Vote on whether the job commits, and return the decision.
+
+        All attempts of the job reach the same decision.
 
         The two answers race through rounds, and an attempt joins the one that is ahead. One wins
         by a lead of two (Aspnes 2002, "Fast deterministic consensus in a noisy environment").
@@ -176,7 +187,10 @@ class ChangedFolder(Folder):
         return is_for
 
     def _withdraw(self, attempt: int) -> None:
-        """Empty all of the job's claim files, including those of attempts that have died."""
+        """Withdraw the job's announcements of a commit, by emptying its claim files.
+
+        This includes the claim files of attempts that have died.
+        """
         for name in self._names(self._own):
             if name.startswith(CLAIM):
                 self._save(f"{self._own}/{name}", b"", attempt)
@@ -185,12 +199,12 @@ class ChangedFolder(Folder):
         return f"cannot write the output {shown(self._url)}: {reason}"
 
     def _is_stale(self, part: PartName, claim: Claim) -> bool:
-        """Return True if a part was left by a failed commit, and this write should remove it."""
+        """Return True if this write should delete a file that a failed commit has left."""
         is_replaced = bool(self._write.replaced([part.folder], claim.folders))
         return part.mark != self._mark and (part.write == self._write.id or is_replaced)
 
     def _tidy(self, ledger: Ledger, attempt: int) -> Iterator[None]:
-        """Delete what any committed job has replaced, and write `_SUCCESS`."""
+        """Delete the files that committed jobs have replaced, and write the `_SUCCESS` file."""
         for name, paths in ledger.records.items():
             for batch in batches(paths):
                 self._delete(batch)
@@ -206,7 +220,10 @@ class ChangedFolder(Folder):
             self._save(SUCCESS, listing, attempt)
 
     def _claims(self) -> dict[str, Claim]:
-        """Read other jobs' claims by job mark, except those of the jobs that this job resumes."""
+        """Read the commits that other jobs have announced (their claims).
+
+        The result is keyed by the hash of each job's name. Jobs that this job resumes are left out.
+        """
         claims = {}
         for mark in filter(is_mark, self._names(TEMPORARY)):
             if mark in (self._mark, *self._earlier):

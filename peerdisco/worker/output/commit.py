@@ -82,7 +82,11 @@ class CommitTask(Task):
         return [self._listing(names, [count for _, count in parts]), *outputs]
 
     def _common_shape(self, manifests: Sequence[PartsManifest]) -> tuple[Any, set[str]]:
-        """Return the shape of the whole table, or None if all parts agree, and the parts to fix."""
+        """Find a schema that fits all of the job's output files.
+
+        Returns that schema, and the files that must be rewritten to match it. The schema is None if
+        all files already agree.
+        """
         from peerdisco.dataflow.writing.parquet import common_shape, decode_shape, encode_shape
 
         first = {manifest.shape: manifest for manifest in reversed(manifests)}
@@ -131,7 +135,10 @@ class CommitTask(Task):
 
 
 def _paths(write: Write, form: str, manifests: Sequence[PartsManifest]) -> list[str]:
-    """Return the paths of the parts of a `TableChange`, or of one empty part if there are none."""
+    """Return the final paths of the files that a write adds to a table.
+
+    If the write has produced no files, the result is the path of one empty file.
+    """
     first = manifests[0]
     if any(manifest.note != first.note for manifest in manifests):
         raise BadRecord("the job that is resumed has written other columns: run it without resume")
@@ -147,7 +154,7 @@ def _paths(write: Write, form: str, manifests: Sequence[PartsManifest]) -> list[
 
 
 def _empty_part(own: Parts, manifests: Sequence[PartsManifest]) -> list[tuple[str, int]]:
-    """Write a part without records, so that readers still find the columns."""
+    """Write an output file without records, so that readers still find the columns."""
     if data := next((manifest.shape for manifest in manifests if manifest.shape), b""):
         from peerdisco.dataflow.writing.parquet import decode_shape
 

@@ -63,7 +63,10 @@ class Folder:
             self._store = open_store(FILE + file_path(url) if url.startswith(FILE) else url)
 
     def open_write(self, path: str) -> BinaryIO:
-        """Create one of the job's temporary files; after the commit, what is written is dropped."""
+        """Create one of the job's temporary files.
+
+        If the job has already committed, anything written to the file is discarded.
+        """
         if self._is_committed():
             return cast("BinaryIO", _Written(None, self._explained))
         with self._explained():
@@ -103,7 +106,7 @@ class Folder:
             self._store.abort_uploads(self._own)
 
     def discard(self) -> None:
-        """Remove this job's temporary files, and what a `ChangedFolder` has not committed."""
+        """Remove this job's temporary files, and any table files that it has not committed."""
         if self.has_ledger():
             with self._explained():
                 left = read_ledger(self._store).uncommitted
@@ -114,11 +117,14 @@ class Folder:
         self._discard(self._own)
 
     def has_ledger(self) -> bool:
-        """Return True if the folder has a ledger, or partitioned parts that require one."""
+        """Return True if writes to this folder must go through a commit log (ledger).
+
+        That is the case if the folder has a ledger, or has partitioned files that require one.
+        """
         return any(name == WRITES or _is_of_table(name) for name in self._names(""))
 
     def _delete(self, paths: Sequence[str]) -> None:
-        """Remove parts, and the folders of partitions that have no others."""
+        """Delete output files, and any partition folders that become empty as a result."""
         with self._explained():
             self._store.remove(paths)
         folders = {
@@ -144,7 +150,7 @@ class Folder:
             self._store.remove_empty(folder)
 
     def _is_committed(self) -> bool:
-        """Return True if the `_SUCCESS` file lists this job's parts."""
+        """Return True if the `_SUCCESS` file lists this job's output files."""
         with suppress(Exception):  # writing will explain what is wrong with the store
             return f"-{self._mark}.".encode() in self._store.read(SUCCESS).partition(b"\n")[0]
         return False
@@ -164,7 +170,10 @@ class Folder:
                 return
 
     def check(self) -> list[str]:
-        """Return the folder's parts. Raises BadFunctions if it has files that no job wrote."""
+        """Return the output files that jobs have written to the folder.
+
+        Raises BadFunctions if the folder contains files that no job has written.
+        """
         names = [name for name in self._names("") if not name.startswith(".")]
         paths = [name for name in names if name != TEMPORARY and not is_partition(name)]
         if any(map(is_partition, names)):
@@ -191,7 +200,9 @@ class Folder:
         attempt: int,
         warn: Callable[[str], None] = lambda _: None,
     ) -> Iterator[None]:
-        """Replace the folder's parts with temporary files, yielding between steps.
+        """Replace the folder's output files with this job's temporary files.
+
+        This generator yields between steps.
 
         `parts` maps each part's name to its temporary file, and `prepared` returns the file to move
         in place of that one. `warn` is told about temporary files that cannot be removed.
@@ -241,7 +252,7 @@ class Folder:
             yield
 
     def _move(self, paths: Mapping[str, str]) -> None:
-        """Move parts, ignoring failures for those that another attempt has already moved."""
+        """Move output files into place, ignoring those that another attempt has already moved."""
         with self._explained():
             while errors := self._store.move(paths):
                 moved = set(self._present())
@@ -271,7 +282,7 @@ class Folder:
         return False
 
     def _present(self) -> list[str]:
-        """List the paths that parts may have."""
+        """List the existing paths in the folder that could be output files."""
         return self._names("")
 
     def _names(self, folder: str) -> list[str]:
@@ -319,7 +330,11 @@ def batches(names: list[str]) -> Iterator[list[str]]:
 
 
 class _Written(io.RawIOBase):
-    """A file being written, or None to drop the bytes. `explained` converts its errors."""
+    """A wrapper around an output file that is being written.
+
+    If `file` is None, the bytes are discarded. The context manager `explained` converts the file's
+    errors.
+    """
 
     def __init__(
         self,

@@ -76,7 +76,11 @@ class PartsManifest(Message, frozen=True, array_like=True):
 
 
 class Parts:
-    """Writes the parts of one attempt. It is also a `Collector` of pairs, which ignores labels."""
+    """Writes the output files (parts) of one attempt.
+
+    It can also serve as a `Collector` of key-value pairs, in which case it ignores their partition
+    labels.
+    """
 
     def __init__(
         self,
@@ -144,7 +148,10 @@ class Parts:
             self.writer.note = note
 
     def follow_ledger(self) -> None:
-        """If the output folder has a ledger, commit a plain output through that ledger too."""
+        """Switch to committing through the folder's commit log (ledger), if it has one.
+
+        This applies to a plain output, which would otherwise not use the ledger.
+        """
         if self.write is None and self.folder is not None and self.folder.has_ledger():
             self.write = Write(self._assignment.job, TableChange())
             self.folder = ChangedFolder(self._url, self.write)
@@ -170,7 +177,7 @@ class Parts:
         self.writer.add_table(with_columns(table, self.columns))
 
     def finish(self) -> list[Segment]:
-        """Return no segments: `written` returns the task's outputs."""
+        """Return an empty list, because `written` returns the task's outputs instead."""
         return []
 
     def begin(self) -> None:
@@ -179,7 +186,7 @@ class Parts:
             self.folder.check()
 
     def written(self, segments: Sequence[Segment]) -> Generator[None, None, list[Segment]]:
-        """Complete the parts; returns the task's outputs.
+        """Finish writing the output files, and return the task's outputs.
 
         `segments` have the records that could not be written at once: those of a combiner, and of
         output streams.
@@ -204,7 +211,7 @@ class Parts:
         return [self._save_manifest(manifest), *self.blobs(manifest.parts, label)]
 
     def take_over(self, stored: bytes) -> list[Segment]:
-        """Take over the parts that a failed job's task has left, and return this task's outputs."""
+        """Reuse the output files of a failed job's task, and return them as this task's outputs."""
         assert self.folder is not None
         self.begin()
         manifest = decode(stored, PartsManifest)
@@ -224,7 +231,10 @@ class Parts:
         return f"{self._assignment.task}-{self._assignment.attempt}-{number}"
 
     def blobs(self, parts: Sequence[tuple[str, int]], label: int) -> list[Segment]:
-        """Return finished parts as outputs of the task; none if they are in a folder."""
+        """Describe finished output files as the task's outputs, to be stored as blobs.
+
+        The list is empty if the files were written to an output folder.
+        """
         return [
             Segment(label, f"{self._directory}/{name}", self._made[name].size, count)
             for name, count in (() if self.folder else parts)
@@ -255,7 +265,9 @@ class Parts:
                 self._remove(name)
 
     def make_room(self, error: BaseException, spec: JobSpec | None) -> None:
-        """If the folder was full, remove what other jobs have left there, for the next attempt.
+        """Free space for the next attempt, if this attempt failed on a full output folder.
+
+        This deletes the temporary files that other jobs have left in the folder.
 
         Otherwise their files stay, for resuming. Those of jobs that this one resumes always stay.
         """
@@ -321,7 +333,7 @@ class Parts:
 
 
 class BareParts(BareCollector):
-    """The `Collector` of a task whose records need not be pairs."""
+    """A `Collector` that writes arbitrary records, not only key-value pairs, to output files."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -335,14 +347,18 @@ class BareParts(BareCollector):
 
 
 class TableParts:
-    """The `Collector` of a task that yields Columns. `widened` gives a table all its categories."""
+    """A `Collector` that writes the `Columns` tables which a task yields to output files.
+
+    The function `widened` is applied to each table, to give it all categories of its categorical
+    columns.
+    """
 
     def __init__(self, parts: Parts, widened: Callable[[Any], Any]) -> None:
         self._parts = parts
         self._widened = widened
 
     def aim(self, target: object) -> None:
-        """Ignore the target, since parts have no labels."""
+        """Do nothing, because output files are not divided by partition label."""
 
     def add(self, pairs: Sequence[Any]) -> int:
         for record in pairs:
@@ -358,7 +374,7 @@ class TableParts:
 
 
 def check_same_columns(manifests: Sequence[PartsManifest], form: str, named: Sequence[str]) -> None:
-    """Raise BadRecord unless the parts in these manifests have compatible columns."""
+    """Raise BadRecord unless the output files in these manifests have compatible columns."""
     for manifest in manifests:
         first = manifests[0].columns
         if sorted(manifest.columns) != sorted(first):

@@ -1,4 +1,6 @@
-"""The processes behind a worker: a parent for each node, a template for each job, and the tasks.
+"""The processes that run tasks, and the processes from which they are forked.
+
+Each node has one parent process, and each job has a template process:
 
     node ── parent ─┬─ template of job A ─┬─ task
                     │                     └─ task

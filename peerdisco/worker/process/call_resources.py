@@ -1,4 +1,4 @@
-"""Raises the limits of a task's process that many calls at once would otherwise hit."""
+"""Raises a task process's resource limits, so that it can make many concurrent calls."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ def raise_open_file_limit() -> None:
 
 
 def exempt_thread_stack() -> None:
-    """Raise the job's memory limit by one stack, which Linux counts whole though little is used."""
+    """Raise the process's memory limit by the size of one thread stack.
+
+    Linux counts the whole stack against the limit, although little of it is used.
+    """
     if sys.platform != "linux":
         return
     with _changing:

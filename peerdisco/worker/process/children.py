@@ -1,4 +1,4 @@
-"""Child processes: the node learns when they end, and processes that they started end with them.
+"""Manages child processes: reports their exits to the node, and kills their orphans.
 
 A task may start programs in sessions of their own, which a signal to its group does not reach. On
 Linux, such a program is reparented to the nearest living *subreaper* once its parent is gone: to
@@ -98,7 +98,11 @@ class Children:
                 return
 
     def fork(self, status: int | None) -> int | None:
-        """Fork, and return the child's PID, or None in the child. `status` is told of its end."""
+        """Fork a child process.
+
+        Returns the child's PID in the parent, and None in the child. The child's start and end are
+        reported to the file descriptor `status`.
+        """
         sys.stdout.flush()
         sys.stderr.flush()
         parent = os.getpid()
@@ -112,7 +116,10 @@ class Children:
         return None
 
     def kill(self, pid: int) -> None:
-        """Kill a child, unless it has ended: its PID may be another's by now."""
+        """Kill a child process, unless it has already ended.
+
+        The PID of an ended child may belong to another process by now.
+        """
         if pid in self._running:
             _kill(pid)
 
@@ -124,7 +131,10 @@ class Children:
             self._running.pop(pid, None)
 
     def _become_child(self, parent: int) -> None:
-        """Close the parent's descriptors, which would hide the end of processes from the node."""
+        """Set up a newly forked child, and close the descriptors inherited from its parent.
+
+        If they stayed open, the node would not notice when other processes end.
+        """
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGCHLD, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
@@ -156,7 +166,11 @@ class Children:
 
 
 def _kill(pid: int) -> bool:
-    """Kill a process, and return False if it is gone or another user's, as after `sudo`."""
+    """Kill a process.
+
+    Returns False if the process no longer exists, or belongs to another user, as it may after
+    `sudo`.
+    """
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.kill(pid, signal.SIGKILL)
         return True

@@ -21,7 +21,7 @@ def set_variables(variables: Variables) -> None:
 
 
 def replace_environment(environment: Mapping[bytes, bytes]) -> bool:
-    """Make this the whole environment, and return whether anything has changed."""
+    """Replace all environment variables of this process, and return True if any changed."""
     if environment == dict(os.environb):
         return False
     os.environb.clear()

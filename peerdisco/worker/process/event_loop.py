@@ -1,4 +1,7 @@
-"""The `CallHost` of a real worker process: an event loop that lasts for all of its tasks."""
+"""Provides the event loop on which a worker process runs calls that have call limits.
+
+It implements `CallHost`, and lasts for all tasks of the process.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,10 @@ STACKS_MAX = 20
 
 
 class EventLoop:
-    """An event loop in a thread of its own. `ask` sends a request, and waits for the response."""
+    """An asyncio event loop that runs a task's calls in a separate thread.
+
+    The callback `ask` sends a request for permission to make calls, and waits for the response.
+    """
 
     def __init__(self, ask: Callable[[CallRequest], CallGrant | None]) -> None:
         self._ask = ask
@@ -121,7 +127,9 @@ def _frames(task: asyncio.Task[Any]) -> Iterator[str]:
 
 
 class _Threads:
-    """A thread pool that grows as needed. A thread whose call has timed out stays busy with it.
+    """A thread pool that grows as needed.
+
+    If a call times out, its thread stays occupied until the call returns.
 
     The most recently used thread is reused first, so work that never overlaps stays in one thread.
     """

@@ -1,4 +1,4 @@
-"""The reading side of the shuffle: opens a selection of a node's outputs as a worker's stream.
+"""The client side of the shuffle, which lets a worker read a node's outputs as one stream.
 
 Outputs on this node are read in place. Small outputs from another node arrive with the response,
 and larger ones are downloaded while the worker reads them (`downloads.py`). The worker verifies

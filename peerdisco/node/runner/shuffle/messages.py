@@ -1,4 +1,6 @@
-"""The requests and responses of the shuffle. Pure.
+"""The requests and responses with which nodes exchange shuffle outputs.
+
+Pure: it does no I/O and reads no clock.
 
 A response is a stream. While the server prepares it, the server sends `WORKING` at intervals, so
 that a long merge causes no timeout. It then sends `DONE`, the length of a message in 4 bytes, and

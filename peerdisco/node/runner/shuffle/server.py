@@ -1,4 +1,4 @@
-"""The serving side of the shuffle: sends selections of this node's outputs, and sums sizes.
+"""The server side of the shuffle, which sends this node's outputs and reports their sizes.
 
 A *bundle* is a group of tasks whose outputs are on this node. Readers refer to a bundle only by its
 id. On the first request, this node asks the job's coordinator which tasks the bundle contains, and
@@ -73,7 +73,9 @@ class Selected:
     is_unknown: bool = False
 
     def add(self, table: bytes, extent: Extent) -> None:
-        """Append the shuffle outputs that `table` lists and the file range `extent` contains.
+        """Add some shuffle outputs to this selection.
+
+        `table` lists the outputs, and `extent` is the file range that contains them.
 
         Adjacent file ranges are joined, so that they take only one read.
         """
@@ -93,7 +95,7 @@ class Selected:
 
 @dataclass(slots=True)
 class _Bundle:
-    """This node's shuffle outputs that one stage reads, which are called a bundle.
+    """A bundle: the shuffle outputs on this node that one stage reads.
 
     `prepared` is set once the outputs are found and merged, or are known to be missing.
 
@@ -373,7 +375,7 @@ class ShuffleServer:
         return bundle
 
     async def _prepare(self, selection: OutputSelection, bundle: _Bundle) -> None:
-        """Ask the job's coordinator which of this node's shuffle outputs a stage must read.
+        """Ask the job's coordinator which shuffle outputs on this node belong to a bundle.
 
         The answer is stored in `bundle`. If there are many outputs, they are merged into fewer
         files.
