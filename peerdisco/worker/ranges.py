@@ -1,4 +1,4 @@
-"""Stores the key ranges of a job with `sort="total"`, and labels map outputs by them.
+"""Stores the key ranges of a job with `sort="total"`, and partitions map outputs by them.
 
 The ranges are a side result, whose value is a record stream with the bounds: pairs, or one table.
 """
@@ -39,7 +39,10 @@ def encoded_bounds(bounds: Any) -> bytes:
 
 
 class Ranges:
-    """The ranges in a file of side results; without a path, one range has all keys.
+    """The key ranges of a total sort, read from the file at `path`.
+
+    The file contains values that were stored with `put`. If `path` is empty, there is a single
+    range that contains all keys.
 
     Each task reads them anew, since it has its own copies of the classes of the program.
     """
@@ -59,7 +62,10 @@ class Ranges:
 
     @property
     def of_pairs(self) -> Labels:
-        """The function that labels the keys of pairs; it raises BadRecord for a table's bounds."""
+        """The function that assigns the keys of key-value pairs to partitions.
+
+        It raises BadRecord if the key ranges were computed for tables.
+        """
         return partial(range_labels, self._keys) if self._table is None else _refuse
 
     @property

@@ -1,4 +1,6 @@
-"""Checks what a function returns where a task has no use for it, so that no record is lost.
+"""Detects records that a function returns when it should have written them.
+
+The task ignores such a return value, so those records would otherwise be lost silently.
 
 The client refuses such functions if it can tell; a wrapper or a lambda hides them until they run.
 """

@@ -29,7 +29,11 @@ ENTRIES_PER_STEP = 64
 
 
 class SamplingTask(Task):
-    """A map that writes a sample of its keys, or the reduce that makes ranges of all samples."""
+    """A task that prepares the key ranges for a total sort.
+
+    As a map task, it writes a sample of its keys. As the reduce task, it computes the ranges from
+    all samples.
+    """
 
     _sample: KeySample | None = None
 

@@ -1,4 +1,6 @@
-"""`Service`: a worker without its process. Takes a request frame and yields response frames.
+"""`Service`: the logic of a worker, independent of the process that it runs in.
+
+It takes an encoded request (a frame), and yields encoded responses.
 
 The real process (`__main__.py`) and the simulator use the same Service. `handle` runs a whole task,
 and pauses only to yield a frame. Errors of a job are responses, never exceptions.
@@ -103,7 +105,9 @@ class Service:
         self.progress: Callable[[], Progress] | None = None
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
-        """Run the task of a request frame; yields the response frames, the last being Completed.
+        """Run the task in an encoded request, and yield the encoded responses.
+
+        The last response is `Completed`.
 
         The first one is yielded before any work, so a node that gets none knows that the process
         had exited while it was idle. The node's responses (`waits_for_node`) must be sent into the
@@ -126,7 +130,7 @@ class Service:
                 )
 
     def run(self, request: RunTask) -> Generator[Response, Any, None]:
-        """Like `handle`, with messages instead of frames."""
+        """Run a task like `handle`, but take and yield decoded messages."""
         yield Progress(0, 0)
         timing = self._start_timing(request)
         files = InputStreams(self._files, self._ask)
@@ -252,7 +256,10 @@ class _Attempt:
         self._steps: Generator[None, None, list[Segment]] | None = None
 
     def step(self) -> list[Segment] | None:
-        """Run until the next pause; return the segments once the task is done, else None."""
+        """Run the task until its next pause.
+
+        Returns the task's output files (segments) once it is done, and None before that.
+        """
         if self._steps is None:
             request = self._request
             has_files = self._loaded is not None
@@ -284,7 +291,7 @@ class _Attempt:
 
     @property
     def persistent(self) -> Persistent | None:
-        """What the process would keep of the attempt for the next task."""
+        """The state that the process may keep from this attempt for its next task, or None."""
         return Persistent.after(self._request, self._loaded) if self._loaded else None
 
     @property
@@ -301,7 +308,10 @@ class _Attempt:
         return Progress(*self._records, self._context.counted() if self._context else (), timing)
 
     def write_index(self, segments: list[Segment]) -> tuple[tuple[Output, ...], str]:
-        """Write an index if the job needs one, and return the outputs and its digest, or ""."""
+        """Write the index of the task's outputs, if the job needs one.
+
+        Returns the outputs and the hash of the index. The hash is "" if no index was written.
+        """
         assignment = self._request.assignment
         if not assignment.indexed:
             outputs = (

@@ -1,4 +1,7 @@
-"""A task of a pipeline's stage: its functions get the inputs one by one, and write to any label.
+"""Runs a task of a pipeline stage.
+
+The stage's functions receive the inputs one by one, and may write to any output label (partition).
+They are called in this order:
 
     state = init(interface, params)
     for label in input_hook(state, labels): process(interface, state, label, records)
@@ -56,7 +59,7 @@ EITHER = "a task writes either Columns or pairs, since they are partitioned diff
 
 
 class _NoValue:
-    """The default `value` of `add`, which means that its one argument is a table."""
+    """Marks that `add` was called without a `value`, so that its only argument is a table."""
 
 
 def task_for(request: RunTask, functions: Functions, files: Files, foreign: TaskKind) -> Task:
@@ -74,7 +77,10 @@ def task_for(request: RunTask, functions: Functions, files: Files, foreign: Task
 
 
 def no_foreign_task(request: RunTask, functions: Functions, files: Files) -> Task:
-    """The `TaskKind` of a process that cannot start programs."""
+    """Raise BadFunctions, because this process cannot start workers in other languages.
+
+    This is the `TaskKind` of a process that cannot start programs.
+    """
     del functions, files
     raise BadFunctions(f"job {request.assignment.job} needs a process that can start its worker")
 
@@ -132,7 +138,10 @@ class StageTask(Task):
         return result
 
     def _calls(self, state: Any) -> Iterator[tuple[int, Sequence[LocalInput]]]:
-        """Yield the label and inputs for each call of `process`, in `input_hook` order."""
+        """Yield the partition label and the inputs for each call of the stage's `process`.
+
+        `input_hook` determines their order.
+        """
         labelled: dict[int, list[LocalInput]] = {}
         ignores_labels = hasattr(type(self._stage.process), "peerdisco_ignores_labels")
         is_range = self._stage.reads_range or ignores_labels
@@ -178,7 +187,10 @@ class StageTask(Task):
             self._flush()
 
     def _by_key(self, partitions: int, sparse: bool) -> Callable[..., None]:
-        """Return the `add` for `partitioned_output`, whose count must match a resumed job's."""
+        """Return the `add` function of a `partitioned_output`, which partitions by key.
+
+        Raises BadFunctions if `partitions` differs from the number that a resumed job has used.
+        """
         if partitions != self.partitioned_into:
             if (before := self._assignment.partitioned_into) not in (0, partitions):
                 raise BadFunctions(
@@ -248,7 +260,7 @@ class StageTask(Task):
 
 
 class RepeatedInput:
-    """The input of a Disco stage: each loop over it begins with the first record."""
+    """The input of a Disco stage, which restarts at the first record for each new loop."""
 
     def __init__(self, records: Callable[[], Iterator[Any]]) -> None:
         self._open = records
@@ -322,7 +334,10 @@ class Interface:
 
 
 class LabelOutput:
-    """Where a task writes: `add(key, value)` takes a record, and `add(columns)` a table."""
+    """An output of a task.
+
+    `add(key, value)` writes a record to it, and `add(columns)` writes a table.
+    """
 
     def __init__(self, add: Callable[..., None]) -> None:
         self.add = add

@@ -1,4 +1,6 @@
-"""Removes credentials from exceptions before they are stored, where any token can read them.
+"""Removes credentials from exceptions before they are stored.
+
+The holder of any access token can read stored exceptions.
 
 The exception of an HTTP client holds its request, and so the API key. A copy is stored instead. In
 the copy, a request keeps only its method and URL, and a response its status, headers and body. All
@@ -50,7 +52,10 @@ _SECRETS_IN_TEXT = [
 
 
 def mask_credentials(text: str, error: BaseException | None = None) -> str:
-    """Mask keys in URLs and printed headers, and those that the request of `error` has sent."""
+    """Mask the credentials in a string, such as API keys in URLs and printed headers.
+
+    If `error` is given, the credentials that its HTTP request has sent are masked too.
+    """
     return _mask(text, _sent_secrets(error))
 
 

@@ -1,4 +1,4 @@
-"""A job's own input and output streams: their functions convert files to entries and back.
+"""Applies a job's custom input and output streams, which convert files to entries and back.
 
 `peerdisco/functions/streams.py` documents their arguments and results.
 """
@@ -34,7 +34,10 @@ Reader = Callable[..., Any]
 def reader_of(
     streams: Sequence[Reader], reader: Reader | None, encoding: str | None = None
 ) -> Reader | None:
-    """Combine a chain of input streams and a reader into one reader, or None if there are none."""
+    """Combine a chain of input streams and a reader into a single reader function.
+
+    Returns None if the job has neither custom streams nor a custom reader.
+    """
     own = [stream for stream in (*streams, reader) if stream not in (None, task_input_stream)]
     if not own:
         return None
@@ -91,7 +94,7 @@ def with_unknown_format(inputs: Sequence[LocalInput]) -> tuple[LocalInput, ...]:
 
 
 class OwnSegments(SegmentWriter):
-    """Segments in the format of a job's output streams."""
+    """Writes a task's output files (segments) in the format of the job's output streams."""
 
     def __init__(
         self, files: Files, directory: str, streams: Sequence[Callable[..., Any]], params: Any
@@ -102,7 +105,7 @@ class OwnSegments(SegmentWriter):
         self._params = params
 
     def finish(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> list[Segment]:
-        """Write the segments, then pass their records through the job's streams."""
+        """Write the output files, and then convert them with the job's output streams."""
         return [self._convert(segment) for segment in super().finish(batches)]
 
     def _convert(self, segment: Segment) -> Segment:

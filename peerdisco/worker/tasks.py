@@ -1,4 +1,7 @@
-"""The two kinds of task: map, from entries to segments, and reduce, from records to one segment.
+"""Runs map tasks and reduce tasks.
+
+A map task turns input entries into several output files (segments). A reduce task turns records
+into one segment.
 
 A task is a generator that pauses between chunks of records, so that its caller can report progress;
 nothing here is done once per record. The functions are called as by Disco's classic worker. Next:
@@ -150,7 +153,7 @@ class Task:
 
     @cached_property
     def parts(self) -> Parts | None:
-        """The writer of the task's records, if they are the job's output."""
+        """The writer of the job's output files, or None if this task does not write them."""
         if not (self._options.output and self._assignment.final) or self._assignment.sample_keys:
             return None
         change = self._spec.output_change if self._spec else None
@@ -158,12 +161,15 @@ class Task:
 
     @cached_property
     def _direct(self) -> Parts | None:
-        """The output's writer, unless records must pass a combiner or output streams first."""
+        """The writer of the job's output files, if records can be written to it directly.
+
+        The value is None if records must first pass through a combiner or through output streams.
+        """
         is_combined = self._assignment.stage_name == MAP and self._options.combiner is not None
         return None if is_combined or self._stage.output_stream else self.parts
 
     def steps(self) -> Generator[None, None, list[Segment]]:
-        """Run the task, and then finish its parts if it writes the job's output."""
+        """Run the task, and complete its output files if it writes the job's output."""
         if self._options.output and (self._assignment.stage, self._assignment.task) == (0, 0):
             _check_store(self._options.output)
         if (parts := self.parts) is None:
@@ -177,7 +183,9 @@ class Task:
             raise
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        """Run the task, with pauses; returns the segments in label order.
+        """Run the task, and return its output files (segments) in partition order.
+
+        This generator yields at each pause.
 
         Raises what the user's functions raise, BadRecord, CorruptRecords, InputError, OSError.
         """
@@ -191,7 +199,10 @@ class Task:
         raise BadFunctions(f"stage {self._assignment.stage_name!r} is neither map nor reduce")
 
     def place_of(self, error: BaseException) -> str:
-        """Describe the line or rows of an error, or return "" if the record number suffices."""
+        """Describe the line or the rows of the input at which an error occurred.
+
+        Returns "" if the record number alone is enough.
+        """
         frames = (frame.f_code.co_qualname for frame, _ in traceback.walk_tb(error.__traceback__))
         if any(name in _WRITERS for name in frames):
             return ""
@@ -368,12 +379,18 @@ class Task:
         self.records_out += record_count(pairs)
 
     def _pace(self, record_bytes: int) -> None:
-        """Grow the chunk size step by step, since later records may be larger than the first."""
+        """Adjust the number of records per chunk to the observed size of a record.
+
+        The number grows only gradually, because later records may be larger than the first ones.
+        """
         fitting = CHUNK_BYTES // record_bytes
         self.chunk_records = max(1, min(2 * self.chunk_records, fitting, CHUNK_RECORDS))
 
     def _check_key(self, key: Any) -> None:
-        """Warn if a map's first key, as a sample of all, cannot be grouped."""
+        """Warn if a map's output key has no `__eq__`, so that a reduce cannot group by it.
+
+        Only the first key is checked, as a sample of all keys.
+        """
         is_shuffled = self._assignment.stage_name == MAP and self._options.reduce
         if is_shuffled and (kind := class_without_equality(key)) is not None:
             self._warn(
@@ -491,7 +508,10 @@ class Out:
         self._pairs: list[Any] = []
 
     def append(self, record: Any) -> None:
-        """Write one record, as in Disco. If the first is not a pair, no later one has to be."""
+        """Write one record, like Disco's `out.append`.
+
+        If the first record is not a key-value pair, later records need not be pairs either.
+        """
         is_pair = isinstance(record, tuple) and len(record) == 2
         if not is_pair and not isinstance(self.collector, BareCollector):
             self.flush()

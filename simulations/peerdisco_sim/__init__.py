@@ -1,1 +1,4 @@
-"""Simulates whole clusters of the real daemon in virtual time, under seeded faults."""
+"""Simulates whole clusters of real peerdisco nodes in virtual time, with injected faults.
+
+A random seed determines all faults.
+"""

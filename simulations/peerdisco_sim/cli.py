@@ -1,4 +1,4 @@
-"""`peerdisco simulate`: run clusters under seeded faults, and print how to repeat what failed."""
+"""`peerdisco simulate`: runs simulated clusters with faults, and shows how to replay failures."""
 
 from __future__ import annotations
 

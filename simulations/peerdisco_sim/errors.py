@@ -1,4 +1,7 @@
-"""Errors of the simulation itself, as opposed to failures of what it simulates. Pure."""
+"""Errors of the simulator itself, as opposed to failures of the simulated cluster.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -12,4 +15,4 @@ class EscapedSimulation(RuntimeError):
 
 
 class Deadlock(RuntimeError):
-    """Something was awaited, but no event is left that could ever complete it."""
+    """Raised when the simulation waits for something that no remaining event can complete."""

@@ -1,4 +1,6 @@
-"""Named random streams, one per purpose, so that an extra draw in one stream affects no other.
+"""Provides a separate, named random number generator (stream) for each purpose.
+
+Drawing an extra number from one stream therefore affects no other stream.
 
 A stream is seeded by its name (`Random(str)` hashes it with SHA-512, whatever PYTHONHASHSEED
 is). The subclass lets `network/ambient.py` distinguish our generators from those of libraries.
@@ -10,7 +12,7 @@ import random
 
 
 class Stream(random.Random):
-    """A random generator that belongs to the world and is never reseeded."""
+    """A random number generator that belongs to the simulation, and is never reseeded."""
 
 
 def stream(*names: object) -> Stream:

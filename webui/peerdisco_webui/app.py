@@ -167,7 +167,9 @@ async def _add_isolating_headers(_: web.Request, response: web.StreamResponse) -
 
 
 async def _close_after_last(request: web.Request, response: web.StreamResponse) -> None:
-    """Close the connection after a response that is marked as its last, or on a Disco route.
+    """Close the HTTP connection after a response, if it must not be reused.
+
+    That is the case if the response is marked as the last one, or belongs to a Disco route.
 
     Disco always closed the connection, and some of its clients wait for that.
     """

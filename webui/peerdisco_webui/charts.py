@@ -1,4 +1,6 @@
-"""Turns a cluster's or a node's `History` into SVG paths and labels for charts. Pure.
+"""Turns the usage `History` of a cluster or a node into SVG paths and labels for charts.
+
+Pure: it does no I/O and reads no clock.
 
 `templates/cluster_parts.html` draws the result.
 """

@@ -1,4 +1,4 @@
-"""Offers a browser other nodes to switch to when the node that serves its page dies.
+"""Finds other nodes that a browser can switch to if the node that serves its page fails.
 
 A page lists a few nodes that the browser may reach, and `static/elsewhere.js` asks each for
 `/healthz`. That is the only cross-origin request that pages may send and that nodes accept.
@@ -53,7 +53,7 @@ def choose_offers(request: web.Request, members: Sequence[MemberView]) -> list[O
 def _offer_reachable(
     me: MemberView, others: Sequence[MemberView], *, is_here: bool
 ) -> Iterator[Offer]:
-    """Yield an offer for each of `others` that the browser can reach.
+    """Yield an `Offer` to switch nodes for each node in `others` that the browser can reach.
 
     A loopback URL works only if the browser runs on this machine (`is_here`), and the other node
     does too.

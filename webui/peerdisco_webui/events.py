@@ -1,4 +1,6 @@
-"""Classifies a job's events by severity, and filters them. Pure.
+"""Classifies a job's events by severity, and filters them.
+
+Pure: it does no I/O and reads no clock.
 
 As in Disco, an event is a line of text whose first word indicates its severity.
 """

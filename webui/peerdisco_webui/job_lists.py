@@ -124,7 +124,10 @@ class NewestJobs:
         return self._latest
 
     async def _fetch(self) -> Exception | None:
-        """Fetch and cache the newest jobs. Return any error, so that the task group survives."""
+        """Fetch and cache the newest jobs.
+
+        An error is returned instead of raised, so that it does not end the task group.
+        """
         try:
             page = await self._jobs.list(limit=SHOWN_MAX, with_stages=True, is_periodic=True)
             jobs = await self._stage_loader.add_stages(page.jobs)

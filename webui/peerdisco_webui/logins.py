@@ -59,7 +59,10 @@ class Logins:
         self._links: BoundedDict[str, _Link] = BoundedDict(LINKS_MAX)
 
     def link(self, session: str, life_s: float) -> str:
-        """Return a single-use login URL for `session`, a token valid for `life_s` seconds."""
+        """Return a single-use login URL that starts a browser session.
+
+        `session` is the session's token, which is valid for `life_s` seconds.
+        """
         token = base64.urlsafe_b64encode(self._entropy(_TOKEN_BYTES)).decode()
         self._links[token] = _Link(self._now(), session, life_s)
         return f"{self._address()}login#{token}"

@@ -1,4 +1,7 @@
-"""Builds the tiles that show each node's problems and slots on the cluster page. Pure."""
+"""Builds the tiles that show each node's problems and slots on the cluster page.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

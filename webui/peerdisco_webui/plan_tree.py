@@ -1,4 +1,6 @@
-"""Lays out a query plan as the rows of a tree, in the order in which the data flows. Pure.
+"""Lays out a query plan as the rows of a tree, in the order in which the data flows.
+
+Pure: it does no I/O and reads no clock.
 
 The main input of a join continues the current line. Its other input is indented, directly above
 the join. A chain of many joins therefore stays narrow.
@@ -29,7 +31,10 @@ class TreeRow:
 
 
 def draw_tree(steps: Sequence[PlanStepView]) -> list[TreeRow]:
-    """Return a plan's steps as tree rows, each below its inputs. The last step is the root."""
+    """Return a query plan's steps as the rows of a tree.
+
+    Each step is listed below its inputs, and the last step is the root.
+    """
     rows: list[TreeRow] = []
     drawn: dict[int, int] = {}
     # An iterative post-order walk: a step is pushed a second time, to be drawn after its inputs.

@@ -85,7 +85,9 @@ def duration(job: JobSummary, now: float) -> str:
 
 
 def time_left(job: JobSummary, now: float) -> str:
-    """Format a job's remaining time as `about 3 min left`; empty without a current estimate.
+    """Format a job's remaining time, for example as `about 3 min left`.
+
+    Returns "" if there is no current estimate.
 
     The estimate covers only the current stage. If other stages follow, the text names the stage, as
     in `about 3 min left in map`.
@@ -134,7 +136,10 @@ def bar(stage: StageView) -> list[Piece]:
 
 
 def item_bar(job: JobSummary) -> list[Piece]:
-    """Split a job's progress bar into returned and failed items. Failed tasks count as failed."""
+    """Split a map job's progress bar into segments for successful and failed items.
+
+    Failed tasks are counted with the failed items.
+    """
     failed = failed_items(job) + sum(stage.failed_tasks for stage in job.stages)
     returned = job.items_done - failed_items(job)
     return _build_pieces({"done": returned, "failed": failed, "": job.items - returned - failed})

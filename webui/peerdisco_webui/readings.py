@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Reading(Generic[T]):
-    """The value or the error from a read of other nodes.
+    """The result of fetching data from other nodes: either a value or an error.
 
     Both are None until the first read ends.
     """
@@ -75,7 +75,9 @@ class Readings:
         wait_s: float | None = WAIT_S,
         fresh_for_s: Callable[[T], float] | None = None,
     ) -> Reading[T]:
-        """Return the latest reading; if a new one is due, start it and wait up to `wait_s`.
+        """Return the latest cached result for a key.
+
+        If a refresh is due, this starts it, and waits up to `wait_s` seconds for it.
 
         Args:
             key: Identifies the reading in the cache.

@@ -1,4 +1,7 @@
-"""Builds the diagram of a job, with a box for each stage and arrows for the data flow. Pure."""
+"""Builds the diagram of a job, with a box for each stage and arrows for the data flow.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +70,9 @@ def build_picture(job: JobView, plan: Sequence[TreeRow] = ()) -> Picture | None:
 
 
 def _format_amounts(job: JobView, records: int, size_bytes: int, item_unit: str) -> tuple[str, ...]:
-    """Format counts of records and bytes, omitting zeros since some workers do not count them.
+    """Format counts of records and bytes.
+
+    Counts of zero are omitted, because some workers do not count.
 
     `item_unit` replaces the word "record" for a job that maps a function over items.
     """

@@ -64,7 +64,10 @@ async def list_level(tags: Tags, prefix: str, after: str) -> Names:
 
 
 def row_name(prefix: str, tag: str) -> str:
-    """Return the name of the row that shows a tag below a prefix: the tag, or its folder."""
+    """Return the name under which a tag appears in the listing of `prefix`.
+
+    This is the tag's own name, or the name of the folder below `prefix` that contains the tag.
+    """
     return tag[: tag.find(SEPARATOR, len(prefix)) + 1] or tag
 
 
@@ -76,7 +79,9 @@ def is_folder(prefix: str, name: str) -> bool:
 def merge_changes(
     tree: TreePage, listed: Names, listed_age_s: float, after: str
 ) -> dict[str, bool]:
-    """Map row names to whether they exist now, by merging a listing with the recent changes.
+    """Determine which tags and folders exist now, from a listing and the recent changes.
+
+    The result maps each row's name to True if it exists.
 
     The newest information wins. The changes that are older than the listing are applied first, then
     the listing, and then the newer changes.
@@ -123,7 +128,7 @@ def page_by_name(
 
 
 def make_uncounted_row(prefix: str, name: str) -> TreeRow:
-    """Make the row for a tag or folder that has not been counted yet."""
+    """Build the table row for a tag or folder whose size has not been measured yet."""
     return TreeRow(name=name, is_folder=is_folder(prefix, name), tags=-1, bytes=-1)
 
 

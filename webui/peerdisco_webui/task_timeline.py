@@ -1,4 +1,7 @@
-"""Builds the timeline of a job's task attempts on each node, from REST API responses. Pure."""
+"""Builds the timeline of a job's task attempts on each node, from REST API responses.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +96,7 @@ def _round_time(seconds: float) -> float:
 
 
 def _describe_phases(span: SpanView, length_s: float) -> tuple[tuple[int, ...], str]:
-    """Return the percentage of a span spent in each phase, and a tooltip with the timings.
+    """Return the percentage of a timeline bar's time in each phase, and a tooltip for it.
 
     Unless the attempt has succeeded, the phases cover only the time that was reported so far.
     """
@@ -119,7 +122,7 @@ def _build_label(span: SpanView) -> str:
 
 
 def _build_marks(span: SpanView, began: float, ended: float) -> list[Mark]:
-    """Return the marks that show whether a span was a retry, was speculative, or has failed."""
+    """Return the timeline marks for an attempt that was a retry, was speculative, or failed."""
     name = f"{span.stage} {span.task}" if span.attempts == 1 else f"{span.attempts} attempts"
     marks = []
     if span.retry:

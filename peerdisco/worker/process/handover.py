@@ -1,4 +1,6 @@
-"""How the node asks for processes: requests over a Unix socket that carry descriptors.
+"""The protocol with which a node requests new worker processes over a Unix socket.
+
+Each request carries the file descriptors for the new process.
 
 Each task process gets one end of a socket for frames, a pipe for all that it prints, and one for
 its stacks. The descriptor `status` stays with its parent process, which writes lines to it:
@@ -48,7 +50,9 @@ class Descriptors(NamedTuple):
 
 
 class ProcessRequest(Message, frozen=True, array_like=True):
-    """Requests a process for tasks of one job. Without descriptors, it reports the job's end.
+    """A request for a new process to run the tasks of one job.
+
+    If it is sent without file descriptors, it announces that the job has ended instead.
 
     Attributes:
         pack: Blob id of the job pack.
@@ -67,7 +71,10 @@ class ProcessRequest(Message, frozen=True, array_like=True):
 def send(
     control: socket.socket, request: ProcessRequest, descriptors: Descriptors | None = None
 ) -> None:
-    """Hand over a request; the descriptors stay open here. Raises OSError."""
+    """Send a process request over a Unix socket, together with its file descriptors.
+
+    The descriptors stay open in this process. Raises OSError if sending fails.
+    """
     body = encode(request)
     data = _LENGTH.pack(len(body)) + body
     sent = socket.send_fds(control, [data], list(descriptors or ()))
@@ -87,7 +94,7 @@ def receive(control: socket.socket) -> tuple[ProcessRequest, Descriptors | None]
 
 
 def report_status(status: int, line: str) -> None:
-    """Write a line to a status pipe, whose node may be gone."""
+    """Write a line to a process's status pipe, ignoring the error if the node has closed it."""
     try:
         os.write(status, f"{line}\n".encode())
     except BrokenPipeError:

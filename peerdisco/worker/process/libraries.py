@@ -1,4 +1,4 @@
-"""Libraries that are slow to load: which of them a job names, and whether they have changed.
+"""Finds the slow-loading libraries that a job uses, and detects whether they have changed.
 
 Only well-known ones are loaded for several jobs. Any other might read a setting or open a
 connection when it is imported, which each job must do anew. See also `templates.py`.
@@ -93,7 +93,10 @@ Versions = dict[str, tuple[int, ...]]
 
 @dataclass(frozen=True, slots=True)
 class Libraries:
-    """The slow modules of a job, and whether it may share them with other jobs."""
+    """The slow-loading modules that a job uses.
+
+    `are_shared` tells whether the job may share a process that has loaded them with other jobs.
+    """
 
     modules: tuple[str, ...] = ()
     are_shared: bool = False
@@ -168,7 +171,10 @@ def _is_code(path: Path) -> bool:
 
 
 def load(modules: Iterable[str]) -> Versions:
-    """Import modules, and return the versions of the loaded files and of the search path."""
+    """Import modules, and return the versions of the files that this has loaded.
+
+    The versions of the folders on the module search path are included.
+    """
     folders = _versions([*sys.path, *site_folders()])  # first: an install may be running
     known = set(sys.modules)
     import_all(modules)

@@ -1,4 +1,4 @@
-"""A job's `__main__` for the children that `multiprocessing` starts without forking.
+"""Stands in for a job's `__main__` module in processes that `multiprocessing` spawns.
 
 Such a child imports the main module of its parent by name. In a task that is this one, which loads
 the job's definitions from its pack.

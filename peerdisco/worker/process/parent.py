@@ -1,4 +1,6 @@
-"""The parent of a node's workers: it has loaded peerdisco, and nothing of any job.
+"""The parent process from which all of a node's worker processes descend.
+
+It has loaded peerdisco, but no code of any job.
 
 It forks the first task process of each job, and a template when the node asks for another, to which
 it passes all further requests. If forking is unsafe, it starts a fresh interpreter instead.
@@ -69,7 +71,10 @@ class Parent:
                 self._start_first(request, descriptors)
 
     def _needs_template(self, request: ProcessRequest) -> bool:
-        """Return True if a job has already had a process, or uses slow-loading libraries."""
+        """Return True if a job's processes should be forked from a preloaded template process.
+
+        That is the case if the job has already had a process, or uses slow-loading libraries.
+        """
         if request.pack in self._started_jobs or request.pack in self._templates:
             return True
         return bool(libraries_of(self._root / request.path).modules)

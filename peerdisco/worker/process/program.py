@@ -1,4 +1,8 @@
-"""A job's program in a task process: its definitions in modules, its packages' files on disk."""
+"""Loads a job's code into a task process.
+
+The job's functions and classes are placed in modules, and the files of its packages are written to
+disk.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,10 @@ def _install(root: Path, pack: str, package: Package) -> Path:
 
 
 def _unpack(package: Package, home: Path) -> Path:
-    """Unpack a package once, and return its folder; atomically, since tasks run side by side."""
+    """Unpack a package unless it is already unpacked, and return its folder.
+
+    The folder appears atomically, because several tasks may do this at the same time.
+    """
     if not package.compressed:
         return Path(package.folder)
     folder = home / package.name

@@ -55,7 +55,7 @@ class Outcome(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class Shell:
-    """The function of a map over command lines.
+    """The callable that `peerdisco map` applies to each item, to run it as a shell command.
 
     Attributes:
         directory: Where the commands run; None for the task's own directory.
@@ -79,7 +79,10 @@ class Shell:
 
     @property
     def peerdisco_code(self) -> object:
-        """The value that memoized outcomes depend on, in addition to their command lines."""
+        """The value that takes the place of this callable's code when results are memoized.
+
+        A memoized outcome depends on this value, and on its command line.
+        """
         return "sh", self.directory
 
     @staticmethod

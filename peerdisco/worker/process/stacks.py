@@ -50,7 +50,9 @@ _programs: list[_Program] = []
 def serve_stacks(
     descriptor: int, tick: Callable[[], None], of_calls: Callable[[], str] = str
 ) -> None:
-    """Write the stacks of all threads, and those `of_calls`, to a pipe whenever the node asks.
+    """Start a thread that writes this process's stack traces to a pipe when the node asks.
+
+    The output contains the stacks of all threads, and the text that `of_calls` returns.
 
     On Linux, the same thread also calls `tick` every TICK_S.
     """
@@ -69,7 +71,11 @@ def serve_stacks(
 
 
 def send_request(pid: int, listener: int, number: int) -> None:
-    """For the node: send ASK or INSIST to a task's idle thread, whose id is 0 until it is known."""
+    """Signal a task's process to write its stack traces.
+
+    The node calls this. `number` is the signal, ASK or INSIST. `listener` is the ID of the thread
+    that waits for the signal, or 0 if that ID is not known yet.
+    """
     if _BLOCKED_BY_TASKS:
         os.kill(pid, number)
     elif listener:
@@ -83,7 +89,10 @@ def send_request(pid: int, listener: int, number: int) -> None:
 
 @contextmanager
 def showing_program(pid: int, descriptor: int) -> Iterator[None]:
-    """Include the stacks of a run's program, which passes the other end to `serve_stacks`."""
+    """Include a child program's stack traces in this process's reports, during the block.
+
+    `descriptor` is one end of a pipe. The program passes the other end to `serve_stacks`.
+    """
     _programs.append(_Program(pid, descriptor))
     try:
         yield

@@ -56,7 +56,10 @@ def basic_environment() -> dict[str, str]:
 
 
 def environment(line: str, extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Note that the current task runs this command line, and return the command's environment."""
+    """Return the environment variables for a shell command that the current task runs.
+
+    This also records that the task has run the command line.
+    """
     task = Task.unasked
     assert task is not None
     task.programs[line] = None
@@ -162,7 +165,10 @@ def pipe(
 
 
 def make_runnable(line: str) -> list[str]:
-    """Make the files that a command names as `./NAME` executable, since modes are not sent."""
+    """Make the files that a command refers to as `./NAME` executable.
+
+    This is needed because file modes are not sent with a job.
+    """
     names = dict.fromkeys([*_HERE.findall(line), *_words_here(line)])
     programs = [name for name in names if os.path.isfile(name) and ".." not in Path(name).parts]
     for program in map(Path, programs):

@@ -1,4 +1,6 @@
-"""A task process: it runs one task, several short ones of a job, or a whole stage's.
+"""The process that runs a job's tasks.
+
+It runs a single task, several short tasks of one job, or the tasks of a whole stage.
 
 It leads its own session and has the ordinary standard streams. Each task gets its own working
 directory, unless the process is persistent (`persistent.py`). The node ends the process when it is
@@ -97,7 +99,10 @@ _uncounted_bytes: list[int] = []
 def run_tasks(
     root: Path, functions: FunctionCache, frames: int, output: int, stacks: int, *warnings: str
 ) -> NoReturn:
-    """Serve the node's frames until it closes the socket; every task reports the warnings."""
+    """Run the tasks that the node sends, until the node closes the socket.
+
+    Every task reports the given `warnings`.
+    """
     adopt_orphans()
     _raise_oom_score()
     if native.loops is not None:
@@ -128,7 +133,10 @@ def _raise_oom_score() -> None:
 
 
 def redirect_output(output: int) -> None:
-    """Make a descriptor the standard output and error, with ordinary streams above them."""
+    """Redirect standard output and standard error to the file descriptor `output`.
+
+    `sys.stdout` and `sys.stderr` are replaced with ordinary streams that write there.
+    """
     nothing = os.open(os.devnull, os.O_RDONLY)
     for source, target in ((nothing, 0), (output, 1), (output, 2)):
         os.dup2(source, target)
@@ -253,7 +261,11 @@ class _TaskProcess:
             is_fresh = False
 
     def report_progress(self) -> None:
-        """Report from another thread, for functions that run long without a pause."""
+        """Send the task's progress to the node.
+
+        This is called from a separate thread, because the user's function may run for a long time
+        without a pause.
+        """
         if self._talking.acquire(blocking=False):  # it also keeps this frame before `Completed`
             try:
                 if (progress := self._service.progress) is not None:
@@ -265,7 +277,7 @@ class _TaskProcess:
         return self._loop.stacks() if self._loop is not None else ""
 
     def close_objects(self) -> None:
-        """Close the `per_process` objects, if calls with limits may have used them."""
+        """Close the `per_process` objects, if this process has an event loop for limited calls."""
         loop, self._loop = self._loop, None
         if loop is not None:
             loop.close(Objects.current.all() if Objects.current else ())
@@ -287,7 +299,10 @@ class _TaskProcess:
         self._talking = threading.RLock()
 
     def _send(self, response: Response) -> None:
-        """Flush what was printed first, so that the node has it when it gets the response."""
+        """Send a response to the node, after flushing standard output and standard error.
+
+        The node thus has the task's printed output by the time it receives the response.
+        """
         for stream in (sys.stdout, sys.stderr):
             with suppress(Exception):  # the user's code may have closed or replaced it
                 stream.flush()
@@ -299,7 +314,10 @@ class _TaskProcess:
             self._connection.sendall(_LENGTH.pack(len(frame)) + frame)
 
     def _call(self, request: Response) -> bytes | None:
-        """Send a request and return the node's response; None if it has closed the socket."""
+        """Send a request to the node, and return its response.
+
+        Returns None if the node has closed the socket.
+        """
         with self._talking, Phase.FETCHING:
             self._send(request)
             return _read_frame(self._source)
@@ -308,7 +326,10 @@ class _TaskProcess:
         return decode(self._call(request) or b"", Extent)
 
     def _ask(self, key: str) -> dict[str, bytes]:
-        """Request side results from the node, for `get` and `values_with`."""
+        """Ask the node for the values that tasks have stored under `key` with `put`.
+
+        `get` and `values_with` use this.
+        """
         response = decode(self._call(SideResultWanted(key)) or b"", SideResultFound)
         if response.error:
             raise ConnectionError(response.error)
@@ -318,7 +339,10 @@ class _TaskProcess:
         return dict(pair for stream in streams for pair in read_records(BytesIO(stream)))
 
     def _enter_directory(self, request: RunTask) -> None:
-        """Change to a working directory for this task alone, or to that of a persistent process."""
+        """Change to the task's working directory, creating it if necessary.
+
+        Each task has its own directory, except that the tasks of a persistent process share one.
+        """
         home = f"{self._root}/{(self._service.persistent or request).work_directory}"
         if self._home and self._home != home:
             os.rename(self._home, home)
@@ -335,7 +359,10 @@ class _TaskProcess:
             os.environ[CLUSTER_VARIABLE] = request.client
 
     def _leave_directory(self) -> None:
-        """Leave the directory, which the next task gets if nothing was left there."""
+        """Leave the task's working directory.
+
+        An empty directory is kept for the next task. Any other directory is deleted.
+        """
         os.chdir(self._root)
         try:
             is_empty = not os.listdir(self._home)
@@ -363,7 +390,10 @@ class _ActiveClock:
 
 
 def _note_fork() -> None:
-    """Count a fork as another program, since its reads of `Task` attributes go unnoticed."""
+    """Record a fork as an external program that the running task has started.
+
+    As with any other program, it cannot be observed which `Task` attributes the fork reads.
+    """
     if (task := ready.Task.unasked) is not None:
         task.programs[""] = None
 

@@ -1,4 +1,4 @@
-"""The template of a job's tasks: a process that loads its functions once, and forks each task.
+"""The template process of a job, which loads the job's functions once and forks its tasks.
 
 The first task process of a job has no template, since most small jobs need no second process.
 

@@ -1,4 +1,6 @@
-"""The templates that a process has forked, and which of them gets the requests of which job.
+"""Manages template processes, and routes each job's process requests to the right one.
+
+A template is a process with preloaded code, from which other processes are forked.
 
 A *library template* has loaded libraries such as pandas, and nothing of a job. It forks the
 templates of all jobs that name the same libraries. They inherit the parent's environment, so tasks
@@ -43,7 +45,7 @@ KEPT_S = 300.0
 
 @dataclass(frozen=True, slots=True)
 class _Template:
-    """A template process as its parent sees it.
+    """The parent's handle on a template, a preloaded process from which tasks are forked.
 
     Attributes:
         versions: For a library template, a nameless file to which it writes what it has loaded.
@@ -69,7 +71,10 @@ class _Template:
 
 
 class Templates:
-    """Passes requests to templates, which it forks. With `shares`, also to library templates."""
+    """Forks template processes, and passes the requests for task processes on to them.
+
+    With `shares`, it also uses library templates, which several jobs can share.
+    """
 
     def __init__(self, root: Path, children: Children, *, shares: bool) -> None:
         self._root = root
@@ -83,7 +88,10 @@ class Templates:
         return pack in self._of_jobs
 
     def forward(self, request: ProcessRequest, descriptors: Descriptors) -> None:
-        """Send a request to the job's template, starting a new one if the last has ended."""
+        """Send a process request to the job's template process.
+
+        If the previous template has ended, a new one is started.
+        """
         for _ in range(2):
             own = self._of_jobs.setdefault(request.pack, {})
             if request.variables not in own:
@@ -100,13 +108,16 @@ class Templates:
         descriptors.close()
 
     def end(self, pack: str) -> None:
-        """Kill a job's templates; its tasks die with them."""
+        """Kill a job's template processes, which also ends the tasks that they have forked."""
         for variables in list(self._of_jobs.get(pack, ())):
             self._end(pack, variables)
         self._of_jobs.pop(pack, None)
 
     def drop_libraries(self) -> None:
-        """Stop using the current library templates for new jobs, as their environment is old."""
+        """Stop using the existing library templates for new jobs.
+
+        This is needed when their environment variables are out of date.
+        """
         while self._kept:
             self._release(self._kept.popitem()[1])
 
@@ -164,14 +175,18 @@ class Templates:
         return _Template(process, ours, versions)
 
     def _release(self, template: _Template) -> None:
-        """Kill a template unless a job uses it or it is kept."""
+        """Kill a template process, unless a job uses it or it is being kept for later jobs."""
         if template not in self._all():
             template.close()
             self._children.kill(template.process)
 
 
 def _nameless_file(root: Path) -> int:
-    """Open an anonymous file, in memory since the disk may be full; conda's Python lacks that."""
+    """Open an anonymous temporary file, and return its descriptor.
+
+    The file is in memory if possible, because the disk may be full. conda's Python cannot create
+    such files, so there the file is on disk.
+    """
     if hasattr(os, "memfd_create"):
         return os.memfd_create("versions")
     with tempfile.TemporaryFile(dir=root, prefix="versions-") as file:
@@ -181,7 +196,10 @@ def _nameless_file(root: Path) -> int:
 def _run_library(
     root: Path, control: socket.socket, modules: tuple[str, ...], versions: int
 ) -> NoReturn:
-    """Load the modules, and fork a template for each job whose requests come."""
+    """Run a library template process, which imports `modules` once for many jobs.
+
+    It then forks a job template for each job that sends requests to it.
+    """
     first = receive(control)
     if first is None or first[1] is None:
         os._exit(0)

@@ -1,4 +1,4 @@
-"""What a task's process measures of itself: CPU time, memory, and the time of its imports."""
+"""Measures a task process's own CPU time, memory, and time spent on imports."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ def usage() -> tuple[float, int]:
 
 
 def time_imports() -> None:
-    """Count imports within functions as loading.
+    """Install a hook that counts the time of each import towards the task's loading phase.
+
+    This covers imports inside the job's functions.
 
     No public hook sees an import's end, except `__import__`, which would slow down every `import`
     statement. Python calls this private function only for modules that are not loaded yet.

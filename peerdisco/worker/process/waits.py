@@ -1,4 +1,4 @@
-"""`WAITS`: the jobs that this process has submitted and now waits for.
+"""`WAITS`: tracks the jobs that this process has submitted and is now waiting for.
 
 The client notes them. A task's process tells its node, which lends the task's slots to these jobs
 (`coordination/agent/loans.py`). In any other process, also in a child of a task, it does nothing.
@@ -17,7 +17,11 @@ SUBMITTED_REMEMBERED_MAX = 100_000
 
 
 class Waits:
-    """Tracks the waits of all threads. Jobs and waits may outlast a task, as an Executor's do."""
+    """Tracks which submitted jobs the threads of this process are waiting for.
+
+    A job, and the wait for it, may outlast the task that started it. This happens with an Executor,
+    for example.
+    """
 
     def __init__(self) -> None:
         self._process = 0
@@ -28,7 +32,10 @@ class Waits:
         """The job of each request that is open now."""
 
     def begin_task(self, tell: Callable[[tuple[str, ...]], None]) -> None:
-        """Until `end_task`, call `tell` with the awaited jobs whenever they change."""
+        """Start reporting the jobs that this process is waiting for, until `end_task`.
+
+        `tell` is called with the names of those jobs whenever they change.
+        """
         with self._lock:
             self._process, self._tell = os.getpid(), tell
             if self._awaited:
@@ -45,7 +52,11 @@ class Waits:
 
     @contextmanager
     def waiting_for(self, job: str, wait_s: float) -> Iterator[None]:
-        """Count the block as a wait, if it is a request that a node may keep open for a while."""
+        """Record that this process is waiting for `job` during the `with` block.
+
+        This applies only to a job that this process has submitted, and only if `wait_s` is
+        positive, which means that the node may keep the request open for a while.
+        """
         if wait_s <= 0 or self._process != os.getpid() or job not in self._submitted:
             yield
             return

@@ -25,7 +25,7 @@ _Hooks = dict[tuple[type, str], Any]
 
 
 class ClassHooks:
-    """The hooks for the classes of one pickle.
+    """Runs the `__init_subclass__` and metaclass hooks for the classes in one pickle.
 
     Attributes:
         shared: The ids of the objects that the pickle imports by name, which belong to libraries.
@@ -37,7 +37,10 @@ class ClassHooks:
         self.shared: set[int] = set()
 
     def make(self, make: Callable[..., type], arguments: tuple[Any, ...]) -> type:
-        """Call cloudpickle's `make`, whose arguments include the metaclass and the bases."""
+        """Create a pickled class by calling cloudpickle's function `make`, running its hooks.
+
+        `arguments` includes the class's metaclass and its bases.
+        """
         metaclasses = [argument for argument in arguments if isinstance(argument, type)]
         listed: Iterator[Any] = (
             get_origin(base) or base
@@ -102,7 +105,7 @@ class ClassHooks:
     def _with_hooks(
         self, make: Callable[[], type], bases: list[type], hooks: _Hooks
     ) -> type | None:
-        """Make a class with its hooks enabled; return None if a hook fails."""
+        """Create a class with its creation hooks enabled, or return None if a hook fails."""
         parent = bases[0] if bases else object
         before: list[type] = type.__subclasses__(parent)
         roots = [*bases, *(owner for owner, _ in hooks)]
@@ -143,7 +146,7 @@ def _hooks(bases: Iterable[type], metaclasses: Iterable[type]) -> _Hooks:
 
 
 def _nothing(*_: object, **__: object) -> None:
-    """Stand in for a hook that has already run."""
+    """Do nothing, in place of a class creation hook that has already run."""
 
 
 @contextmanager
@@ -162,7 +165,10 @@ def _replace_hooks(hooks: _Hooks, substitute: Callable[..., None] | None) -> Ite
 
 
 def _disown(kind: type) -> bool:
-    """Remove a class from its bases' subclasses; return False if its layout forbids that."""
+    """Remove a class from the subclass lists of its bases.
+
+    Returns False if the class's memory layout does not allow its bases to be changed.
+    """
     with suppress(TypeError):
         type.__setattr__(kind, "__bases__", (type("Discarded", (), {}),))
         return True

@@ -49,7 +49,10 @@ class Definitions:
         """The functions of the last `load` only, or a persistent process would leak them."""
 
     def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
-        """Unpickle; `modules` names the program's own modules other than `__main__`."""
+        """Unpickle `data`.
+
+        `modules` names the program's own modules, apart from `__main__`.
+        """
         if data is self._last:  # a persistent process reloads `params`; keep its variables
             return ProgramUnpickler(io.BytesIO(data), self, modules, admits=_is_unset).load()
         self._last = data
@@ -66,7 +69,7 @@ class Definitions:
             self._locate()
 
     def finish(self) -> None:
-        """After a pickle is loaded, put what it has defined into the modules."""
+        """Add the functions and classes of a just loaded pickle to their modules."""
         for name, definition in self._defined:
             if "<" not in definition.__qualname__:
                 vars(self.module(name)).setdefault(definition.__name__, definition)
@@ -84,7 +87,11 @@ class Definitions:
         return self._modules.get(label)
 
     def labelled(self, name: str, label: str | None) -> ModuleType:
-        """Return the named module, or for a label, a same-named one outside `sys.modules`."""
+        """Return the program's module with this name.
+
+        If a `label` is given, the result is a separate module of the same name, which is not in
+        `sys.modules`.
+        """
         return self._modules.setdefault(label, ModuleType(name)) if label else self.module(name)
 
     def module(self, name: str) -> ModuleType:
@@ -116,7 +123,10 @@ def _is_unset(holder: Any, name: str, _value: Any) -> bool:
 
 
 def _locate(module: ModuleType, path: Path) -> None:
-    """Make a module look as if it was imported from that path, which has no suffix."""
+    """Set a module's attributes as if it had been imported from `path`.
+
+    `path` has no `.py` suffix.
+    """
     is_package = path.is_dir() and not path.with_suffix(".py").exists()
     file = str(path / "__init__.py" if is_package else path.with_suffix(".py"))
     module.__loader__ = loader = _DataLoader(module.__name__, file)
@@ -129,7 +139,10 @@ def _locate(module: ModuleType, path: Path) -> None:
 
 
 class _DataLoader(SourceFileLoader):
-    """Reads what `pkgutil.get_data` looks for beside a module's `__file__` from the sent files."""
+    """A module loader that lets `pkgutil.get_data` read the data files sent with a job.
+
+    Paths beside the module's `__file__` are redirected to those files.
+    """
 
     def get_data(self, path: str) -> bytes:
         folder = os.path.dirname(sys.modules[self.name].__file__ or self.path)
@@ -138,7 +151,7 @@ class _DataLoader(SourceFileLoader):
 
 
 class ProgramUnpickler(submodules.Unpickler):
-    """Puts what cloudpickle rebuilds into the modules of its program.
+    """An unpickler that places the user's functions and classes in their original modules.
 
     Args:
         admits: Whether a variable of a module or a class is to get the value in the pickle.

@@ -1,4 +1,7 @@
-"""Undoes changes that a block of code makes to the program's own variables, but not libraries."""
+"""Undoes the changes that a block of code makes to the variables of the user's program.
+
+The state of libraries is not restored.
+"""
 
 from __future__ import annotations
 
@@ -138,7 +141,10 @@ class _Snapshot:
 
 
 def _spare(value: object, assign: Callable[[object], None]) -> None:
-    """Replace an `itertools.count` with a copy for now, since it cannot be set back."""
+    """Temporarily replace an `itertools.count` with a copy, to protect the original.
+
+    A counter cannot be rewound once it has advanced.
+    """
     if type(value) is count:
         assign(copy.copy(value))
 

@@ -1,1 +1,1 @@
-"""Runs one schedule or many, and reports the results."""
+"""Runs one or many simulations, each described by a fault schedule, and reports the results."""

@@ -1,4 +1,6 @@
-"""Runs a campaign: many seeds or saved schedules, which pass or fail as a whole.
+"""Runs a campaign, which is a set of simulations that pass or fail as a whole.
+
+Each simulation is defined by a random seed or by a saved fault schedule.
 
 A campaign fails if any run fails, or if a second run of the same schedule, in another process and
 under another hash seed, has a different digest. A campaign that is large enough also fails if a
@@ -64,7 +66,10 @@ class Campaign:
         return bool(self.problems) or any(result.violations for result in self.results)
 
     def uncovered(self) -> list[str]:
-        """Describe each gap in coverage that a campaign of this size should not have."""
+        """Describe the gaps in this campaign's test coverage.
+
+        Only gaps that a campaign of this size should not have are reported.
+        """
         if not self.results:
             return ["no run has finished"]
         lines = []
@@ -76,7 +81,7 @@ class Campaign:
 
 
 def swarm_run(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = None) -> Run:
-    """Generate the random schedule for a seed, and return it as a `Run`."""
+    """Generate the random fault schedule for a seed, and return it as a `Run`."""
     schedule = generate(seed, WORKLOADS, duration_s=duration_s, nodes=nodes)
     replay = f"peerdisco simulate run --swarm --seed {seed}"
     if duration_s != DURATION_S:
@@ -163,7 +168,10 @@ def run_campaign(
 def swarm_runs(
     first: int, number: int | None, *, duration_s: float = DURATION_S, nodes: int | None = None
 ) -> Iterator[Run]:
-    """Generate runs for `number` consecutive seeds from `first`, or endlessly if it is None."""
+    """Yield a `Run` for each of `number` consecutive seeds, starting at `first`.
+
+    If `number` is None, the sequence is endless.
+    """
     seeds = itertools.count(first) if number is None else range(first, first + number)
     return (swarm_run(seed, duration_s=duration_s, nodes=nodes) for seed in seeds)
 

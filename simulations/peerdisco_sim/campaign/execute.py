@@ -1,4 +1,4 @@
-"""Runs a schedule in four phases: startup, faults, recovery and final checks.
+"""Runs one simulation in four phases: startup, faults, recovery and final checks.
 
 The fault phase tests safety: anything may fail, but no response may be wrong. The recovery phase
 tests liveness: most nodes (the core) are repaired, and all other damage becomes permanent. Within a
@@ -51,12 +51,12 @@ class Watcher(Protocol):
     """An object that observes a run without checking it, such as the timeline's sampler."""
 
     def begin(self, arena: Arena) -> None:
-        """Install hooks in the arena. This is called before any node starts."""
+        """Install hooks in the simulated cluster (`arena`), before any node starts."""
 
 
 @runtime_checkable
 class Settling(Protocol):
-    """A checker with a condition that must eventually hold during the recovery phase."""
+    """A checker that makes the recovery phase wait until some condition holds."""
 
     def waiting_for(self) -> str:
         """Describe the condition that does not hold yet, or return "" if the cluster is settled."""
@@ -64,7 +64,9 @@ class Settling(Protocol):
 
 @dataclass(slots=True)
 class RunOutcome:
-    """Everything that one simulated run produced: violations, events, counters and its digest.
+    """The full outcome of one simulated run, including its rule violations and its events.
+
+    It also contains counters, and a hash of the run for checking reproducibility.
 
     Attributes:
         fired: The number of injected faults, by kind.
@@ -106,7 +108,9 @@ def execute(
     watchers: Sequence[Watcher] = (),
     is_last: bool = False,
 ) -> RunOutcome:
-    """Run a schedule. Failures inside the run are returned, never raised.
+    """Run the simulation that a schedule describes.
+
+    Failures inside the run are returned, and never raised.
 
     Log records of `log_level` and above are recorded as events. The schedule may name
     `more_workloads` in addition to `WORKLOADS`. `is_last` skips the cleanup, for a process that
@@ -247,7 +251,10 @@ class _Execution:
     # -- waiting -----------------------------------------------------------------------------
 
     def _wait_until_clear(self, missing: Callable[[], str], seconds: float) -> None:
-        """Advance time until `missing()` returns "", or report a violation after `seconds`."""
+        """Advance virtual time until `missing()` returns "".
+
+        If that takes longer than `seconds`, a violation is reported.
+        """
         deadline = self.world.now + seconds
         while not self.world.failures and (what := missing()):
             if self.world.now >= deadline:
@@ -281,7 +288,10 @@ class _Execution:
         return next(itertools.chain(filter(None, waiting), [""]))
 
     def _describe_unseen(self) -> str:
-        """Describe a repaired node that does not consider another one alive, or return ""."""
+        """Describe a repaired node that does not see another repaired node as alive.
+
+        Returns "" if they all see each other.
+        """
         nodes = {name: self.arena.node(name) for name in self.arena.core}
         ids = {n: node.identity.node_id for n, node in nodes.items() if node is not None}
         for name, node in nodes.items():

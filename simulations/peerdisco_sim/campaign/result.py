@@ -1,4 +1,7 @@
-"""The result of a run, small enough to send between processes, and summaries of many."""
+"""Defines the result of a simulated run, and summarizes the results of many runs.
+
+A result is small enough to send between processes.
+"""
 
 from __future__ import annotations
 
@@ -142,7 +145,7 @@ def list_unused(results: Iterable[Result]) -> list[str]:
 
 
 def list_unreached(results: Iterable[Result]) -> list[str]:
-    """Return a message for each rare branch in `MARKS` that no run reached."""
+    """Return a message for each rare code path in `MARKS` that no run has reached."""
     marks: dict[str, None] = {}
     for result in results:
         marks |= dict.fromkeys(name for name, count in result.marks.items() if count)
@@ -158,7 +161,7 @@ def check_machine_losses(results: Sequence[Result]) -> list[str]:
 
 
 def check_undecided(results: Sequence[Result]) -> list[str]:
-    """Return a message if the checkers gave up on too many histories."""
+    """Return a message if too many linearizability checks gave up without a verdict."""
     histories = sum(result.histories for result in results)
     count = sum(result.undecided for result in results)
     if histories < HISTORIES_MIN or count < UNDECIDED_SHARE * histories:

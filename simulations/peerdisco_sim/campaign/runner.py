@@ -1,4 +1,6 @@
-"""Executes many runs in parallel: import once, fork for each run, collect the results.
+"""Executes many simulations in parallel, each in a process forked from this one.
+
+Modules are therefore imported only once.
 
 Every run starts from the same state, a copy of this process, and its side effects end with its own
 process. A run that exceeds the time or memory limit is killed and counts as a violation. Some runs
@@ -142,7 +144,10 @@ def _run_in_child(run: Run, writer: int, memory_bytes_max: int) -> None:
 
 
 def _run_here(run: Run) -> Result:
-    """Execute the run in this process without cleaning up, so the process must exit afterwards."""
+    """Execute the run in this process, and skip all cleanup.
+
+    The process must exit afterwards.
+    """
     began = time.monotonic()
     outcome = execute(
         run.schedule, more_workloads=run.more_workloads, watchers=run.watchers, is_last=True
@@ -170,7 +175,10 @@ def _collect_result(child: _Child, wall_s_max: float) -> Result:
 
 
 def digest_elsewhere(schedule: Schedule) -> str:
-    """Repeat a run in a fresh interpreter under another hash seed, and return its digest."""
+    """Repeat a run in a new interpreter, and return the hash (digest) of what happened.
+
+    The new interpreter uses a different `PYTHONHASHSEED`.
+    """
     command = [sys.executable, "-m", "peerdisco_sim", "replay", "-", "--digest"]
     environment = {
         **os.environ,
@@ -184,7 +192,10 @@ def digest_elsewhere(schedule: Schedule) -> str:
 
 
 def find_digest_mismatches(pairs: Iterable[tuple[Run, Result]]) -> Sequence[str]:
-    """Repeat each run in another interpreter, and return a message for each digest that differs."""
+    """Check that runs are reproducible, by repeating each in another interpreter.
+
+    Returns a message for each run whose hash (digest) differs.
+    """
     lines = []
     for run, result in pairs:
         digest = digest_elsewhere(run.schedule)

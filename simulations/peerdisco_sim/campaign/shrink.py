@@ -44,7 +44,10 @@ class NotFailing(ValueError):
 
 
 class Shrinker:
-    """Shrinks one schedule in at most `runs_max` runs, and passes progress messages to `say`."""
+    """Reduces a failing fault schedule to a smaller one that still fails.
+
+    It uses at most `runs_max` runs, and passes progress messages to `say`.
+    """
 
     def __init__(
         self,

@@ -231,7 +231,7 @@ def generate(
 
 
 def with_zones(schedule: Schedule) -> Schedule:
-    """Return the schedule for nine nodes in zones, with a partition that cuts off one zone.
+    """Change a schedule to use nine nodes in failure zones, and to cut off one zone.
 
     The new schedule also destroys machines whenever `status` says that this is safe.
     """
@@ -252,7 +252,7 @@ def with_zones(schedule: Schedule) -> Schedule:
 
 
 def with_ephemeral(schedule: Schedule) -> Schedule:
-    """Return the schedule with extra ephemeral nodes, which are periodically reclaimed together."""
+    """Add ephemeral nodes to a schedule, with faults that periodically destroy all of them."""
     draws = stream(schedule.seed, "swarm", "reclaims")
     permanent = (*schedule.places, *[Place()] * schedule.nodes)[: schedule.nodes]
     places = (*permanent, *[Place(stores=False, ephemeral=True)] * draws.randint(2, 4))
@@ -269,7 +269,10 @@ def with_ephemeral(schedule: Schedule) -> Schedule:
 def _draw_base_schedule(
     seed: int, workloads: Mapping[str, object], duration_s: float, nodes: int | None
 ) -> Schedule:
-    """Generate a seed's schedule, without ephemeral nodes, large zones or mover faults."""
+    """Generate the basic random schedule for a seed.
+
+    It has no ephemeral nodes, no large zones, and no faults of data transfer processes.
+    """
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
     knobs = draw_settings(stream(seed, "swarm", "knobs"), draws.choice(SETTING_SHARES))
@@ -337,7 +340,7 @@ def _draw_base_schedule(
 
 
 def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> Schedule:
-    """For some seeds, replace all workloads by one that needs its own faults or settings."""
+    """For some seeds, replace the workloads with one that needs special faults or settings."""
     seed = schedule.seed
     forgets = stream(seed, "swarm", "tombstones").random() < TOMBSTONES_SHARE
     if forgets and "tombstones" in workloads:
@@ -350,7 +353,9 @@ def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> S
 
 
 def with_schedules(schedule: Schedule) -> Schedule:
-    """Switch to the workloads that test the scheduler, with clock jumps, partitions and power cuts.
+    """Change a fault schedule to test peerdisco's job scheduling feature.
+
+    It gets the workloads for scheduled jobs, with clock jumps, partitions and power cuts.
 
     Only one clock jumps far back, because runs may repeat if most clocks do that.
     """
@@ -375,20 +380,28 @@ def with_schedules(schedule: Schedule) -> Schedule:
 
 
 def _draw_versions_workload(seed: int, workloads: Mapping[str, object]) -> list[WorkloadSpec]:
-    """Return a list with the `versions` workload, or an empty list if `workloads` excludes it."""
+    """Return the workload that tests tag versions, as a list of one element.
+
+    The list is empty if `workloads` does not include `versions`.
+    """
     downgrades = stream(seed, "swarm", "downgrades").random() < DOWNGRADED_SHARE
     return [WorkloadSpec("versions", {"downgrades": downgrades})] if "versions" in workloads else []
 
 
 def _with_upgrade(schedule: Schedule) -> Schedule:
-    """Switch to a rolling upgrade so fast that a job outlives the nodes of its release."""
+    """Change a schedule to test a fast rolling upgrade.
+
+    The upgrade is so fast that a job is still running when the last node of its release is gone.
+    """
     knobs = {name: value for name, value in schedule.knobs.items() if name not in SHORT_LEASES}
     work = (WorkloadSpec("wordcount"), WorkloadSpec("upgrade", {"pause_s": 0.5}))
     return replace(schedule, knobs={**knobs, "coordination.wire": 1}, workloads=work)
 
 
 def with_tombstones(schedule: Schedule) -> Schedule:
-    """Return the schedule with the `tombstones` workload and one node that is absent for long.
+    """Change a schedule to test permanent deletion while one node is absent for a long time.
+
+    The new schedule uses the `tombstones` workload.
 
     The other nodes remove deleted registers while the absent node is outside the layout.
     """
@@ -410,7 +423,7 @@ def with_tombstones(schedule: Schedule) -> Schedule:
 
 
 def with_lost_sources(schedule: Schedule) -> Schedule:
-    """Add power cuts that destroy a node's task outputs just after reduces have read them."""
+    """Add power cuts that destroy a node's task outputs just after reduce tasks read them."""
 
     def fault(at: float, draws: Stream) -> Fault:
         back_s = _draw_seconds(draws, 0.2, 5.0)
@@ -421,7 +434,11 @@ def with_lost_sources(schedule: Schedule) -> Schedule:
 
 
 def with_hit_decisions(schedule: Schedule) -> Schedule:
-    """Add power cuts that hit a coordinator or contributing node just after a job's decision."""
+    """Add power cuts that strike just after a job has chosen a query plan at run time.
+
+    They hit either the job's coordinator, or a node whose task outputs contributed to that
+    decision.
+    """
 
     def fault(at: float, draws: Stream) -> Fault:
         target = draws.choice(("source:decided", "source:decided", "coordinator:decided"))
@@ -473,7 +490,10 @@ def _with_recurring(
 
 
 def _with_first(schedule: Schedule, kinds: Sequence[str]) -> Schedule:
-    """Replace a schedule's first workload by one of `kinds`, on the newest wire version."""
+    """Replace a schedule's first workload with a random one of `kinds`.
+
+    The new schedule uses the newest protocol version.
+    """
     draws = stream(schedule.seed, "swarm", "items")
     work = [WorkloadSpec(draws.choice(kinds))]
     knobs = {name: value for name, value in schedule.knobs.items() if name != "coordination.wire"}
@@ -511,7 +531,10 @@ def _draw_network(draws: Stream) -> dict[str, float]:
 
 
 def _draw_places(draws: Stream, count: int) -> tuple[Place, ...]:
-    """Draw the nodes' zones, capacities and roles; most seeds get uniform nodes."""
+    """Choose random zones, capacities and roles for the nodes.
+
+    For most seeds, all nodes are identical.
+    """
     if draws.random() < UNIFORM_SHARE:
         return ()
     zones = draws.choice((("",), ("a", "b"), ("a", "b", "c")))

@@ -41,7 +41,9 @@ DESTRUCTIVE = ("power_cut", "crash_at_step", "bit_rot", "disk_loss")
 
 
 class BlobChecker:
-    """Checks that blobs are durable, complete, stored by a client and not deleted too early.
+    """Checks that stored blobs are durable and complete, and are not deleted too early.
+
+    It also checks that every blob was uploaded by a client.
 
     These are the rules B1, B3, B4, B6 and B9. Clients check the bytes that they read (B2).
     """
@@ -62,7 +64,10 @@ class BlobChecker:
         arena.recorder.subscribe(self._on_event)
 
     def waiting_for(self) -> str:
-        """Describe a blob that repair has not yet copied to its replicas (B1), or return ""."""
+        """Describe a blob that repair has not yet copied to all of its replicas.
+
+        Returns "" if there is none. See rule B1.
+        """
         nodes = {name: node for name in self._arena.core if (node := self._arena.node(name))}
         if not nodes:
             return ""
@@ -83,7 +88,9 @@ class BlobChecker:
         return ""
 
     def _lowest_replication(self, nodes: Iterable[Node], blob: str) -> int | None:
-        """Return the lowest replication factor that any node knows for a blob, or None if unset.
+        """Return the lowest replication factor that any node has recorded for a blob.
+
+        Returns None if no node has recorded one.
 
         A node that knows of a lower factor may delete its copy before the other nodes learn of it.
         """
@@ -91,7 +98,7 @@ class BlobChecker:
         return min((row.replicas for row in rows if row and row.replicas), default=None)
 
     def at_rest(self) -> None:
-        """Check that all copies exist and are intact."""
+        """Check, at the end of the run, that all blob copies exist and are intact."""
         if wrong := self.waiting_for():
             self._arena.fail("B1 not repaired", wrong)
         self._count_copies()
@@ -103,7 +110,9 @@ class BlobChecker:
         return self._has(name, blob) and not is_in_trash(self._arena.cluster.node(name), blob)
 
     def _has(self, name: str, blob: str) -> bool:
-        """Return True if a machine has an intact copy, or a copy that a fault has corrupted.
+        """Return True if a machine has a copy of a blob.
+
+        The copy must be intact, unless an injected fault has corrupted it.
 
         The result for an intact copy is cached until the copy is deleted.
         """
@@ -194,7 +203,10 @@ class BlobChecker:
         self._inspect(name)
 
     def _observe_collection(self, name: str, blob_store: BlobStore, tags: Tags) -> None:
-        """Report tag changes and garbage collection decisions to the safe deletion rule (B6)."""
+        """Install hooks that observe a node's tag changes and garbage collection decisions.
+
+        They are used to check that no needed blob is deleted. See rule B6.
+        """
 
         def append(tag: str, urls: Sequence[Sequence[str]], **_: object) -> taps.Observer:
             named = _blobs_in(urls)
@@ -223,7 +235,9 @@ class BlobChecker:
         taps.around_async(blob_store, "judge", judge)
 
     def _check_deletion(self, name: str, node: Node, blob: str) -> None:
-        """Check that a replica does not delete a blob that is still needed (B6).
+        """Check that a replica does not delete a blob that is still needed.
+
+        See rule B6.
 
         Caches and temporary substitutes are not checked, because they know only their writer's
         pins.
@@ -269,7 +283,7 @@ class BlobChecker:
         self._arena.world.after(0.0, self._count_copies)
 
     def _note_corruption(self) -> None:
-        """Record the copies that a fault has corrupted, so that they are not violations."""
+        """Record the blob copies that a fault has corrupted, so that they are not reported."""
         for name in self._arena.cluster.names:
             machine = self._arena.cluster.node(name)
             for blob, row in blob_rows(machine):
@@ -283,7 +297,10 @@ class BlobChecker:
                 self.rules.counted(blob, self._holders(blob))
 
     def _inspect(self, name: str) -> None:
-        """Check that every copy in a machine's index was uploaded (B3) and is complete (B4)."""
+        """Check that every blob in a machine's index was uploaded by a client, and is complete.
+
+        See rules B3 and B4.
+        """
         machine = self._arena.cluster.node(name)
         for blob, row in blob_rows(machine):
             if row.where is not Where.NOWHERE:

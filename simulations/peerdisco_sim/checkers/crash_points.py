@@ -1,4 +1,6 @@
-"""Generates schedules that check that a node can restart after a crash at any disk step (N3).
+"""Generates fault schedules that crash a node at each step of its disk activity.
+
+They check that the node can always restart. See rule N3 in `simulations/RULES.md`.
 
 A busy node performs a few hundred steps (write, sync, rename, directory sync, commit). `sweep`
 yields a schedule for every n-th step. The node is killed or loses power at that step, and again
@@ -27,7 +29,10 @@ WORK = (
 
 
 def crash_point(seed: int, step: int, *, power: bool) -> Schedule:
-    """Build a schedule that crashes a node at the given disk step, and again while it recovers."""
+    """Build a schedule that crashes a node at its disk operation number `step`.
+
+    The node crashes a second time while it recovers.
+    """
     recovery = RECOVERY_STEPS[step % len(RECOVERY_STEPS)]
     crash = {"power": power, "back_s": BACK_S}
     return Schedule(
@@ -45,6 +50,10 @@ def crash_point(seed: int, step: int, *, power: bool) -> Schedule:
 
 
 def sweep(seed: int, *, first: int = 1, last: int = 400, every: int = 1) -> Iterator[Schedule]:
-    """Yield a crash schedule for every `every`-th disk step, alternating power cuts and kills."""
+    """Yield one crash schedule for each disk operation from `first` to `last`.
+
+    `every` is the distance between the chosen operations. The crashes alternate between power cuts
+    and kills.
+    """
     for number, step in enumerate(range(first, last + 1, every)):
         yield crash_point(seed, step, power=number % 2 == 0)

@@ -1,4 +1,6 @@
-"""Checks that an ephemeral node is never a voter (E1) and never stores data (E2).
+"""Checks that an ephemeral node is never a Raft voter, and never stores data.
+
+See rules E1 and E2 in `simulations/RULES.md`.
 
 The schedule says which machines are ephemeral, so the check does not rely on what the nodes
 believe. Merely naming such a node as a voter violates E1, because the node refuses to join and its
@@ -18,7 +20,10 @@ from peerdisco_sim.run.stored import blob_rows
 
 
 class EphemeralChecker:
-    """Checks that ephemeral nodes are never Raft voters (E1) and store no replicas (E2)."""
+    """Checks that ephemeral nodes are never Raft voters, and store no replicas.
+
+    See rules E1 and E2.
+    """
 
     name = "ephemeral"
 

@@ -1,4 +1,6 @@
-"""Checks that a node with a full or nearly full disk still serves its blobs (B9).
+"""Checks that a node with a full or nearly full disk still serves its blobs.
+
+See rule B9 in `simulations/RULES.md`.
 
 Whenever a disk fills up, a client reads one of the blobs that are stored on that node. Only an
 error response is a violation, and only if nothing else went wrong with the node or its disk in the
@@ -25,7 +27,10 @@ CLIENT = "client-reader"
 
 
 class FullnessChecker:
-    """Checks that a node with a full disk still serves its blobs (B9)."""
+    """Checks that a node with a full disk still serves its blobs.
+
+    See rule B9.
+    """
 
     name = "fullness"
 
@@ -69,5 +74,8 @@ class FullnessChecker:
 
 
 def _has_good_copy(machine: SimNode, node: Node, blob: str) -> bool:
-    """Return True if the node has an intact copy that it has not quarantined after a read error."""
+    """Return True if a node has an intact, usable copy of a blob.
+
+    A copy is unusable if the node has quarantined it after a read error.
+    """
     return node.storage._blob_store.has_good(blob) and has_intact(machine, blob)

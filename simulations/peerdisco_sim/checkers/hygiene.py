@@ -33,7 +33,9 @@ TRAFFIC_WAITING_MAX = 20_000
 
 
 class HygieneChecker:
-    """Checks for logged errors, leaks at shutdown, unbounded queues and leaked installation paths.
+    """Checks that nodes log no errors, leak nothing at shutdown, and keep queues bounded.
+
+    It also checks that no message contains a path of this peerdisco installation.
 
     These are the rules N1, N2, N5 and N8.
     """
@@ -49,11 +51,18 @@ class HygieneChecker:
         arena.observe(self._observe)
 
     def at_rest(self) -> None:
-        """Check the last messages for installation paths (N8)."""
+        """Check that the run's last messages contain no paths of this installation.
+
+        See rule N8.
+        """
         self._check_sent(self._arena.world._wire)
 
     def _observe(self, _name: str, node: Node) -> None:
-        """Check the bodies of calls for paths (N8) before WebSockets mask them on the wire."""
+        """Check each call that a node sends for paths of this peerdisco installation.
+
+        Calls must be checked before they are sent, because WebSocket masking hides their content on
+        the network. See rule N8.
+        """
         taps.before(node.peers, "call", lambda _to, _method, body, **_: self._check_sent(body))
 
     def _check_sent(self, data: bytes | bytearray) -> None:
@@ -76,7 +85,10 @@ class HygieneChecker:
         return any(f"[Errno {number}]" in event.detail for number in DEVICE_ERRNOS)
 
     def _check_shutdown(self, name: str) -> None:
-        """Check that a stopping daemon leaves no tasks, ports or timers behind (N2)."""
+        """Check that a stopping daemon leaves no tasks, ports or timers behind.
+
+        See rule N2.
+        """
         machine = self._arena.cluster.node(name)
         loop = asyncio.get_running_loop()
         me = asyncio.current_task()
@@ -111,7 +123,10 @@ class HygieneChecker:
             self._arena.fail("N2 timers left", f"{len(timers)}: {timers[0]!r}", name)
 
     def _check_queues(self) -> None:
-        """Check once a virtual second that heaps and queues stay bounded (N5)."""
+        """Check that heaps and queues stay bounded, once per virtual second.
+
+        See rule N5.
+        """
         arena = self._arena
         world = self._arena.world
         if len(world._heap) > HEAP_MAX:

@@ -225,7 +225,7 @@ class JobChecker:
             self.marks["job.outran"] += any(task.lost_bytes for task in tasks)
 
     def _look_for_versions(self, job: str, state: JobState) -> None:
-        """Record each task whose newly accepted outputs differ from its earlier outputs."""
+        """Record each task that was rerun and has produced different outputs than before."""
         for key, digest in self._reported.pop(job, ()):
             is_taken = state.has_task(*key) and state.task(key).digest == digest
             if is_taken and digest != self._digests.setdefault((job, key), digest):
@@ -347,7 +347,10 @@ class JobChecker:
         return got
 
     def _check_memory_limit(self, node: Node, request: RunTask) -> None:
-        """Check that a worker's memory limit does not exceed what its node allows per task (J7)."""
+        """Check that a worker's memory limit is within what its node allows per task.
+
+        See rule J7.
+        """
         default = node.config.task_memory_bytes
         allowed = int(self._arena.schedule.knobs.get("execution.memory_bytes_max", default))
         if request.memory_bytes_max > allowed:
@@ -360,14 +363,20 @@ class JobChecker:
     # -- at rest -----------------------------------------------------------------------------
 
     def waiting_for(self) -> str:
-        """Describe a job that has not ended (J3) or not been cleaned up (J6), or return ""."""
+        """Describe a job that has not ended, or that has not been cleaned up.
+
+        Returns "" if there is none. See rules J3 and J6.
+        """
         for name, job in self.rules.jobs.items():
             if job.acknowledged and not job.ended:
                 return f"J3: {name} has not ended"
         return next((f"J6: {left}" for left in self._left_behind()), "")
 
     def at_rest(self) -> None:
-        """Check that no job is lost (J5), and that job histories are linearizable (R7)."""
+        """Check that no job is lost, and that the requests about each job are linearizable.
+
+        See rules J5 and R7.
+        """
         if wrong := self.waiting_for():
             self._arena.fail("J6 left behind", wrong)
         for name, history in self._arena.histories.items():
@@ -377,7 +386,10 @@ class JobChecker:
         self._check_known([name for name, job in jobs if job.acknowledged and not job.purged])
 
     def _judge(self, name: str, history: JobHistory) -> None:
-        """Check that a job's history, including the job's own end, is linearizable (R7)."""
+        """Check that the clients' operations on one job are linearizable.
+
+        The job's own end counts as one of the operations. See rule R7.
+        """
         operations = history.known()
         job = self.rules.jobs.get(name.removeprefix("job "))
         if job is not None and operations:
@@ -398,7 +410,9 @@ class JobChecker:
             self._arena.fail("R7 not linearizable", f"{name}: nothing explains {decision.stuck}")
 
     def _check_known(self, names: list[str]) -> None:
-        """Check that the cluster still knows the named jobs (J5).
+        """Check that the cluster still knows the named jobs.
+
+        See rule J5.
 
         The requests run concurrently, because each one may have to wait for a dead node.
         """
@@ -467,7 +481,9 @@ def _is_setback(event: LogEvent) -> bool:
 
 
 def _as_ready(operation: Operation, died_at: float) -> Operation:
-    """Change a correct `dead` status into `ready`, for a job that died after it was ready.
+    """Replace a `dead` status with `ready`, if the job died only after it had been ready.
+
+    This applies only if `dead` was a correct response at the time.
 
     Such a job has lost its temporary results. The model allows a job to end only once.
     """

@@ -1,4 +1,6 @@
-"""Checks that each repaired node can look up the node nearest to a key (B7).
+"""Checks that each repaired node can look up the node nearest to a key.
+
+See rule B7 in `simulations/RULES.md`.
 
 The check runs at the end of a run. The rule is in `rules/lookups.py`.
 """
@@ -28,7 +30,10 @@ LOOKUP_S_MAX = 30.0
 
 
 class LookupChecker:
-    """Checks that Kademlia lookups find the nearest node with few hops and datagrams (B7)."""
+    """Checks that Kademlia lookups find the nearest node with few hops and datagrams.
+
+    See rule B7.
+    """
 
     name = "lookups"
 
@@ -50,7 +55,10 @@ class LookupChecker:
             taps.before(node.storage.kademlia, "_drive", lambda crawl, *_: self._follow(crawl))
 
     def _follow(self, crawl: Crawl) -> None:
-        """Record how the checker's own lookup discovers each node, and ignore all other lookups."""
+        """Record how the checker's own lookup discovers each node.
+
+        Lookups of other keys are ignored.
+        """
         if crawl.target != self._key:
             return
         trail = self._trail

@@ -1,4 +1,7 @@
-"""Tracks the nodes that lost their disks, whose loss of durable data is not a violation."""
+"""Tracks the nodes whose disks a fault has destroyed.
+
+Checkers must not report the data that such a node has lost as a violation.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,10 @@ from peerdisco_sim.world.recorder import TimedEvent
 
 
 class LostDisks:
-    """Collects in `ids` the IDs of nodes that lost their disks. These IDs are never used again."""
+    """Collects the IDs of the nodes that have lost their disks, in `ids`.
+
+    These IDs are never used again.
+    """
 
     def __init__(self, arena: Arena) -> None:
         self._arena = arena

@@ -1,4 +1,4 @@
-"""Coverage counters for rare branches that a large campaign must reach.
+"""Coverage counters for rare code paths, which a large set of simulated runs must reach.
 
 Checkers and workloads count the branches in their `marks` attributes. A campaign with many seeds
 fails if one of the branches is reached by no run.
@@ -77,7 +77,7 @@ MARKS: Mapping[str, str] = {
 
 
 def merge_marks(parts: Iterable[object]) -> dict[str, int]:
-    """Add up the counts of rare branches of all checkers and workloads."""
+    """Add up how often each rare code path was reached, over all checkers and workloads."""
     total: Counter[str] = Counter()
     for part in parts:
         total.update(getattr(part, "marks", {}))

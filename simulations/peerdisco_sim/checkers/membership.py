@@ -58,7 +58,10 @@ LATENCY_S_MAX = 0.03
 
 
 class MembershipChecker:
-    """Checks that membership views are accurate, converge, and never move backwards (M1 to M7)."""
+    """Checks that the nodes' views of the membership are accurate and converge.
+
+    It also checks that no view returns to an older state. See rules M1 to M7.
+    """
 
     name = "membership"
 
@@ -73,7 +76,10 @@ class MembershipChecker:
         arena.recorder.subscribe(self._on_event)
 
     def waiting_for(self) -> str:
-        """Describe a repaired node whose view of the members is wrong (M1), or return ""."""
+        """Describe a repaired node whose view of the members is wrong.
+
+        Returns "" if there is none. See rule M1.
+        """
         for name in self._arena.core:
             wrong = self._differences(name, self._arena.core)
             if wrong:
@@ -151,7 +157,10 @@ class MembershipChecker:
     # -- M3, M2 ------------------------------------------------------------------------------
 
     def _check_declared_death(self, merger: ClaimMerger, record: Record) -> None:
-        """Report a violation if a running node is declared dead without any fault (M3)."""
+        """Report a violation if a running node is declared dead although no fault occurred.
+
+        See rule M3.
+        """
         self.marks["member.dead"] += 1
         subject = self._arena.name_of(record.id)
         machine = self._arena.world.nodes.get(subject)
@@ -166,7 +175,9 @@ class MembershipChecker:
             self._expect_truth()
 
     def _expect_truth(self) -> None:
-        """Schedule a check that the repaired nodes detect the nodes that stay down (M2).
+        """Schedule a check that the repaired nodes notice which nodes remain down.
+
+        See rule M2.
 
         The time limit counts from the last start of a repaired node.
         """
@@ -181,7 +192,10 @@ class MembershipChecker:
         arena.world.after(self._bound_s, check)
 
     def _expect_detection(self) -> None:
-        """Schedule a check that all nodes detect a crash in time, if no faults follow (M2)."""
+        """Schedule a check that all nodes detect a crash within the time limit.
+
+        The check is skipped if further faults occur meanwhile. See rule M2.
+        """
         number = self._disturbances.count
         downs = [n for n in self._arena.cluster.names if not self._arena.cluster.node(n).is_running]
         if not downs:
@@ -240,7 +254,10 @@ def _state_name(state: MemberState | None) -> str:
 
 
 class Disturbances:
-    """Counts the faults that disturb membership: some rules hold only while there are none."""
+    """Counts the faults that disturb the membership protocol.
+
+    Some rules apply only while there are no such faults.
+    """
 
     def __init__(self, arena: Arena) -> None:
         self._arena = arena

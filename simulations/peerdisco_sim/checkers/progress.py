@@ -1,4 +1,6 @@
-"""Checks that the repaired nodes serve clients at a minimum rate during recovery (N6).
+"""Checks that the repaired nodes serve clients at a minimum rate during recovery.
+
+See rule N6 in `simulations/RULES.md`.
 
 Most workloads stop when the fault phase ends, so this checker has its own client. The client
 uploads a blob, appends it to a tag and reads the tag, at each repaired node in turn.
@@ -29,7 +31,10 @@ PAUSE_S = 0.2
 
 
 class ProgressChecker:
-    """Checks that the repaired nodes serve uploads, appends and reads within a time limit (N6)."""
+    """Checks that the repaired nodes serve uploads, appends and reads within a time limit.
+
+    See rule N6.
+    """
 
     name = "progress"
 

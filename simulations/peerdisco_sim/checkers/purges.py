@@ -1,4 +1,6 @@
-"""Checks on the disks that a purge releases all blobs that the job held (J15).
+"""Inspects the simulated disks to check that purging a job releases all of its blobs.
+
+See rule J15 in `simulations/RULES.md`.
 
 A machine is checked if its node was told of the purge, or if no fault can have prevented that. It
 is excused if it has restarted since, if its disk has failed, or if the job's name may be available
@@ -24,7 +26,10 @@ LATE_S = 30.0
 
 
 class PurgeChecker:
-    """Checks that purging a job releases every blob that the job held (J15)."""
+    """Checks that purging a job releases every blob that the job held.
+
+    See rule J15.
+    """
 
     name = "purges"
 
@@ -65,7 +70,9 @@ class PurgeChecker:
         self._freed[name].setdefault(owner, disk_of(self._arena.cluster.node(name)).errors)
 
     def waiting_for(self) -> str:
-        """Describe a copy that a purged job still holds, or return "".
+        """Describe a blob copy that a purged job has not released yet.
+
+        Returns "" if there is none.
 
         The recovery phase waits for each such copy for at most `LATE_S` after it was first noticed.
         """
@@ -74,7 +81,10 @@ class PurgeChecker:
         return f"J15: {left}" if left and now < self._seen.setdefault(left, now) + LATE_S else ""
 
     def at_rest(self) -> None:
-        """Fail if a purged job still holds a copy (J15)."""
+        """Report a violation if a purged job has still not released a blob copy.
+
+        See rule J15.
+        """
         if left := next(self._describe_leftovers(), ""):
             self._arena.fail("J15 not freed by a purge", left)
 

@@ -44,7 +44,7 @@ CAMPAIGNING = (Role.CANDIDATE, Role.LEADER)
 
 @dataclass(slots=True)
 class _Member:
-    """One node's member of a Raft group, with what the checker last observed of it.
+    """One node's replica of a Raft group, with the state that the checker last observed.
 
     Attributes:
         name: The name of its machine.
@@ -63,7 +63,10 @@ class _Member:
 
 
 class RaftChecker:
-    """Checks the safety and progress of all Raft groups (R1 to R6, R9 and R10)."""
+    """Checks the safety and the progress of all Raft groups.
+
+    See rules R1 to R6, R9 and R10.
+    """
 
     name = "raft"
 
@@ -75,7 +78,9 @@ class RaftChecker:
         arena.observe(self._observe)
 
     def waiting_for(self) -> str:
-        """Describe a group with a running majority that is not making progress (R10), or return "".
+        """Describe a Raft group that makes no progress although a majority is running.
+
+        Returns "" if there is none. See rule R10.
 
         Such a group has no agreed leader, or has uncommitted entries.
         """
@@ -112,7 +117,10 @@ class RaftChecker:
         return members_by_group
 
     def _member(self, node_id: str, group: str) -> Group | None:
-        """Return a node's member of a Raft group, or None if it has none or is down."""
+        """Return a node's replica of a Raft group.
+
+        Returns None if the node has no such replica, or is down.
+        """
         name = self._arena.name_of(node_id)
         node = self._arena.node(name) if name in self._arena.cluster.names else None
         return None if node is None else node.groups.get(group)
@@ -134,7 +142,10 @@ class RaftChecker:
         taps.before(groups, "dissolve", dissolved)
 
     def _on_admitted(self, name: str, group: Group) -> None:
-        """Start checking a newly opened member, which has applied its committed entries."""
+        """Start checking a node's replica of a Raft group that has just been opened.
+
+        The replica has already applied its committed entries.
+        """
         core = group.core
         self.marks["raft.reopened"] += core.term > 0
         member = _Member(name, group, _members(core.configuration))

@@ -1,4 +1,4 @@
-"""Checks every response of the acceptors that store tags and job records.
+"""Checks every response of the Paxos acceptors that store tags and job records.
 
 The rules are in `rules/registers.py`.
 """
@@ -23,7 +23,11 @@ from peerdisco_sim.run.arena import Arena
 
 
 class RegisterChecker:
-    """Checks that acceptors keep their promises (T1) and never return to an older epoch (T2)."""
+    """Checks that Paxos acceptors keep their promises.
+
+    It also checks that an acceptor never goes back to an older version (epoch) of the storage
+    layout. See rules T1 and T2.
+    """
 
     name = "registers"
 

@@ -1,4 +1,6 @@
-"""Checks that nodes run only tasks that fit their capacity (J10) and their labels (J11).
+"""Checks that nodes run only tasks that fit their capacity and their node labels.
+
+See rules J10 and J11 in `simulations/RULES.md`.
 
 The checker does not use peerdisco's own accounting. Whenever a worker process starts a task, the
 checker adds up the needs of all tasks that the node's processes are running, and compares the sum
@@ -21,7 +23,10 @@ from peerdisco_sim.world.processes import SimProcess, SimProcesses
 
 
 class ResourceChecker:
-    """Checks that tasks fit their node's slots, memory and GPUs (J10) and its labels (J11)."""
+    """Checks that tasks fit their node's slots, memory, GPUs and labels.
+
+    See rules J10 and J11.
+    """
 
     name = "resources"
 
@@ -53,7 +58,10 @@ class ResourceChecker:
 
 
 def _task_of(process: SimProcess) -> RunTask | None:
-    """Return the task that a process is running, or None if it is idle or has offered its slot."""
+    """Return the task that a process is running.
+
+    Returns None if the process is idle, or has offered its slot to the next task.
+    """
     if not process.request or process.is_draining:
         return None
     is_done = process.response and isinstance(decode_response(process.response), Completed)

@@ -19,7 +19,9 @@ from peerdisco_sim.run.arena import Arena
 
 
 class TagChecker:
-    """Checks that tag operations are linearizable and applied exactly once (B5, R7 and R8).
+    """Checks that tag operations are linearizable, and are applied exactly once.
+
+    See rules B5, R7 and R8.
 
     `undecided` counts the histories for which the search ran out of budget.
     """

@@ -37,7 +37,10 @@ def after(target: object, method: str, observe: Observer) -> None:
 
 
 def around(target: object, method: str, observe: Callable[..., Observer]) -> None:
-    """Call `finish = observe(*arguments)` before each call of the method, `finish(result)` after.
+    """Install hooks that run before and after each call of a method.
+
+    Before the call, `observe(*arguments)` is called, and returns a function `finish`. After the
+    call, `finish(result)` is called.
 
     `finish` is not called when the method raises.
     """

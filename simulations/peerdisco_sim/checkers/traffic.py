@@ -1,4 +1,7 @@
-"""Checks that each node's datagrams, bytes, calls and blob copies stay bounded (M6 and B8)."""
+"""Checks that each node's datagrams, bytes, calls and blob copies stay bounded.
+
+See rules M6 and B8 in `simulations/RULES.md`.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ CALLS_PER_S = 2000.0
 
 
 class TrafficChecker:
-    """Checks that gossip traffic (M6), calls and blob copies (B8) stay within their limits."""
+    """Checks that gossip traffic, calls and blob copies stay within their limits.
+
+    See rules M6 and B8.
+    """
 
     name = "traffic"
 

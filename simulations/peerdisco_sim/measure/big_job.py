@@ -1,4 +1,4 @@
-"""Measures one large job on a large simulated cluster, with callbacks that cost CPU time.
+"""Measures one large job on a large simulated cluster, taking real CPU time into account.
 
 All daemons first start and agree on a layout, at no cost. Then the meter starts, one node accepts
 the job, and a client on another node follows its status. The tasks only take time, and run no
@@ -83,11 +83,11 @@ class Recording(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @classmethod
     def of(cls, plan: Plan, meter: Meter) -> Recording:
-        """Create the recording of a finished run from the costs that `meter` has charged."""
+        """Create the recording of a finished run, from the CPU times that `meter` measured."""
         return cls(plan, zlib.compress(meter.costs))
 
     def meter(self) -> Meter:
-        """Return a meter that replays the recorded costs."""
+        """Return a `Meter` that replays the recorded CPU times instead of measuring them."""
         return Meter(zlib.decompress(self.costs))
 
 
@@ -121,7 +121,7 @@ class Sleeper:
         del files
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
-        """Respond immediately: the simulated process adds the time."""
+        """Respond immediately, because the simulated process adds the task's duration."""
         del frame
         yield self.done
 
@@ -158,7 +158,7 @@ def measure(plan: Plan, meter: Meter) -> Measurements:
 
 
 class _Watch:
-    """Looks at the job's coordinator from outside, to kill machines and to measure its memory."""
+    """Observes the job's coordinator, to measure its memory and to time machine kills."""
 
     def __init__(
         self, world: World, plan: Plan, ready: ReadyNodes, kill: Callable[[], None]
@@ -239,7 +239,7 @@ def run_until(world: World, holds: Callable[[], bool]) -> None:
 
 
 def pack_of(inputs: Iterable[str], partitions: int = 0) -> bytes:
-    """Build a job pack with a map task for each input and a reduce task for each partition."""
+    """Build a serialized job with one map task per input and one reduce task per partition."""
     spec = JobSpec(
         name=JOB,
         owner="measured",
@@ -261,7 +261,7 @@ async def follow(node: Node, job: str = JOB) -> JobStatus:
 
 
 def _kill(cluster: Cluster, ready: ReadyNodes, count: int) -> list[str]:
-    """Kill machines that do not hold the job's log; returns the ids of their nodes."""
+    """Kill some machines that do not store the job's Raft log, and return their node IDs."""
     voters = [name for name in cluster.names if _hosts(ready.nodes[name])]
     others = [name for name in cluster.names[2:] if name not in voters]
     killed = [ready.nodes[name].identity.node_id for name in others[:count]]

@@ -1,4 +1,7 @@
-"""`peerdisco simulate measure`: a large job on a large cluster, with callbacks that cost time."""
+"""`peerdisco simulate measure`: measures a large job on a large simulated cluster.
+
+Each callback takes as much virtual time as it uses CPU time.
+"""
 
 from __future__ import annotations
 

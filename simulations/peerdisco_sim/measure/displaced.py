@@ -1,4 +1,4 @@
-"""Counts the messages that it takes to read a blob that is not on its replica set.
+"""Counts the messages needed to read a blob that is not on the nodes where it belongs.
 
 Blobs are displaced in two ways. First, the cluster doubles in size while repair is too slow to move
 anything. Then some disks fill up, and blobs are uploaded whose replicas are all full. The reader is
@@ -41,7 +41,7 @@ SETTLE_S = 5.0
 
 
 class ReadCosts(msgspec.Struct, frozen=True):
-    """The mean number of messages for one read of a displaced blob.
+    """The mean number of messages to read a blob that is not on its assigned replicas.
 
     Attributes:
         blobs: How many displaced blobs were read.
@@ -54,7 +54,10 @@ class ReadCosts(msgspec.Struct, frozen=True):
 
 
 def measure(nodes: int, seed: int = 1) -> dict[str, ReadCosts]:
-    """Return the costs of reads in a cluster of `nodes`, for each cause of displacement."""
+    """Measure the cost of reading blobs that are not on their assigned replicas.
+
+    The cluster has `nodes` nodes. There is one result for each reason why blobs may be displaced.
+    """
     with World(seed) as world:
         experiment = _Experiment(world, nodes)
         with patch.object(Repair, "_send", _send_nothing):
@@ -69,7 +72,10 @@ async def _send_nothing(*_: object) -> Stored:
 
 
 class _Experiment:
-    """A cluster that starts with half of its nodes, in which blobs are displaced and then read."""
+    """A simulated cluster in which blobs end up on the wrong nodes, and are then read.
+
+    It starts with half of its nodes.
+    """
 
     def __init__(self, world: World, size: int) -> None:
         self._world = world
@@ -78,7 +84,10 @@ class _Experiment:
         self._nodes = self._ready.nodes
 
     def displace_by_growth(self) -> list[bytes]:
-        """Upload blobs, add the other nodes, and return the blobs that no replica has."""
+        """Upload blobs, and then double the cluster, so that their assigned replicas change.
+
+        Returns the blobs that none of their new replicas has.
+        """
         contents = [b"early %d" % number for number in range(BLOBS_BEFORE_GROWTH)]
         self._upload(contents)
         seeds = ((self._cluster.node(WRITER).ip, PEER_PORT),)
@@ -91,7 +100,10 @@ class _Experiment:
         return [data for data in contents if self._is_displaced(data)]
 
     def displace_by_full_disks(self) -> list[bytes]:
-        """Fill a third of the disks, then upload and return blobs whose replicas are all full."""
+        """Fill a third of the disks, and upload blobs whose assigned replicas are all full.
+
+        Returns those blobs.
+        """
         full_nodes = set()
         for name in self._cluster.names[2::3]:
             files = disk_of(self._cluster.node(name)).files
@@ -105,7 +117,7 @@ class _Experiment:
         return [data for data in contents if self._is_displaced(data)]
 
     def count_reads(self, contents: Sequence[bytes]) -> ReadCosts:
-        """Read blobs with and without the lookup, and return the mean numbers of messages."""
+        """Read blobs with and without a Kademlia lookup, and return the mean message counts."""
         reader = self._nodes[READER]
         assert reader.storage.kademlia is not None
         requests: list[bytes] = []
@@ -145,7 +157,7 @@ class _Experiment:
         return self._nodes[WRITER].storage.blobs.replica_set(chunk_list_of(data).id)
 
     def _is_displaced(self, data: bytes) -> bool:
-        """Return True if neither the replica set nor the reader has a blob."""
+        """Return True if a blob is on none of its assigned replicas, nor on the reading node."""
         nodes = (self._nodes[READER].identity.node_id, *self._find_replicas(data))
         stores = [
             node.storage._blob_store

@@ -21,7 +21,10 @@ OWNERS = (
 
 
 def bytes_held(root: object) -> int:
-    """Sum the sizes of the job, Raft and plain objects that can be reached from `root`."""
+    """Estimate the memory of a job's coordinator, by summing the objects reachable from `root`.
+
+    Only job objects, Raft objects and plain Python objects are counted.
+    """
     seen = {id(root)}
     waiting = [root]
     total = 0

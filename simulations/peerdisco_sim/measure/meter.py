@@ -1,4 +1,6 @@
-"""Charges each simulated callback the CPU time that it uses, according to the thread's clock.
+"""Advances virtual time by the real CPU time that each simulated callback uses.
+
+The time is measured with the thread's CPU clock.
 
 A node handles nothing else until the callback's cost has elapsed in virtual time. The costs are
 recorded, because a second run would measure different ones. A replay charges the recorded costs,
@@ -29,7 +31,10 @@ SLOWEST_KEPT = 10
 
 
 class CostsExhausted(Exception):
-    """Raised when a replay runs more callbacks than were recorded, which means that it diverged."""
+    """Raised when a replay runs more callbacks than were recorded.
+
+    This means that the replay has diverged from the recorded run.
+    """
 
 
 @dataclass(order=True, slots=True)
@@ -44,7 +49,7 @@ class Callback:
 
 @dataclass(slots=True)
 class Meter:
-    """Charges virtual time for each of a world's callbacks, once `start` has been called.
+    """Makes each simulated callback take virtual time, once `start` has been called.
 
     Attributes:
         recorded: The costs of an earlier run, to replay; empty to measure them.

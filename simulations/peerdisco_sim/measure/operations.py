@@ -73,7 +73,10 @@ def _count(packs: dict[str, bytes]) -> Counter[str]:
 
 @contextmanager
 def _counting() -> Iterator[Counter[str]]:
-    """Count the calls of the methods that stand for each kind of operation."""
+    """Count operations, such as messages and disk syncs, during the `with` block.
+
+    Each kind of operation is counted through the calls of certain methods.
+    """
     counts = Counter[str]()
     folders: set[tuple[FileSystem, str]] = set()
 

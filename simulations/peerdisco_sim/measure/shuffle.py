@@ -33,13 +33,16 @@ POLL_S = 0.25
 
 
 class ModelWorker:
-    """A model worker whose map tasks only report outputs, and whose reduce tasks have none."""
+    """A fake worker that processes no data.
+
+    Its map tasks report outputs without writing them, and its reduce tasks have no outputs.
+    """
 
     def __init__(self, files: SimFiles) -> None:
         del files
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
-        """Respond immediately: the simulated process adds the time."""
+        """Respond immediately, because the simulated process adds the task's duration."""
         request = decode_request(frame)
         task = request.assignment
         finished = Finished(())
@@ -100,7 +103,10 @@ class ShuffleModel:
         return [Unreadable(Input(()), (), is_gone=False, bundle=bundle_id) for bundle_id in missed]
 
     def _begin(self, assignment: Assignment) -> dict[str, list[str]]:
-        """Make nodes ask the coordinator for an assignment's new bundles; return all by node."""
+        """Make nodes ask the coordinator about each new bundle (group of shuffle outputs).
+
+        Returns the IDs of all of the assignment's bundles, by node.
+        """
         assert assignment.bundled is not None
         known = {
             bundle_id: None

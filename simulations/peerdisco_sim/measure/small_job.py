@@ -30,7 +30,7 @@ JOBS = 5
 
 
 def measure() -> float:
-    """Return how many sequential disk syncs lie between a small job's submission and result."""
+    """Return how many sequential disk syncs a small job needs from submission to result."""
     with World(1) as world:
         free = WorkerCosts(start_s=FORK_S, frame_s=0.0, byte_s=0.0, jitter=0.0)
         cluster, ready = start_cluster(world, Plan(nodes=len(NODES), slots=2), Service, free)

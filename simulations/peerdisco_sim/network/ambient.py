@@ -54,7 +54,10 @@ _REAL: dict[str, Callable[..., Any]] = {
 
 
 class _Running(threading.local):
-    """Holds the running world per thread, so that other threads stay outside the simulation."""
+    """Holds the simulated world that each thread is running.
+
+    Threads that run no world stay outside the simulation.
+    """
 
     world: World | None = None
 
@@ -146,7 +149,7 @@ def _urandom(size: int, /) -> bytes:
 
 
 def _seed(self: random.Random, a: Any = None, version: int = 2) -> None:
-    """Replace `Random.seed`, so that the default seed comes from the world instead of the system.
+    """Replace `Random.seed`, so that its default seed comes from the simulated world.
 
     All generators receive the same seed, including those created before the world began. This way,
     it makes no difference whether a module was imported before or during the simulation.
@@ -202,7 +205,10 @@ def _scan() -> type[_Scan]:
 
 
 class Ambient:
-    """Installs one world's clocks, randomness and sockets, and keeps their state between runs."""
+    """Replaces the real clocks, randomness and sockets with those of one simulated world.
+
+    Their state is kept between the periods in which that world runs.
+    """
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -25,7 +25,7 @@ _GIVE_UP_S = 63.0
 
 
 class Listener:
-    """A listening socket that the loop serves.
+    """A simulated listening socket, on which an event loop accepts connections.
 
     Attributes:
         accept: Hands an established connection to the node.
@@ -41,7 +41,10 @@ class Listener:
 
 
 class Dial:
-    """One attempt to connect a socket. The future `established` ends as `connect()` would."""
+    """One attempt to open a simulated TCP connection.
+
+    The future `established` succeeds or fails in the same way as a real `connect()`.
+    """
 
     def __init__(
         self, sock: SimSocket, address: Address, established: asyncio.Future[None]

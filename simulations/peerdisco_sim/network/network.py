@@ -120,7 +120,10 @@ class Network:
         self._clogged_until[node.ip] = self.world.now + seconds
 
     def heal(self) -> None:
-        """Undo all cuts, clogs and per-link conditions. Connections notice at their next retry."""
+        """Undo all link cuts, traffic delays and per-link conditions.
+
+        Connections notice this at their next retry.
+        """
         self._cuts.clear()
         self._links.clear()
         self._clogged_until.clear()
@@ -166,7 +169,10 @@ class Network:
         return self._stream(source).random() < _loss(loss, size)
 
     def datagram_delays(self, source: str, target: str, size: int) -> list[float]:
-        """Return the delay of each copy of a datagram that arrives, or [] if it is lost."""
+        """Decide how many copies of a datagram arrive, and return the delay of each.
+
+        The list is empty if the datagram is lost.
+        """
         if source == target:
             return [_LOOPBACK_S]
         if (source, target) in self._cuts:

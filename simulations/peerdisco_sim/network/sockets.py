@@ -121,7 +121,10 @@ class SimSocket:
         self.local = self.ports.bind(self, ip, int(address[1]))
 
     def bind_towards(self, ip: str) -> Address:
-        """Return the socket's local address, first binding one that can reach `ip` if necessary."""
+        """Return the socket's local address.
+
+        An unbound socket is first bound to an address from which it can reach `ip`.
+        """
         if self.local is None:
             own = LOCALHOST if is_loopback(ip) else self.node.ip
             self.local = self.ports.bind(self, own, 0)
@@ -138,7 +141,10 @@ class SimSocket:
         self.listening = True
 
     def close(self) -> None:
-        """Release the address. The connection itself belongs to the transport."""
+        """Release the socket's address.
+
+        This does not close a connection, because the transport owns the connection.
+        """
         self.listener = None
         if self.local is not None:
             self.ports.release(self.local, self)

@@ -176,7 +176,10 @@ class Connection:
         return self.ends[1 - end.side]
 
     def acknowledge(self, listener: Listener) -> None:
-        """Send the client's ACK, whose arrival hands the server's end to the listener."""
+        """Send the client's ACK, which completes the handshake.
+
+        When it arrives, the listener receives the server's end of the connection.
+        """
         self._listener = listener
         self.ends[0].waiting.append(Flag.ACK)
         self.transmit(self.ends[0])
@@ -257,7 +260,10 @@ class Connection:
         end.fail(ConnectionResetError(errno.ECONNRESET, "Connection reset by peer"))
 
     def confirm(self, sender: End, size: int) -> None:
-        """Free `size` bytes of the sender's window, or defer that while the return path is cut."""
+        """Acknowledge `size` bytes, which frees that much of the sender's window.
+
+        While the link back to the sender is cut, this is deferred.
+        """
         receiver = self.other(sender)
         if self._network.is_cut(receiver.node.ip, sender.node.ip):
             sender.unconfirmed += size

@@ -1,4 +1,6 @@
-"""Authenticates simulated peers without TLS, whose randomness cannot be replayed.
+"""Authenticates simulated nodes to each other without TLS.
+
+TLS is not used because its randomness would make runs impossible to replay.
 
 A caller sends its node ID with a MAC whose key is derived from the cluster secret, so only members
 can produce a valid MAC. The caller also names the node that it wants to reach, and no other node
@@ -43,11 +45,18 @@ class PlaintextSecurity:
         """Return no context: simulated nodes serve plaintext."""
 
     def request_headers(self, server: str) -> Mapping[str, str]:
-        """Return the headers with the caller's node ID, its proof and the intended server."""
+        """Return the HTTP headers that authenticate this node to the node `server`.
+
+        They contain this node's ID, a proof of its membership, and the name of the intended server.
+        """
         return {**self._headers, SERVER_HEADER: server}
 
     def identify(self, headers: Mapping[str, str], connection: ssl.SSLObject | None) -> str | None:
-        """Return the caller's node id if its proof is valid and it asked for this node."""
+        """Authenticate a request, and return the ID of the node that sent it.
+
+        Returns None if the proof of membership is invalid, or if the request was meant for another
+        node.
+        """
         del connection
         if headers.get(SERVER_HEADER) not in (host_name(self._me), ANY_NODE):
             return None

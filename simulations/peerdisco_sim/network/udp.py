@@ -133,7 +133,10 @@ class UdpTransport(asyncio.DatagramTransport):
             self._protocol.datagram_received(data, source)
 
     def refuse(self) -> None:
-        """Report that the peer has no listener, as ICMP does, to connected sockets only."""
+        """Report that nothing listens on the peer's port, as an ICMP error would.
+
+        Only a connected socket receives this error.
+        """
         if self._closing or self._sock.peer is None:
             return
         error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")

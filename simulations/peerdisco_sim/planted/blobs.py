@@ -60,7 +60,7 @@ def early_acknowledgement() -> None:
 
 
 def _collecting(seed: int) -> Schedule:
-    """Build a schedule that collects garbage every few seconds instead of once a day."""
+    """Build a schedule in which garbage collection runs every few seconds instead of daily."""
     knobs = {"storage.collection_interval_s": 5.0, "storage.trash_s": 5.0}
     return focus_schedule(seed, work={"blobs": {}}, knobs=knobs)
 
@@ -100,7 +100,10 @@ def marks_ignored() -> None:
 
 
 def _lacking_third_copies(seed: int) -> Schedule:
-    """Build a schedule in which one of nine nodes misses uploads, and is then repaired slowly."""
+    """Build a schedule in which blobs lack their third copy for a long time.
+
+    One of nine nodes misses the uploads, and repair is slow.
+    """
     return Schedule(
         seed=seed,
         nodes=9,
@@ -120,7 +123,7 @@ def _lacking_third_copies(seed: int) -> Schedule:
 
 @bug("B1 blob lost", schedule=_lacking_third_copies)
 def two_promised_early() -> None:
-    """Plant a bug that reports a tolerance of two failures while blobs lack their third copy."""
+    """Plant a bug that claims two nodes may fail while some blobs have only two copies."""
     original = ScarceBlobs.note
 
     def note(self: ScarceBlobs, blob: str, copies: int, wanted: int, _tolerated: int = 0) -> bool:

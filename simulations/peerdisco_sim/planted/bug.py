@@ -1,4 +1,4 @@
-"""The description of a planted bug, and the tools to plant one and to draw schedules for it."""
+"""Defines `Bug`, a deliberately injected bug, with helpers to inject it and to expose it."""
 
 from __future__ import annotations
 
@@ -58,7 +58,10 @@ def swarm_schedule(seed: int) -> Schedule:
 
 
 def with_work(*kinds: str) -> Callable[[int], Schedule]:
-    """Return a function that draws a seed's schedule, but with the given workloads."""
+    """Return a function that generates a random schedule with only the given workloads.
+
+    The function takes a seed.
+    """
     return lambda seed: focus_schedule(seed, work={kind: {} for kind in kinds})
 
 

@@ -37,7 +37,7 @@ def _dying_coordinators(seed: int, cap_chance: float = 0.0) -> Schedule:
 
 @bug("J17", schedule=_dying_coordinators)
 def moments_given_twice() -> None:
-    """Plant a bug that makes a coordinator grant the same time slots of a rate limit again."""
+    """Plant a bug that makes a coordinator grant the same rate limit capacity more than once."""
     original = Gate.grant
 
     def grant(self: Gate, attempt: int, request: CallRequest, ready: int, now: float) -> CallGrant:

@@ -1,4 +1,7 @@
-"""`peerdisco simulate planted` and `canary`: tests whether the simulator finds bugs."""
+"""The commands `peerdisco simulate planted` and `canary`, which test the simulator itself.
+
+They inject known bugs, and check that the simulator finds them.
+"""
 
 from __future__ import annotations
 

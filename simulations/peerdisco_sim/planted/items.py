@@ -1,4 +1,4 @@
-"""Planted bugs in jobs over items, which `peerdisco.map` and the Executor submit."""
+"""Planted bugs in the jobs that `peerdisco.map` and the Executor submit."""
 
 from __future__ import annotations
 

@@ -43,7 +43,10 @@ LOSSES = 15
 
 @bug("F1", schedule=with_work("small_jobs", "wordcount"))
 def no_fencing() -> None:
-    """Plant a bug that makes a coordinator, even a deposed one, send uncommitted assignments."""
+    """Plant a bug that makes a coordinator send task assignments before committing them.
+
+    It does so even after it has lost the leadership.
+    """
     original = Coordinator._commit
 
     async def commit(self: Coordinator, decisions: Decisions) -> bool:
@@ -55,7 +58,10 @@ def no_fencing() -> None:
 
 
 def _slow_workers(seed: int) -> Schedule:
-    """Build a schedule with slow workers, so that backups start while several tasks are running."""
+    """Build a schedule with slow workers, to trigger speculative (backup) attempts.
+
+    These start while several tasks are still running.
+    """
     draws = stream(seed, "planted", "double output")
     faults = [
         Fault(
@@ -76,7 +82,7 @@ def _slow_workers(seed: int) -> Schedule:
 
 @bug("J1", "J2", "wrong result", schedule=_slow_workers)
 def double_output() -> None:
-    """Plant a bug that counts records twice when a task and its backup both succeed."""
+    """Plant a bug that counts records twice if a task and its speculative copy both succeed."""
     original = attempts._on_success
 
     def finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
@@ -106,7 +112,7 @@ def _busy_gpus(seed: int) -> Schedule:
 
 @bug("J10", schedule=_busy_gpus)
 def summed_gpus() -> None:
-    """Plant a bug that sums free GPU fractions, so two half-free devices count as one free GPU."""
+    """Plant a bug that treats two half-free GPUs as one free GPU."""
 
     def count(self: Headroom, gpus: int) -> int:
         return sum(self.gpus) // gpus
@@ -141,7 +147,7 @@ def early_kill() -> None:
 
 @bug("B6", "B1 blob lost", "J1 result not there", schedule=with_work("small_jobs"))
 def greedy_purge() -> None:
-    """Plant a bug that makes a purge release every owner's pins on the job's blobs."""
+    """Plant a bug that makes a purge release a job's blobs even if others still own them."""
 
     def release(pins: Pins, owner: str) -> Pins:
         del owner
@@ -199,7 +205,7 @@ def stale_consumer() -> None:
 
 
 def _hit_decisions(seed: int) -> Schedule:
-    """Build a schedule whose only faults strike just after a job has made a decision."""
+    """Build a schedule whose faults strike only just after a job's run-time plan decision."""
     work = {"scans": {"pause_s": 0.1}}
     knobs = {"coordination.wire": WIRE}
     return with_hit_decisions(focus_schedule(seed, work=work, kinds=NO_FAULTS, knobs=knobs))
@@ -207,7 +213,10 @@ def _hit_decisions(seed: int) -> Schedule:
 
 @bug("J1 wrong result", schedule=_hit_decisions)
 def stale_decision() -> None:
-    """Plant a bug that keeps a revised stage's scan tasks although their decision has flipped."""
+    """Plant a bug that keeps a stage's scan tasks after the plan no longer needs them.
+
+    The plan changes when a rerun reverses one of the job's run-time decisions.
+    """
     original = contributions.list_scan_groups
 
     def list_scan_groups(state: JobState, stage: int) -> list[InputGroup]:
@@ -221,7 +230,10 @@ def stale_decision() -> None:
 
 @bug("J1 wrong result", schedule=_hit_decisions)
 def key_without_contributions() -> None:
-    """Plant a bug that reuses a scan task although earlier stages contributed different values."""
+    """Plant a bug that reuses a cached scan task although its parameters have changed.
+
+    The parameters are the values (contributions) that earlier stages have passed on.
+    """
     put(task_keys, "collect_contributions", lambda _state, _stage: {})
 
 
@@ -233,7 +245,10 @@ def _slow_reduces(seed: int) -> Schedule:
 
 @bug("J1 wrong counters", "J1 wrong totals", schedule=_slow_reduces)
 def forgotten_counts() -> None:
-    """Plant a bug that drops a reopened task's counts, although it may never run again."""
+    """Plant a bug that forgets a finished task's counters when its outputs are lost.
+
+    The task is scheduled to run again, but may never do so.
+    """
     original = mutations.reopen_task
 
     def reopen_task(state: JobState, stage: int, number: int) -> None:
@@ -266,7 +281,10 @@ def unchecked_outputs() -> None:
 
 @bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "scatter"))
 def short_merge() -> None:
-    """Plant a bug that omits a task from a merge of tiny outputs, and disables the record count."""
+    """Plant a bug that leaves one task out when small shuffle outputs are merged.
+
+    The check of the record count, which would detect this, is disabled too.
+    """
     original = Merge.cut
 
     def cut(self: Merge, index: bytes) -> None:
@@ -294,7 +312,10 @@ def retry_storm() -> None:
 
 @bug("M5", schedule=with_work("tags"))
 def resurrection() -> None:
-    """Plant a bug that lets an old update with the same incarnation revive a dead member."""
+    """Plant a bug that lets an outdated gossip update mark a dead member as alive.
+
+    The update has the same incarnation number as the member had when it died.
+    """
     original = ClaimMerger._apply_claim
 
     def apply_claim(self: ClaimMerger, claim: Claim, now: float) -> None:

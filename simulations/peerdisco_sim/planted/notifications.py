@@ -16,7 +16,10 @@ from peerdisco_sim.run.schedule import Fault, Schedule
 
 
 def _with_partition(seed: int) -> Schedule:
-    """Build a schedule that isolates the node that sends notifications until another takes over."""
+    """Build a schedule that isolates the node that sends notifications.
+
+    The isolation lasts until another node takes over that role.
+    """
     return focus_schedule(
         seed,
         work={"notifications": {"period_s": 2}},
@@ -46,7 +49,10 @@ def removed_before_delivery() -> None:
 
 @bug("H2", schedule=_with_partition)
 def cursors_kept_in_memory() -> None:
-    """Plant a bug that keeps cursors only in memory, so that a successor reports old runs again."""
+    """Plant a bug that does not store which scheduled runs were already reported.
+
+    A node that takes over the notifications therefore reports old runs again.
+    """
     original = Notifier._observe
 
     async def observe(self: Notifier, state: State) -> State:

@@ -1,4 +1,4 @@
-"""Planted bugs in the replicated registers that hold tags and job records."""
+"""Planted bugs in the replicated key-value entries (registers) for tags and job records."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def stale_read() -> None:
 
 @bug("B5", "R7", "B1", "J5", schedule=with_work("tags"))
 def lost_append() -> None:
-    """Plant a bug that makes a new proposer adopt an arbitrary response instead of the newest."""
+    """Plant a bug that makes a Paxos proposer adopt an arbitrary value instead of the newest."""
 
     def newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
         return responses[min(responses)]
@@ -58,7 +58,7 @@ def no_deduplication() -> None:
 
 @bug("T1", "B5", "R7", schedule=with_work("tags"))
 def early_promise() -> None:
-    """Plant a bug that makes an acceptor respond before its row is durable."""
+    """Plant a bug that makes a Paxos acceptor respond before its state is durable."""
     original = AcceptorRows._commit
 
     async def commit(self: AcceptorRows, writes: list[Write]) -> None:
@@ -78,7 +78,7 @@ def _forgetful(seed: int) -> Schedule:
 
 @bug("T3", "J16", schedule=_forgetful)
 def revenant() -> None:
-    """Plant a bug that lets a returning node keep registers that the other nodes have removed."""
+    """Plant a bug that lets a returning node keep key-value entries that others have deleted."""
     put(AcceptorRows, "is_outdated", False)
 
 
@@ -87,7 +87,10 @@ def revenant() -> None:
     schedule=lambda seed: focus_schedule(seed, work={"tags": {}}, nodes=3, duration_s=20.0),
 )
 def canary() -> None:
-    """Plant a bug that every seed must find: acceptors acknowledge without storing anything."""
+    """Plant a bug that makes Paxos acceptors acknowledge writes without storing them.
+
+    The bug is so obvious that every seed must find it.
+    """
 
     def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResponse]:
         promised = max(request.ballot, request.upcoming)

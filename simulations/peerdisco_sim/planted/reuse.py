@@ -21,7 +21,7 @@ def _reusing(seed: int) -> Schedule:
 
 @bug("J1 wrong result", schedule=_reusing)
 def key_without_producers() -> None:
-    """Plant a bug that reuses a task although the stage that it reads now has different outputs."""
+    """Plant a bug that reuses a cached task although the previous stage's outputs changed."""
     put(task_keys, "_hash_common_inputs", lambda _state, _stage: (b"", b""))
 
 

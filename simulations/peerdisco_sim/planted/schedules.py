@@ -39,7 +39,7 @@ def _holds_with_partition(seed: int) -> Schedule:
 
 @bug("C1", schedule=_with_power_cut)
 def missed_times_skipped() -> None:
-    """Plant a bug that makes a run cover only its own period, and not earlier missed periods."""
+    """Plant a bug that makes a scheduled run skip the periods that earlier runs missed."""
     original = core.succeeded_until
 
     def succeeded_until(schedule: state.Schedule, now: core.Now) -> float:
@@ -51,7 +51,10 @@ def missed_times_skipped() -> None:
 
 @bug("C1", schedule=_calm)
 def change_during_run_lost() -> None:
-    """Plant a bug that attributes every change of the watched tag during a run to that run."""
+    """Plant a bug that ignores other users' changes to a watched tag during a scheduled run.
+
+    Every such change is attributed to the run itself.
+    """
 
     async def find_authors(*_: Any) -> core.Authors:
         return core.Authors(has_others=False)
@@ -80,7 +83,10 @@ def successor_runs_again() -> None:
 
 @bug("C4", schedule=_holds_with_partition)
 def purge_forgets_append() -> None:
-    """Plant a bug that purges a run's journal before the schedule has recorded its appends."""
+    """Plant a bug that purges a scheduled run before its table appends have been recorded.
+
+    The run's journal, which lists the appends, is deleted by the purge.
+    """
 
     async def record_before_purge(*_: Any) -> None:
         pass
@@ -90,7 +96,7 @@ def purge_forgets_append() -> None:
 
 @bug("C6", schedule=_holds_with_partition)
 def undo_keeps_rows() -> None:
-    """Plant a bug that makes an undo release the hold without removing the run's rows."""
+    """Plant a bug that makes an undo restart a schedule without removing the failed run's rows."""
     original = Undo._list_tags
 
     async def list_tags(self: Undo) -> dict[str, set[str]]:

@@ -85,7 +85,7 @@ def expected_rule(bug: Bug, result: Result) -> str:
 
 
 def _without_bug(bug: Bug, failed: Result) -> Result:
-    """Repeat a run without the bug, up to the moment at which it was found."""
+    """Repeat a run without the planted bug, up to the time at which the bug was found."""
     until = _StopAt(failed.violations[0].at + PAST_S)
     run = replace(_run(bug, failed.seed, planted=False), watchers=(until,))
     return next(run_all([run], processes=1))

@@ -21,7 +21,10 @@ def _versions(seed: int, *, downgrades: bool = False) -> Schedule:
 
 @bug("B10", schedule=_versions)
 def versions_unmarked() -> None:
-    """Plant a bug that makes garbage collection ignore the entries in a version log's pages."""
+    """Plant a bug that makes garbage collection ignore the blobs of earlier tag versions.
+
+    These blobs are listed in the pages of a tag's version log.
+    """
 
     async def kept_blobs(_self: Retention, head: TagHead) -> KeptBlobs:
         return KeptBlobs([page.blob for page in head.log.pages] if head.log else [])
@@ -31,7 +34,10 @@ def versions_unmarked() -> None:
 
 @bug("B10", schedule=partial(_versions, downgrades=True))
 def earlier_collector() -> None:
-    """Plant a bug that lets a node of release 0.5.0 collect garbage while tags keep versions."""
+    """Plant a bug that lets a node of release 0.5.0 run the garbage collection.
+
+    That release does not know that tags keep earlier versions.
+    """
 
     async def object_to_earlier_release(_self: Collector) -> str:
         return ""

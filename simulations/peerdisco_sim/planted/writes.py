@@ -30,7 +30,7 @@ def _leave_out(argument: str) -> None:
 
 @bug("J1 wrong table", schedule=_appending)
 def blind_append() -> None:
-    """Plant a bug that makes a write replace a tag even if another writer has changed it since."""
+    """Plant a bug that makes a write overwrite another writer's concurrent change to a tag."""
     _leave_out("if_version")
 
 

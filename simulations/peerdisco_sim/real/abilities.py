@@ -21,7 +21,11 @@ _PROBE_MIB = 16
 
 @dataclass(frozen=True, slots=True)
 class Abilities:
-    """The reasons why network faults and power cuts are unavailable. "" means available."""
+    """Describes which kinds of faults this machine can inject.
+
+    Each field gives the reason why network faults or power cuts are unavailable, and is "" if they
+    are available.
+    """
 
     no_network: str
     no_power: str

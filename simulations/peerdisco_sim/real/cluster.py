@@ -47,7 +47,7 @@ POLL_S = 0.1
 
 
 class RealCluster:
-    """A cluster of real daemons, with a host for its clients.
+    """A cluster of real peerdisco daemons, with a separate network host for its clients.
 
     Attributes:
         daemons: By name, "n1" first.
@@ -110,7 +110,10 @@ class RealCluster:
         return daemon.ask(path, response_type, self._context(), token)
 
     def settled(self) -> str:
-        """Return "" if all daemons see each other alive and storing data, or else the reason."""
+        """Check that all daemons see each other as alive and storing data.
+
+        Returns "" if they do, or else the reason why not.
+        """
         for daemon in self.daemons.values():
             if not daemon.is_running:
                 return f"{daemon.name} is down:\n{daemon.tail()}"
@@ -185,7 +188,10 @@ class RealCluster:
 
 @contextlib.contextmanager
 def open_cluster(abilities: Abilities, switch: Switch | None = None) -> Iterator[RealCluster]:
-    """Yield an empty cluster. On exit, remove its daemons, their files and the switch."""
+    """Yield an empty cluster of real daemons.
+
+    On exit, the daemons, their files and the virtual network switch are removed.
+    """
     root = Path(tempfile.mkdtemp(prefix=f"{PREFIX}-"))
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, root, ignore_errors=True)

@@ -1,4 +1,6 @@
-"""A switch that delays every packet, on kernels with or without the queue discipline `netem`.
+"""A virtual network switch that delays every packet.
+
+It works whether or not the kernel has the queue discipline `netem`.
 
 Each host has a TUN device, and one process passes packets between them when they are due. Hosts on
 it can filter packets, but cannot be unplugged.
@@ -31,7 +33,10 @@ _HOST_NUMBER = 19
 
 
 class DelayingSwitch(Switch):
-    """A switch for up to `hosts` hosts, between which a packet takes `delay_s` each way."""
+    """A virtual network switch that delays each packet by `delay_s` seconds.
+
+    It connects up to `hosts` hosts.
+    """
 
     def __init__(self, run: str, hosts: int, delay_s: float) -> None:
         super().__init__(run)

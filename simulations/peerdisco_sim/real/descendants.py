@@ -20,7 +20,10 @@ _PROCESSES = Path("/proc")
 
 @dataclass(frozen=True, slots=True)
 class Descendant:
-    """A live process, `depth` generations below another."""
+    """A live descendant of some process.
+
+    `depth` is the number of generations between the two.
+    """
 
     pid: int
     parent: int
@@ -63,7 +66,9 @@ def runs(process: Descendant, module: str) -> bool:
 
 
 def find_marked(*marks: str) -> dict[int, str]:
-    """Return the command lines, by process ID, of the processes that carry all `marks`.
+    """Find the processes whose environment contains all entries in `marks`.
+
+    Returns their command lines, by process ID.
 
     A mark is a `NAME=value` entry in the process's initial environment.
     """
@@ -89,7 +94,11 @@ def end_marked(*marks: str) -> None:
 
 @contextlib.contextmanager
 def _hold_process(pid: int) -> Iterator[Callable[[int], None]]:
-    """Yield a function that signals the process that has this pid now, never a later one."""
+    """Yield a function that sends signals to the process that currently has this PID.
+
+    A later process that reuses the PID is not signalled, provided that Python supports
+    `os.pidfd_open`.
+    """
     if not hasattr(
         os, "pidfd_open"
     ):  # as in conda's builds: then the caller's check is the only guard

@@ -86,7 +86,10 @@ class RealReport:
 
 
 def execute_real(schedule: Schedule, abilities: Abilities, log: Log, replay: str) -> RealReport:
-    """Run a schedule and report violations; raises only if the cluster cannot start."""
+    """Run a fault schedule on real daemons, and report the rule violations.
+
+    This raises an exception only if the cluster cannot start.
+    """
     report = RealReport(schedule.seed, schedule.nodes, replay)
     report.skipped.update(left_out(schedule))
     began = time.monotonic()
@@ -238,7 +241,10 @@ class _RealExecution:
                 self._fail("unhandled exception", f"{name}, {count} times: {line}")
 
     def _judge_processes(self, rule: str, *marks: str) -> None:
-        """Report a violation of `rule` unless all processes with the marks end in time."""
+        """Check that all processes with the environment entries `marks` exit in time.
+
+        Otherwise, a violation of `rule` is reported.
+        """
         deadline = time.monotonic() + END_S_MAX
         while left := self._cluster.processes(*marks):
             if time.monotonic() > deadline:

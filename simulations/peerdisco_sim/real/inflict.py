@@ -108,7 +108,10 @@ class RealInjector:
         self._nodes_max = len(cluster.daemons) + NODES_MORE_MAX
 
     def inflict(self, fault: Fault) -> str:
-        """Inject a fault and return its victims. Raises Skipped."""
+        """Inject a fault, and return the nodes that it affects.
+
+        Raises Skipped if the fault cannot be injected.
+        """
         kind = FAULTS.get(fault.kind)
         if kind is None:
             raise Skipped("unknown kind of fault")
@@ -215,7 +218,7 @@ class RealInjector:
         self._cut(other, victim, params)
 
     def _swizzle(self, daemons: list[Daemon], params: Params) -> None:
-        """Isolate the victims one after the other; each returns after a random time."""
+        """Isolate the target nodes one after another, and reconnect each after a random time."""
         # Raise Skipped now if the fault is impossible: later steps cannot report that.
         self._hosts(self._others(daemons[:1]))
         span = float(params["for_s"]) / 3
@@ -244,7 +247,9 @@ class RealInjector:
             self._later(float(params["for_s"]), partial(receiver.unblock, addresses))
 
     def _lose(self, receivers: list[Host], source: str, params: Params) -> None:
-        """Make the receivers drop a fraction of the packets from `source`, or from all if it is "".
+        """Make the `receivers` drop a fraction of their incoming packets.
+
+        Only packets from `source` are affected, or all packets if `source` is "".
 
         Delays, duplicates and reordering are not supported, because they would need `tc netem`.
         """
@@ -351,7 +356,9 @@ class RealInjector:
     def _choose_process(
         self, daemons: list[Daemon], *, is_mover: bool = False
     ) -> tuple[Descendant, str]:
-        """Pick a random mover or worker process of the daemons, and return it with a description.
+        """Pick a random worker or data transfer process of the daemons.
+
+        Returns the process and a description of it.
 
         All depths are equally likely, however many processes each has.
         """
@@ -406,7 +413,10 @@ class Corruption:
         self._corrupted: dict[str, None] = {}
 
     def corrupt(self, disk: Path, others: Sequence[Path], count: int) -> int:
-        """Corrupt up to `count` blobs that have good copies in `others`; return how many."""
+        """Corrupt up to `count` blobs, and return how many were corrupted.
+
+        Only blobs that have good copies in `others` are chosen.
+        """
         names = sorted(path.name for path in (disk / BLOBS).glob("*/b3-*"))
         done = 0
         for blob in self._draws.sample(names, len(names)):
@@ -430,7 +440,10 @@ class Corruption:
 
 
 def is_good(disk: Path, blob: str) -> bool:
-    """Return True if a data directory has an intact file of the blob that is `SETTLED_S` old."""
+    """Return True if a data directory has an intact file for a blob.
+
+    The file must be at least `SETTLED_S` seconds old.
+    """
     path = disk / file_path(blob)
     chunker = Chunker()
     try:

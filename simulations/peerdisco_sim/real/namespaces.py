@@ -1,4 +1,6 @@
-"""Creates hosts as network namespaces on one switch, and partitions them with packet filters.
+"""Creates virtual hosts as network namespaces on one switch, and cuts links between them.
+
+Links are cut with packet filters.
 
     switch namespace: bridge -- port1 port2 ...
     host namespace i: eth0, 10.99.0.i

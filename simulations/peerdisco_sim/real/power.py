@@ -54,7 +54,7 @@ class PowerDisk:
         self._mounted = True
 
     def _replace_image(self) -> None:
-        """Continue with a copy of the image: another process keeps the old file system busy.
+        """Replace the disk image with a copy, because another process still uses the old image.
 
         A process with its own mount namespace, such as a container, holds a copy of our mount, and
         the kernel would give us the same shut-down file system again.

@@ -1,4 +1,4 @@
-"""Chooses the victims of a fault, by the state of the cluster that a client can see.
+"""Chooses the nodes that a fault hits, based on the cluster state that a client can see.
 
 REST shows the coordinator of a job, the nodes with its state and its workers. It shows neither
 recent elections nor the holders of copies: faults with these selectors are skipped.
@@ -27,7 +27,7 @@ class NotNow(Skipped):
 
 
 class RealTargetResolver:
-    """Finds victims in a real cluster.
+    """Chooses the nodes of a real cluster that a fault will hit.
 
     `running_job` returns the name of a job that the clients wait for, or an empty string.
     """

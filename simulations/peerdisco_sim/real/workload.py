@@ -196,7 +196,10 @@ class Clients:
         return next(reversed(list(self._running)), "")
 
     def may_lose_process(self) -> bool:
-        """Return True, and count the loss, if all running jobs can lose another process."""
+        """Return True if one more process may be killed without failing any running job.
+
+        If so, the loss is counted for each running job.
+        """
         with self._lock:
             if any(lost >= PROCESSES_LOST_MAX for lost in self._running.values()):
                 return False
@@ -358,7 +361,10 @@ class Clients:
     def _judge_results(
         self, job: str, read: Callable[[], Counter[str]], truth: Counter[str]
     ) -> None:
-        """Check a ready job's counts; faults may delay reading them, but not destroy them."""
+        """Check the word counts in a finished job's results.
+
+        Faults may delay reading the results, but must not destroy them.
+        """
         while True:
             is_healed = self._stopping.is_set()
             try:
@@ -427,7 +433,7 @@ def _results(job: Job) -> ResultUrls:
 
 
 def submit_foreign(rest: Rest, tag: str) -> Job:
-    """Count the words of a tag with a worker in plain shell.
+    """Submit a job that counts the words in a tag, using a shell script as its worker.
 
     Any of its processes may be killed, so it runs one program at a time and checks its exit code: a
     pipeline would mistake the death of its first program for the end of the text.

@@ -1,4 +1,7 @@
-"""The rules for blobs. Pure; `checkers/blobs.py` observes the real stores.
+"""The correctness rules for blobs.
+
+`checkers/blobs.py` observes the nodes' stores, and applies these rules. Pure: it does no I/O and
+reads no clock.
 
 B1  an acknowledged blob has enough durable copies at that moment, and at least one afterwards
 B3  every blob was stored by a client
@@ -45,7 +48,9 @@ class BlobRules:
         """For each archived job, the blobs that it stored later and did not archive."""
 
     def begun(self, blob: str) -> None:
-        """Record that a client has begun to upload a blob, so the blob is not a phantom (B3).
+        """Record that a client has begun to upload a blob.
+
+        From now on, a copy of the blob on a disk is legitimate. See rule B3.
 
         The blob's lease counts from the first upload. Renewals by later uploads are not checked.
         """
@@ -54,7 +59,10 @@ class BlobRules:
     def acked(
         self, node: str, blob: str, owner: str, holders: Sequence[str], *, enough: bool
     ) -> None:
-        """Record an acknowledged upload, and check that it has `enough` durable copies (B1)."""
+        """Record an acknowledged upload, and check that the blob was durable by then.
+
+        `enough` tells whether it had enough durable copies. See rule B1.
+        """
         is_new = owner not in self.acknowledged.get(blob, {}) or (blob, owner) in self._released
         self.acknowledged.setdefault(blob, {})[owner] = None
         self._released.pop((blob, owner), None)
@@ -66,7 +74,7 @@ class BlobRules:
             self._fail("B1 acknowledged too early", detail, node)
 
     def released(self, blob: str, owner: str) -> None:
-        """Note that an owner has deleted a blob, which may be gone from now on."""
+        """Record that an owner has released a blob, and no longer requires it to exist."""
         self._released[blob, owner] = None
 
     def ended(self, owners: Sequence[str]) -> None:
@@ -74,7 +82,10 @@ class BlobRules:
         self._ended.update(dict.fromkeys(owners))
 
     def archived(self, owner: str, blobs: Collection[str]) -> None:
-        """Record that a job's archive lists `blobs`, so that its other blobs may be deleted."""
+        """Record which blobs a job's archive lists.
+
+        The job's other blobs may be deleted from now on.
+        """
         self._late[owner] = {late: None for late in self._late.get(owner, {}) if late not in blobs}
         for blob, owners in self.acknowledged.items():
             is_named = blob in blobs or any(blob in tagged for tagged in self._named.values())
@@ -82,7 +93,7 @@ class BlobRules:
                 self._released[blob, owner] = None
 
     def given_up(self, blob: str) -> None:
-        """Excuse the loss of a blob, because the schedule destroys its last copy on purpose."""
+        """Stop requiring a blob to exist, because a fault destroys its last copy on purpose."""
         self.acknowledged.pop(blob, None)
 
     def must_live(self, blob: str, ignoring: Collection[str] = ()) -> bool:
@@ -106,11 +117,16 @@ class BlobRules:
         return bool(owners) and (is_leased or is_named)
 
     def clock_jumped(self, by_s: float) -> None:
-        """Shorten the lease: a clock jump in either direction can end one early by that amount."""
+        """Shorten the assumed blob lease by the size of a clock jump.
+
+        A jump in either direction can make a lease end early by that amount.
+        """
         self._lease_s -= abs(by_s)
 
     def dropped(self, node: str, blob: str, missed: Collection[str] = ()) -> None:
-        """Check that a node does not delete its copy of a blob that is still needed (B6).
+        """Check that a node does not delete its copy of a blob that is still needed.
+
+        See rule B6.
 
         An upload needs only a quorum, so this replica may have missed the uploads of the same bytes
         by the owners in `missed`. Their pins keep copies elsewhere, from which repair must restore
@@ -130,24 +146,32 @@ class BlobRules:
                 known.setdefault(blob, generation)
 
     def changed(self, tag: str) -> None:
-        """Stop tracking a tag's entries, because a change other than an append was made."""
+        """Stop tracking which blobs a tag references, after any change other than an append."""
         self._changed[tag] = None
         self._named.pop(tag, None)
 
     def marked_for_deletion(self, node: str, blob: str, generation: int) -> None:
-        """Check that garbage collection does not trash a blob that a tag references (B6)."""
+        """Check that garbage collection does not mark a referenced blob for deletion.
+
+        A blob is referenced if a tag lists it. See rule B6.
+        """
         for tag, blobs in self._named.items():
             if blobs.get(blob, generation) < generation:
                 detail = f"{blob[:15]}, which {tag} names, by collection {generation}"
                 self._fail("B6 needed blob marked for deletion", detail, node)
 
     def counted(self, blob: str, holders: Sequence[str]) -> None:
-        """Check that some machine still holds an intact copy of a needed blob (B1)."""
+        """Check that some machine still holds an intact copy of a needed blob.
+
+        See rule B1.
+        """
         if self.must_live(blob) and not holders:
             self._fail("B1 blob lost", f"no node has an intact copy of {blob[:15]}", "")
 
     def on_disk(self, node: str, blob: str, *, intact: bool, corrupt: bool) -> None:
-        """Check that a copy in a node's index was uploaded (B3) and is complete (B4).
+        """Check that a blob in a node's index was uploaded by a client, and is complete.
+
+        See rules B3 and B4.
 
         `corrupt` says that a fault has damaged the copy, which excuses wrong bytes.
         """

@@ -1,4 +1,7 @@
-"""The rules for rate limits, call caps and memoization, as the called server sees them. Pure.
+"""The correctness rules for rate limits, `max_calls` and memoization.
+
+They are checked from the viewpoint of the server that a job calls. Pure: it does no I/O and reads
+no clock.
 
     J17  in any T seconds a job begins at most `rate * (T + 1) + 1` calls
     J18  a job makes at most `max_calls`, and is stopped only when these are made or lost
@@ -45,7 +48,10 @@ class Job:
 
     @property
     def is_spent(self) -> bool:
-        """Whether the job's `max_calls` may be used up, counting calls that may have been lost."""
+        """Whether the job may have used up its `max_calls`.
+
+        Calls that may have been lost in a failure count as used.
+        """
         most = self.limits.max_calls
         return bool(most) and (self.has_lost or self.limits.spent + self.made >= most)
 
@@ -81,7 +87,11 @@ class Attempt:
             self.stored.append((until, now))
 
     def stored_at(self, ended: float) -> float:
-        """Return the deadline for storing the result of a call that `ended` then, or infinity."""
+        """Return the time by which a call's result must have been stored.
+
+        `ended` is the time at which the call ended. The result is infinity if there is no such
+        deadline.
+        """
         place = bisect_right(self.stored, (ended, -math.inf))
         return self.stored[place][1] if place < len(self.stored) else math.inf
 
@@ -98,7 +108,9 @@ class Call:
 
 
 class CallRules:
-    """Checks the calls of all jobs; `fail` is called with the rule, the details and the node.
+    """Checks that the calls of all jobs obey their limits.
+
+    For each violation, `fail` is called with the rule, the details and the node.
 
     Jobs that run at the same time must not have arguments in common.
     """
@@ -134,7 +146,10 @@ class CallRules:
         call.attempt.job.in_flight.pop(call, None)
 
     def job_ended(self, job: Job, *, is_capped: bool) -> None:
-        """Check the call cap and concurrency of a finished job, once `job.has_lost` is known."""
+        """Check a finished job's calls against its `max_calls` and concurrency limits.
+
+        Call this only once `job.has_lost` is known.
+        """
         limits = job.limits
         if is_capped and not job.is_spent:
             detail = f"{job.name}: after {limits.spent} + {job.made} of {limits.max_calls} calls"
@@ -144,7 +159,7 @@ class CallRules:
             self._fail("J20 too many at once", detail, "")
 
     def check_bill(self, job: Job) -> int:
-        """Check that a finished job repeated no memoized call needlessly.
+        """Check that a finished job has not needlessly repeated any memoized call.
 
         Return the number of repeats.
         """
@@ -171,5 +186,8 @@ class CallRules:
 
 
 def _is_known(call: Call, now: float) -> bool:
-    """Return True if every coordinator since the call's start must have known about the call."""
+    """Return True if all of a job's coordinators must have known that a call was running.
+
+    This concerns every coordinator since the call began.
+    """
     return call.began >= call.attempt.back_at and not call.attempt.is_out_of_reach(now)

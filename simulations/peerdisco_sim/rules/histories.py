@@ -44,7 +44,10 @@ class CallHistory:
         self.operations[number] = Operation(known.call, end, known.action, result, known.process)
 
     def failed(self, number: int) -> None:
-        """Remove an operation that had no effect, or was a read without a response."""
+        """Remove a failed operation from the history.
+
+        The operation must have had no effect, or be a read that got no response.
+        """
         known = self.operations[number]
         self.operations[number] = Operation(known.call, NEVER, NOTHING, None, known.process)
 
@@ -54,7 +57,7 @@ class CallHistory:
 
 
 class TagHistory(CallHistory):
-    """The history of a tag with all kinds of operations."""
+    """The history of the operations on a tag, which may be of any kind, not only appends."""
 
 
 class JobHistory(CallHistory):

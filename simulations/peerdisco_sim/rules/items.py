@@ -1,4 +1,6 @@
-"""The rules for one job over items, as its clients see it. Pure.
+"""The correctness rules for one `map` or Executor job, as its clients see it.
+
+Pure: it does no I/O and reads no clock.
 
     J12  a job has the items that it acknowledged, and no others; each has at most one result, and
          exactly one when the job is ready
@@ -16,7 +18,9 @@ from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState
 
 
 class ItemRules:
-    """Checks one job over items; `fail` is called with the rule and the details.
+    """Checks what clients see of one `map` or Executor job.
+
+    For each violation, `fail` is called with the rule and the details.
 
     Attributes:
         taken: How many items the job has acknowledged.
@@ -40,7 +44,7 @@ class ItemRules:
         self._offered = self.taken + count
 
     def acknowledged(self) -> None:
-        """Note that the job has taken the offered items."""
+        """Record that the job has accepted the items that were being sent."""
         self.taken = self._offered
 
     def refused(self) -> None:
@@ -49,7 +53,10 @@ class ItemRules:
         self._check_count(self._items_max)
 
     def shown(self, after: int, page: DoneBatches) -> None:
-        """Check a page of batches that a client got for the cursor `after`."""
+        """Check a page of finished batches that a client has received.
+
+        `after` is the position from which the client requested the page.
+        """
         self._check_count(page.items)
         if page.next != after + len(page.batches):
             self._fail("J13 cursor jumped", f"from {after} by {len(page.batches)} to {page.next}")
@@ -77,7 +84,10 @@ class ItemRules:
             self._fail("J12 no result", f"{len(missing)} items, such as {missing[0]}")
 
     def ran(self, runs: Sequence[int], *, may_repeat: bool) -> None:
-        """Check that no refused item ran, and that no item ran twice unless `may_repeat` (J14)."""
+        """Check that no refused item has run, and that no item has run twice.
+
+        Repeated runs are allowed if `may_repeat` is set. See rule J14.
+        """
         for number, times in enumerate(runs):
             if times and number >= self.taken:
                 self._fail("J14 refused item ran", f"item {number}")

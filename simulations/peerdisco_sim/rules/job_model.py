@@ -1,4 +1,6 @@
-"""The sequential model of one job, for the linearizability check (R7). Pure.
+"""The sequential model of one job, for the linearizability check.
+
+See rule R7 in `simulations/RULES.md`. Pure: it does no I/O and reads no clock.
 
 A job is submitted once. It ends once, by itself or because it is killed, and may then be purged.
 Ending by itself is not a client's operation, so the checker adds an operation for it. That

@@ -1,4 +1,6 @@
-"""The rules for jobs, checked as events arrive. Pure, O(1) per event.
+"""The correctness rules for jobs, which are checked as events arrive.
+
+Each event takes constant time. Pure: it does no I/O and reads no clock.
 
 The events are log entries that a job's group has committed, attempts that nodes run, and responses
 to clients. `checkers/jobs.py` observes real events; tests construct them.
@@ -59,7 +61,9 @@ class _Job:
     reported: tuple[int, str] = (-1, "")
 
     def may_run_ahead(self, attempt: int, node: str) -> bool:
-        """Return True if `node` may start one of a new job's first attempts before it is committed.
+        """Return True if `node` may start an attempt whose assignment is not committed yet.
+
+        This is allowed for the first few attempts of a new job.
 
         Only one node may do so, and only while none of those attempts is committed.
         """
@@ -69,7 +73,7 @@ class _Job:
 
 @dataclass(frozen=True, slots=True)
 class SeenStatus:
-    """The newest state that any client had seen when a request was sent."""
+    """The newest job status that any client had seen at the time of a request."""
 
     version: int
     ended: str
@@ -96,7 +100,7 @@ class JobRules:
     # -- log entries, each once, in order ------------------------------------------------------
 
     def is_new(self, name: str, index: int) -> bool:
-        """Return True if this log entry of the job is applied for the first time on any node."""
+        """Return True if no node has applied this entry of the job's log before."""
         job = self.job(name)
         if index <= job.index:
             return False
@@ -118,7 +122,10 @@ class JobRules:
     def assigned(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, backup: bool
     ) -> None:
-        """Record an assignment, and check the limits on attempts (J7) and backups (J8)."""
+        """Record a task assignment, and check that the task does not get too many attempts.
+
+        Speculative attempts have their own limit. See rules J7 and J8.
+        """
         job = self.job(name)
         if job.ended or job.is_withheld:
             return
@@ -175,7 +182,10 @@ class JobRules:
         job.release = 0
 
     def changed(self, name: str, stage: int) -> None:
-        """Stop counting the attempts of stages after `stage`, whose outputs have changed."""
+        """Record that a stage's outputs have changed.
+
+        The running attempts of all later stages are no longer counted.
+        """
         running = self.job(name).running
         for key in [key for key in running if key[0] > stage]:
             del running[key]
@@ -189,7 +199,9 @@ class JobRules:
     def ended(
         self, name: str, phase: str, cause: str, now: float, results: Sequence[str] = ()
     ) -> None:
-        """Record a job's end, and check that a failure has a cause (J3).
+        """Record a job's end, and check that a failed job has a cause for its failure.
+
+        See rule J3.
 
         `results` lists the blobs among the job's results. Later ends are ignored, as in the daemon.
         """
@@ -203,7 +215,10 @@ class JobRules:
             self._fail("J3 died without a cause", name, "")
 
     def withheld(self, name: str) -> None:
-        """Record that a job's success is retracted, and check that no client has seen it (J4)."""
+        """Record that a job's success has been withdrawn, and check that no client saw it.
+
+        See rule J4.
+        """
         job = self.job(name)
         if job.reported[1]:
             self._fail("J4 end not final", f"{name}: {job.reported[1]}, then withheld", "")
@@ -215,7 +230,9 @@ class JobRules:
     def runs(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, busy: int, slots: int
     ) -> None:
-        """Check that a node may start an attempt, which brings it to `busy` occupied slots.
+        """Check that a node is allowed to start an attempt.
+
+        `busy` is the number of occupied slots on the node, including this attempt.
 
         The attempt must be assigned to the node (F1), must not have run before (J2), must not start
         long after the job's end (J6), and must fit in the node's slots (J7).
@@ -236,27 +253,42 @@ class JobRules:
             self._fail("J7 too few slots", f"{busy} attempts in {slots} slots", node)
 
     def runs_on(self, name: str, attempt: int, release: int) -> None:
-        """Note the highest wire version of the node that starts an attempt."""
+        """Record the protocol version of the node that starts an attempt.
+
+        `release` is the highest version that the node supports.
+        """
         self.job(name).releases[attempt] = release
 
     def read(self, name: str, attempt: int, node: str, records: int, written: int) -> None:
-        """Check that a successful attempt read as many records as its producers wrote (J2)."""
+        """Check that a successful attempt has read as many records as were written for it.
+
+        See rule J2.
+        """
         if self.job(name).exact and records != written:
             detail = f"{name}: attempt {attempt} read {records} of {written} records"
             self._fail("J2 records lost or duplicated", detail, node)
 
     def stored(self, owner: str, blob: str) -> None:
-        """Record an acknowledged upload, so that its owner may be reported as ready (J9)."""
+        """Record that a blob of the job `owner` has been stored.
+
+        A job may be reported as ready only once its results are stored. See rule J9.
+        """
         self._stored[owner, blob] = None
 
     # -- responses to clients ------------------------------------------------------------------
 
     def acknowledged(self, name: str) -> None:
-        """Record that a submission was acknowledged, so the job must not be lost (J5)."""
+        """Record that a submission was acknowledged, after which the job must not be lost.
+
+        See rule J5.
+        """
         self.job(name).acknowledged = True
 
     def killed(self, name: str, node: str) -> None:
-        """Check that the job's end was committed before its kill was acknowledged (J6)."""
+        """Check that a job's end was committed before its kill was acknowledged.
+
+        See rule J6.
+        """
         if name in self.jobs and not self.jobs[name].ended:
             self._fail("J6 kill not committed", name, node)
 
@@ -265,7 +297,10 @@ class JobRules:
         self.job(name).purged = True
 
     def called_ready(self, name: str, where: str, node: str) -> None:
-        """Check that the results of a job that is reported as ready have been stored (J9)."""
+        """Check that a job's results are stored by the time it is reported as ready.
+
+        See rule J9.
+        """
         job = self.job(name)
         for blob in job.results:
             if (name, blob) not in self._stored:
@@ -279,7 +314,11 @@ class JobRules:
         return SeenStatus(*self.job(name).reported)
 
     def reported(self, name: str, before: SeenStatus, version: int, phase: str, node: str) -> None:
-        """Check that a status is not older than any that a client had before asking (J4)."""
+        """Check that a reported job status is not older than one that clients already had.
+
+        `before` is the newest status that any client had seen when the request was sent. See rule
+        J4.
+        """
         job = self.job(name)
         is_final = phase != "active"
         if version < before.version:

@@ -1,4 +1,6 @@
-"""Tracks the segments that finished jobs may keep so that they can be resumed. Pure.
+"""Tracks the intermediate outputs that failed or killed jobs may keep for resuming.
+
+Pure: it does no I/O and reads no clock.
 
 This is the only exception to the rule that a finished job leaves no files (J6).
 """
@@ -10,7 +12,10 @@ from peerdisco.node.coordination.state.log_events import JobEnded, JobPhase, Job
 
 
 class KeptSegments:
-    """Derives from the jobs' logs which finished jobs may still have segments on disk."""
+    """Determines which ended jobs may still have intermediate outputs on disk.
+
+    This is derived from the jobs' logs.
+    """
 
     def __init__(self) -> None:
         self._specs: dict[str, JobSpec] = {}
@@ -18,7 +23,10 @@ class KeptSegments:
         self._purged: dict[str, None] = {}
 
     def applied(self, job: str, event: LogEvent) -> None:
-        """Note a job's submission or its unsuccessful end from an event of its log."""
+        """Process an event of a job's log, to track whether the job can be resumed.
+
+        Only a submission and an unsuccessful end matter.
+        """
         if isinstance(event, JobSubmitted):
             self._specs[job] = event.spec
         elif isinstance(event, JobEnded) and event.phase is not JobPhase.READY:
@@ -31,7 +39,10 @@ class KeptSegments:
         self._purged[job] = None
 
     def jobs(self, wall: float) -> set[str]:
-        """Return the jobs that are resumable at the time `wall`, and the jobs that they resumed."""
+        """Return the jobs that may still keep their outputs at the wall-clock time `wall`.
+
+        These are the jobs that can be resumed, and the earlier jobs that they have resumed.
+        """
         resumable: set[str] = set()
         for job, until in self._until.items():
             name = job if wall < until and job not in self._purged else ""

@@ -1,4 +1,6 @@
-"""The rules for a tag that its only writer repeatedly creates and deletes. Pure.
+"""The correctness rules for a tag that a single writer repeatedly creates and deletes.
+
+Pure: it does no I/O and reads no clock.
 
 Its values are unique, and each of its deletes is conditional on a version. So a request with an
 unknown outcome may be carried out at any later time, and the rules still hold.
@@ -13,7 +15,10 @@ from collections.abc import Callable, Sequence
 
 
 class Lifetimes:
-    """Checks the successive lifetimes of one tag. `fail` receives the rule and the details."""
+    """Checks one tag that is deleted and recreated many times.
+
+    For each violation, `fail` is called with the rule and the details.
+    """
 
     def __init__(self, name: str, fail: Callable[[str, str], None]) -> None:
         self._name = name
@@ -24,7 +29,10 @@ class Lifetimes:
         self._highest = self._deletable = self._ended = 0
 
     def appended(self, value: str, version: int) -> None:
-        """Record an acknowledged append, and check that its version number is new (T4)."""
+        """Record an acknowledged append, and check that its version number is new.
+
+        See rule T4.
+        """
         if version <= self._highest:
             self._fail("T4 version recurs", f"an append made {version} after {self._highest}")
         self._highest = self._live[value] = version
@@ -39,7 +47,9 @@ class Lifetimes:
         self._ended = self._deletable
 
     def read(self, values: Sequence[str], version: int) -> None:
-        """Check a read for lost or revived values (T3) and reused versions (T4).
+        """Check a read of the tag for lost values, and for deleted values that have returned.
+
+        This also checks that no version number is reused. See rules T3 and T4.
 
         Version 0 means that the tag does not exist.
         """

@@ -1,4 +1,6 @@
-"""Decides whether a history is linearizable, within a budget of states. Pure.
+"""Decides whether a history of operations is linearizable.
+
+The search gives up after a limited number of states. Pure: it does no I/O and reads no clock.
 
 A history is a list of operations with the times of their calls and returns; a model says what each
 does to a state. The search is that of Wing and Gong with Lowe's memoization: lift operations one
@@ -100,7 +102,10 @@ class _Node:
         self.after: _Node | None = None
 
     def lift(self) -> None:
-        """Take a call and its return out of the list; undo with `unlift`, in reverse order."""
+        """Remove an operation's call and return events from the linked list.
+
+        `unlift` undoes this. Several removals must be undone in reverse order.
+        """
         for node in (self, self.partner):
             assert node is not None
             assert node.before is not None
@@ -109,7 +114,7 @@ class _Node:
                 node.after.before = node.before
 
     def unlift(self) -> None:
-        """Put a lifted call and its return back into the list."""
+        """Put an operation's call and return events back into the list, undoing `lift`."""
         for node in (self.partner, self):
             assert node is not None
             assert node.before is not None

@@ -1,4 +1,7 @@
-"""Decides exactly, without a search, whether appends of unique values are linearizable. Pure.
+"""Decides whether a history of list appends and reads is linearizable.
+
+Because all appended values are unique, the answer is exact and needs no search. Pure: it does no
+I/O and reads no clock.
 
 Since every value is appended once, the final list gives the order in which all appends took effect,
 and the values of a read give its position in that order. A history is therefore linearizable if and

@@ -1,4 +1,6 @@
-"""The rule for a lookup in a Kademlia network without faults. Pure.
+"""The correctness rule for a lookup in a Kademlia network without faults.
+
+Pure: it does no I/O and reads no clock.
 
 B7  it finds the node nearest to the key in at most log2(nodes) + 2 hops, with bounded traffic
 """
@@ -16,7 +18,7 @@ DATAGRAMS_BASE, DATAGRAMS_PER_NODE = 16, 6
 
 @dataclass(slots=True)
 class Trail:
-    """The number of hops over which each contact of one lookup became known.
+    """Records how many hops a Kademlia lookup needed to discover each node.
 
     Attributes:
         hops: The hops by contact key; 1 for contacts that the node knew before.
@@ -29,7 +31,7 @@ class Trail:
         self.hops = dict.fromkeys(seeds, 1)
 
     def reported(self, by: bytes, keys: Sequence[bytes]) -> None:
-        """Record that the contact `by` has returned further contacts."""
+        """Record that the node `by` has told the lookup about further nodes."""
         if by in self.hops:
             for key in keys:
                 self.hops.setdefault(key, self.hops[by] + 1)

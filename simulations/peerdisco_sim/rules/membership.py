@@ -1,4 +1,6 @@
-"""The rules for membership (SWIM with generations). Pure, O(1) per event.
+"""The correctness rules for the membership protocol, which is SWIM with restart generations.
+
+Each event takes constant time. Pure: it does no I/O and reads no clock.
 
 `checkers/membership.py` observes the nodes' real member lists; tests construct the events.
 
@@ -29,14 +31,20 @@ class Belief(enum.IntEnum):
 
 
 class MembershipRules:
-    """Checks all views of a cluster. Nodes are named by their ids."""
+    """Checks every node's view of the cluster's members.
+
+    Nodes are identified by their IDs.
+    """
 
     def __init__(self, fail: Fail) -> None:
         self._fail = fail
         self._own: dict[str, Life] = {}
 
     def born(self, node: str, generation: int) -> None:
-        """Record a node's start, and check that its generation exceeds all earlier ones (M4)."""
+        """Record a node's start, and check that its generation number is higher than before.
+
+        See rule M4.
+        """
         before = self._own.get(node)
         if before is not None and (generation, 0) <= before:
             detail = f"{node[:8]} starts as {generation} after it was {before}"
@@ -44,14 +52,20 @@ class MembershipRules:
         self._own[node] = (generation, 0)
 
     def raised(self, node: str, life: Life) -> None:
-        """Check that a node's own generation and incarnation have not decreased (M4)."""
+        """Check that a node's own generation and incarnation numbers have not decreased.
+
+        See rule M4.
+        """
         before = self._own.get(node, (0, 0))
         if life < before:
             self._fail("M4 numbers went back", f"{node[:8]} from {before} to {life}", node)
         self._own[node] = max(life, before)
 
     def met(self, observer: str, subject: str, life: Life) -> None:
-        """Check that a newly seen member is in the cluster (M7) and has valid numbers (M4)."""
+        """Check that a member which a node sees for the first time belongs to the cluster.
+
+        The member's generation and incarnation numbers must be valid too. See rules M7 and M4.
+        """
         if subject not in self._own:
             self._fail("M7 unknown node", f"{subject[:8]} is not a node of this cluster", observer)
             return
@@ -60,7 +74,11 @@ class MembershipRules:
     def believed(
         self, observer: str, subject: str, before: tuple[Belief, Life], after: tuple[Belief, Life]
     ) -> None:
-        """Check that a change in a view neither lowers numbers (M4) nor revives the dead (M5)."""
+        """Check a change in what the node `observer` believes about the node `subject`.
+
+        The subject's generation and incarnation numbers must not decrease, and a dead node must not
+        come back with the same numbers. See rules M4 and M5.
+        """
         if after[1] < before[1]:
             detail = f"{subject[:8]} from {before} to {after}"
             self._fail("M4 numbers went back", detail, observer)
@@ -79,7 +97,10 @@ class MembershipRules:
 
 
 class RetransmitRules:
-    """Checks that each update in one gossip queue is sent a bounded number of times (M6)."""
+    """Checks that each update in one gossip queue is sent a bounded number of times.
+
+    See rule M6.
+    """
 
     def __init__(self, fail: Fail, node: str) -> None:
         self._fail = fail
@@ -92,7 +113,7 @@ class RetransmitRules:
         self._sent[rumour] = 0
 
     def took(self, rumours: list[bytes], sends_max: int) -> None:
-        """Note that updates are sent; none may exceed the limit of transmissions.
+        """Record that gossip updates are being sent, and check that none is sent too often.
 
         The limit depends on the largest size of the cluster so far.
         """

@@ -1,4 +1,6 @@
-"""The rules for every Raft group (Ongaro's dissertation, figure 3.2). Pure.
+"""The correctness rules for every Raft group.
+
+They follow figure 3.2 of Ongaro's dissertation. Pure: it does no I/O and reads no clock.
 
 It gets the events of members, and calls `fail(rule, detail, node)` for violations. Every event
 costs O(1), or O(entries in it). `checkers/raft.py` observes the real groups; tests construct the
@@ -101,7 +103,10 @@ class RaftRules:
     # -- members -----------------------------------------------------------------------------
 
     def recovered(self, group: str, node: str, term: int, commit: int) -> None:
-        """Check that a reopened member remembers every term in which it sent messages (R5)."""
+        """Check that a restarted member has not forgotten a term in which it sent messages.
+
+        See rule R5.
+        """
         sent_term = self.group(group).sent_term.get(node, 0)
         if term < sent_term:
             detail = (
@@ -113,7 +118,9 @@ class RaftRules:
         self.group(group).left.pop(node, None)
 
     def forgotten(self, group: str, node: str, last: int = 0) -> None:
-        """Record that a node has deleted its state of the group, and would return as a new member.
+        """Record that a node has deleted its state for a Raft group.
+
+        If the node returns to the group, it counts as a new member.
 
         The node may have acknowledged every entry up to index `last`.
         """
@@ -122,7 +129,10 @@ class RaftRules:
         self._seen.pop((group, node), None)
 
     def observed(self, group: str, node: str, term: int, commit: int) -> None:
-        """Check that a member's term and commit index have not gone back (R5, R6)."""
+        """Check that a member's term and commit index have not decreased.
+
+        See rules R5 and R6.
+        """
         before = self._seen.get((group, node), (0, 0))
         if term < before[0]:
             self._fail("R5 term went back", f"{group}: from {before[0]} to {term}", node)
@@ -133,7 +143,10 @@ class RaftRules:
     # -- elections ---------------------------------------------------------------------------
 
     def campaigned(self, group: str, node: str, term: int) -> None:
-        """Record a term's candidate or leader, and check that elections end eventually (R10)."""
+        """Record that a node is a candidate or the leader in a term.
+
+        This also checks that elections do not go on forever. See rule R10.
+        """
         known = self.group(group)
         known.campaigned[term] = None
         if term > known.settled + TERMS_MAX:
@@ -141,7 +154,9 @@ class RaftRules:
             self._fail("R10 elections without end", detail, node)
 
     def sent(self, group: str, node: str, term: int) -> None:
-        """Record the term of a sent message, and check that the term has had a candidate (R5).
+        """Record the term of a sent message, and check that this term has had a candidate.
+
+        See rule R5.
 
         Pre-votes are not binding, and must not be passed to this method.
         """
@@ -156,7 +171,10 @@ class RaftRules:
                 )
 
     def voted(self, group: str, node: str, term: int, candidate: str) -> None:
-        """Record a vote, and check that the node votes for one candidate per term (R5)."""
+        """Record a vote, and check that the node votes for only one candidate per term.
+
+        See rule R5.
+        """
         other = self.group(group).votes.setdefault((node, term), candidate)
         if other != candidate:
             detail = f"{group}: in term {term} for {other} and for {candidate}"
@@ -210,7 +228,9 @@ class RaftRules:
     def wrote(
         self, group: str, node: str, index: int, item: LogEntry, previous_term: int | None
     ) -> None:
-        """Check that a new log entry matches all others with its index and term (R2).
+        """Check that a new log entry equals all other entries with the same index and term.
+
+        See rule R2.
 
         `previous_term` is the term of the preceding entry, or None if that entry was compacted.
         """
@@ -230,7 +250,9 @@ class RaftRules:
             self._fail("R2 log matching", detail, node)
 
     def applied(self, group: str, node: str, index: int, item: LogEntry) -> bool:
-        """Check that all members apply the same entry at an index (R4).
+        """Check that all members apply the same entry at each log index.
+
+        See rule R4.
 
         Returns True if this member is the first to apply the entry.
         """
@@ -251,7 +273,9 @@ class RaftRules:
     def committed(
         self, group: str, node: str, index: int, members: Sequence[Members], holders: Sequence[str]
     ) -> None:
-        """Check that a committed entry is durable on a quorum (R3). `holders` have it on disk.
+        """Check that a committed log entry is durable on a quorum.
+
+        `holders` lists the nodes that have the entry on disk. See rule R3.
 
         `members` are the configurations under which it may have been counted. Voters that have
         dissolved a finished job's group count as holders, since others may still begin a term.
@@ -266,7 +290,10 @@ class RaftRules:
         self.group(group).members = members
 
     def snapshotted(self, group: str, node: str, index: int, term: int, state: object) -> None:
-        """Check that a snapshot matches the log and all other snapshots at its index (R4)."""
+        """Check that a snapshot agrees with the log, and with other snapshots at its index.
+
+        See rule R4.
+        """
         known = self.group(group)
         item = known.applied.get(index)
         if item is not None and item.term != term:

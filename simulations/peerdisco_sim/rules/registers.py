@@ -1,4 +1,6 @@
-"""The rules for acceptors of registers (CASPaxos), across restarts too. Pure.
+"""The correctness rules for the CASPaxos acceptors that store replicated key-value entries.
+
+The rules also hold across restarts. Pure: it does no I/O and reads no clock.
 
 T1  an acceptor that promised a ballot accepts no lower one, and promises no lower one, until it
     forgets the register; whether it may is judged by T3 (`lifetimes.py`)
@@ -23,21 +25,29 @@ class AcceptorRules:
         """The number of Accept requests that acceptors have granted."""
 
     def asked(self, node: str, epoch: int) -> None:
-        """Check that an acceptor does not respond under an older layout than before (T2)."""
+        """Check that an acceptor does not go back to an older version of the storage layout.
+
+        `epoch` is the layout version under which it now responds. See rule T2.
+        """
         before = self._epochs.get(node, 0)
         if epoch < before:
             self._fail("T2 epoch went back", f"from {before} to {epoch}", node)
 
     def responded(self, node: str, epoch: int) -> None:
-        """Note that a node has responded under the layout of this epoch."""
+        """Record that a node has responded under version `epoch` of the storage layout."""
         self._epochs[node] = max(self._epochs.get(node, 0), epoch)
 
     def promise(self, node: str, register: str, ballot: Ballot) -> None:
-        """Check that a node grants a Prepare only if it has promised no higher ballot (T1)."""
+        """Check that a node grants a Paxos Prepare only if it has promised no higher ballot.
+
+        See rule T1.
+        """
         self._require(node, register, ballot, "promised")
 
     def accept(self, node: str, register: str, ballot: Ballot, upcoming: Ballot) -> None:
-        """Record that a node granted an Accept, and check that it promised no higher ballot (T1).
+        """Record that a node has granted a Paxos Accept, and check its ballot.
+
+        The node must not have promised a higher ballot. See rule T1.
 
         An Accept also promises the `upcoming` ballot.
         """
@@ -46,11 +56,11 @@ class AcceptorRules:
         self._require(node, register, max(ballot, upcoming), "promised")
 
     def forget(self, node: str, register: str) -> None:
-        """Note that a node has removed a register's row."""
+        """Record that a node has deleted its acceptor state for one key-value entry."""
         self._promised.pop((node, register), None)
 
     def forget_all(self, node: str) -> None:
-        """Note that a node has removed all its rows."""
+        """Record that a node has deleted its acceptor state for all key-value entries."""
         self._promised = {key: ballot for key, ballot in self._promised.items() if key[0] != node}
 
     def _require(self, node: str, register: str, ballot: Ballot, what: str) -> None:

@@ -1,4 +1,6 @@
-"""Limits on rates and repetitions of messages. Pure, O(1) per event.
+"""Limits on how often nodes may send and repeat messages.
+
+Each event takes constant time. Pure: it does no I/O and reads no clock.
 
 They are far above what a healthy cluster needs and far below a retry storm, which multiplies
 traffic by hundreds (the `kademlia` package sent each of 2,008 stores 31 times, and the number kept
@@ -13,7 +15,11 @@ WINDOW_S = 5.0
 
 
 class RateLimit:
-    """Reports `rule` once for each window of `WINDOW_S` whose mean rate exceeds `per_second`."""
+    """Checks that no node exceeds a rate of `per_second` events, such as messages or bytes.
+
+    The rate is averaged over windows of `WINDOW_S` seconds. A violation of `rule` is reported once
+    for each window in which a node exceeds it.
+    """
 
     def __init__(self, fail: Fail, rule: str, per_second: float) -> None:
         self._fail = fail
@@ -38,7 +44,10 @@ class RateLimit:
 
 
 class CopyLimit:
-    """Checks that a node sends a blob to a peer at most twice, plus once per upload (B8)."""
+    """Checks that a node does not send the same blob to the same peer too often.
+
+    The limit is two copies, plus one for each upload of the blob. See rule B8.
+    """
 
     def __init__(self, fail: Fail, times: int = 2) -> None:
         self._fail = fail

@@ -1,4 +1,4 @@
-"""Defines the arena, which holds a run's simulated cluster, clients and recorded events.
+"""Defines `Arena`, the shared state of one simulated run: its cluster, clients and events.
 
 Workloads and checkers use the arena, but the arena does not depend on them or on faults.
 `campaign/execute.py` combines these parts and runs a schedule. The `Checker` and `Workload`
@@ -76,13 +76,13 @@ class Arena:
     # -- nodes -------------------------------------------------------------------------------
 
     def add_node(self, name: str) -> SimNode:
-        """Boot a daemon on a new machine; it joins through the first machines."""
+        """Start a daemon on a new machine, which joins the cluster through the first machines."""
         self.recorder.note("boot", "a new machine", name)
         self.born[name] = self.world.now
         return self.cluster.start(name, *self._arguments(name))
 
     def boot(self, name: str) -> None:
-        """Restart the daemon of a machine, killing it if it runs."""
+        """Restart the daemon on a machine, first killing it if it is running."""
         self.recorder.note("boot", "again", name)
         self.cluster.restart(name, *self._arguments(name))
 
@@ -168,7 +168,11 @@ class Arena:
         self.world.fail(invariant, detail, node)
 
     def _note_failure(self, failure: Failure) -> None:
-        """Record every failure, including the world's own, such as unhandled exceptions."""
+        """Record a failure as an event of the run.
+
+        This includes failures that the simulated world reports itself, such as unhandled
+        exceptions.
+        """
         what = f"{failure.name}: {failure.gist}"
         self.recorder.note("violation", what, failure.node, invariant=failure.name)
 
@@ -210,7 +214,10 @@ class Checker(Protocol):
     name: str
 
     def begin(self, arena: Arena) -> None:
-        """Install hooks before the first boot. A hook costs O(1) and calls `arena.fail`."""
+        """Install the checker's hooks, before any node starts.
+
+        Each hook must take constant time, and reports violations by calling `arena.fail`.
+        """
 
     def at_rest(self) -> None:
         """Run the final checks. This is called once, after the repaired nodes have settled."""

@@ -49,7 +49,10 @@ class Refused(ClientError):
 
 
 class Unavailable(ClientError):
-    """No node accepted the request, so it had no effect. Also raised if a read got no response."""
+    """Raised when no node has accepted a request, which therefore had no effect.
+
+    It is also raised if a read got no response.
+    """
 
 
 class Unknown(ClientError):
@@ -58,7 +61,7 @@ class Unknown(ClientError):
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """A response of `node` with a status below 400."""
+    """A successful HTTP response, with a status below 400, from the node `node`."""
 
     status: int
     body: bytes

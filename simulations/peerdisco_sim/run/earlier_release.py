@@ -21,7 +21,10 @@ from peerdisco_dht.versions.retention import KeptBlobs
 
 
 class EarlierReleases:
-    """Patches each node of a cluster at its boot, according to its wire version."""
+    """Makes each simulated node behave like the release that its protocol version implies.
+
+    Each node is patched when it starts.
+    """
 
     def __init__(self) -> None:
         self._is_unversioned: dict[str, bool] = {}
@@ -75,7 +78,10 @@ def imitate_unversioned(storage: Any) -> None:
 
 
 def recognise_unversioned(storage: Any, is_unversioned: Callable[[str], bool]) -> None:
-    """Patch a current node's `Storage` to see the responses that release 0.5.0 would send."""
+    """Patch a current node's `Storage`, so that old peers appear to run release 0.5.0.
+
+    Their responses are changed to those that release 0.5.0 would send.
+    """
     call = storage.collector._call
 
     async def call_aware(node: str, method: object, request: object) -> object:

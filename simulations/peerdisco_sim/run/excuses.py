@@ -1,4 +1,7 @@
-"""Decides whether injected faults explain a failed job or a failed read of its results. Pure."""
+"""Decides whether injected faults explain a failed job, or a failed read of its results.
+
+Pure: it does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 

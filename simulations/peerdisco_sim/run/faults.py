@@ -76,7 +76,7 @@ def _cut_power(injector: Injector, names: list[str], params: Params) -> None:
 
 
 def _crash_at_step(injector: Injector, names: list[str], params: Params) -> None:
-    """Kill the process or cut the power at the n-th disk step from now."""
+    """Kill the process or cut the power after a given number of further disk operations."""
     end = injector.cluster.cut_power if params["power"] else injector.cluster.kill
     for name in _running(injector, names):
         disk = disk_of(injector.cluster.node(name))
@@ -91,7 +91,10 @@ def _end_if_up(injector: Injector, name: str, end: Callable[[str], None], back_s
 
 
 class _Countdown:
-    """Crashes a machine at the n-th disk step, after the code that began the step has returned."""
+    """Counts a machine's disk operations, and crashes the machine at a chosen one.
+
+    The crash happens after the code that began the operation has returned.
+    """
 
     def __init__(self, disk: SimDisk, steps: int, end: Callable[[], None]) -> None:
         self._disk = disk
@@ -141,13 +144,19 @@ def _slow(injector: Injector, names: list[str], params: Params) -> Undo:
 
 
 def _jump_clock(injector: Injector, names: list[str], params: Params) -> None:
-    """Shift the wall clocks by `by_s`, to test that no rule depends on correct clocks (N4)."""
+    """Shift the wall clocks by `by_s` seconds.
+
+    This tests that no guarantee depends on correct clocks. See rule N4.
+    """
     for name in names:
         injector.cluster.node(name).wall_skew_s += float(params["by_s"])
 
 
 def _reclaim(injector: Injector, _: list[str], params: Params) -> None:
-    """Destroy all ephemeral machines and their disks. New machines later take over their names."""
+    """Destroy all ephemeral machines and their disks, as a cloud provider may do.
+
+    New machines later take over their names.
+    """
     place = injector.arena.place
     for name in _running(
         injector, [machine for machine in injector.cluster.names if place(machine).ephemeral]
@@ -166,19 +175,26 @@ def _join(injector: Injector, _: list[str], __: Params) -> None:
 
 
 def _partition(injector: Injector, names: list[str], params: Params) -> Undo:
-    """Separate the victims from all other nodes, and from the clients if `clients` is set."""
+    """Cut the target nodes off from all other nodes.
+
+    If `clients` is set, they are cut off from the clients too.
+    """
     others = _others(injector, names, clients=bool(params["clients"]))
     return _cut(injector, [(names, others), (others, names)])
 
 
 def _one_way(injector: Injector, names: list[str], params: Params) -> Undo:
-    """Drop all packets that the victims send if `mute` is set, or else all that they receive."""
+    """Cut the target nodes' traffic in one direction.
+
+    If `mute` is set, the packets that they send are dropped. Otherwise, the packets that they would
+    receive are dropped.
+    """
     others = _others(injector, names, clients=False)
     return _cut(injector, [(names, others) if params["mute"] else (others, names)])
 
 
 def _cut_link(injector: Injector, names: list[str], _: Params) -> Undo:
-    """Cut the link between the first victim and one random other node, in both directions."""
+    """Cut the link between the first target node and a random other node, in both directions."""
     name = names[0]
     other = injector.draws.choice(_others(injector, [name], clients=False))
     return _cut(injector, [([name], [other]), ([other], [name])])
@@ -190,7 +206,7 @@ def _clog(injector: Injector, names: list[str], params: Params) -> None:
 
 
 def _swizzle(injector: Injector, names: list[str], params: Params) -> Undo:
-    """Isolate the victims one after the other, then reconnect them in another random order."""
+    """Isolate the target nodes one after another, then reconnect them in a random order."""
     span = float(params["for_s"]) / 3
     undos: list[Undo] = []
     draws = injector.draws
@@ -277,7 +293,10 @@ def _disk_slow(injector: Injector, names: list[str], params: Params) -> Undo:
 
 
 def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
-    """Flip bits in task outputs and blobs. A blob's last good copy is spared unless `last_copy`."""
+    """Flip bits in the files of task outputs and blobs.
+
+    A blob's last good copy is spared, unless the parameter `last_copy` is set.
+    """
     corrupted = 0
     for name in names:
         disk = disk_of(injector.cluster.node(name))

@@ -47,7 +47,7 @@ class ActiveFault:
 
 
 class Injector:
-    """Injects faults into one arena.
+    """Injects the scheduled faults into the cluster of one simulated run.
 
     Attributes:
         fired: The number of injected faults, by kind.
@@ -103,7 +103,7 @@ class Injector:
     def _poll_target(
         self, fault: Fault, targets: TargetResolver, armed: Terms, deadline: float, poll_s: float
     ) -> None:
-        """Fire a fault if its target exists; otherwise poll again until the deadline."""
+        """Inject a fault if some node matches its target, or else try again until the deadline."""
         if self._is_over:
             return
         names = targets.find(fault.target, armed) if fault.target else []
@@ -160,7 +160,9 @@ class Injector:
     # -- machines ----------------------------------------------------------------------------
 
     def take_down(self, names: list[str], end: Callable[[str], None], back_s: float) -> None:
-        """Stop the victims' processes; they return after `back_s`, or never if it is negative.
+        """Stop the processes of the named machines, and restart them after `back_s` seconds.
+
+        If `back_s` is negative, they are not restarted.
 
         Raises NothingToDo when none of them runs.
         """
@@ -219,7 +221,9 @@ class Injector:
     # -- recovery ----------------------------------------------------------------------------
 
     def choose_core(self) -> tuple[str, ...]:
-        """Choose the machines to repair: all but one, preferably one that is already broken.
+        """Choose the machines that are repaired for the recovery phase.
+
+        One machine is left out, preferably one that is already broken.
 
         All machines are repaired after a lost disk or in a small cluster, because three copies
         cannot tolerate a further loss. A machine with the only good copy of a blob is always

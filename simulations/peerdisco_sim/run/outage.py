@@ -1,4 +1,7 @@
-"""Checks that the cluster stays available without a zone that `status` says it can lose (V3)."""
+"""Checks that the cluster really survives losing a zone, when `status` claims that it can.
+
+See rule V3 in `simulations/RULES.md`.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,10 @@ def check_outage(arena: Arena, zone: Sequence[str]) -> None:
 
 
 def _find_dependency(arena: Arena, node: Node, zone: Sequence[str]) -> str:
-    """Name a partition, Raft group or blob that depends on the machines in `zone`, or return ""."""
+    """Name something that would become unavailable without the machines in `zone`.
+
+    This may be a storage partition, a Raft group or a blob. Returns "" if there is nothing.
+    """
     left = {arena.id_of(name) for name in arena.up if name not in zone}
     for partition in range(PARTITIONS):
         if not quorum.is_reached(left, node.storage._layouts.quorum_sets(partition)):

@@ -1,4 +1,4 @@
-"""Defines schedules, which describe as data everything that happens in a simulated run.
+"""Defines `Schedule`, the data that describes everything that happens in a simulated run.
 
 One JSON file holds the size of the cluster, its workloads, and its faults with their times.
 Schedules are written by hand or by `campaign/swarm.py`, and reduced by `campaign/shrink.py`.
@@ -132,7 +132,10 @@ class Schedule(
 
 
 def check_params(owner: str, params: Mapping[str, Value], defaults: Mapping[str, Value]) -> None:
-    """Raise BadSchedule for invalid values, and for parameters that `defaults` lacks."""
+    """Validate the parameters of a fault or a workload.
+
+    Raises BadSchedule if a value is invalid, or if a parameter is not among `defaults`.
+    """
     for name, value in params.items():
         if name not in defaults:
             raise BadSchedule(

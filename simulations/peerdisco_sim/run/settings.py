@@ -31,7 +31,7 @@ class Range:
     most: float
 
     def draw(self, draws: Stream) -> float | int:
-        """Return one of the bounds at random, or a log-uniform value between them."""
+        """Return a random value: either one of the bounds, or log-uniform between them."""
         if draws.random() < _AT_AN_END:
             return draws.choice((self.least, self.most))
         assert self.least > 0
@@ -131,7 +131,10 @@ simulated jobs must be evicted from a full disk, and be transferred by movers.
 
 
 def lookup_of(values: Mapping[str, Value]) -> SettingLookup:
-    """Return a settings lookup that tries `values`, the simulator's defaults, then the daemon's."""
+    """Return a function that looks up a setting for a simulated node.
+
+    It tries `values` first, then the simulator's defaults, and then the daemon's defaults.
+    """
     values = {**SIMULATOR_DEFAULTS, **values}
 
     def lookup(name: str, default: T) -> T:

@@ -1,4 +1,4 @@
-"""Reads from the simulated disks which copies of a blob would survive a power cut.
+"""Inspects the simulated disks to find which copies of a blob would survive a power cut.
 
 Checkers read the disks instead of asking nodes, which could be wrong about their copies. Faults
 that corrupt or destroy data read the disks too, so that no run destroys the last copy of a blob
@@ -69,19 +69,19 @@ def is_in_trash(machine: SimNode, blob: str) -> bool:
 
 
 def is_cache(machine: SimNode, blob: str) -> bool:
-    """Return True if the machine's copy of the blob is a cache, which it may delete at any time."""
+    """Return True if the machine's copy of a blob is only cached, and may be deleted any time."""
     row = _row(machine, blob)
     return row is not None and row.role is Role.CACHE
 
 
 def owners_of(machine: SimNode, blob: str) -> list[str]:
-    """List the owners that have pinned the machine's copy of the blob."""
+    """List the owners that protect the machine's copy of a blob from deletion."""
     row = _row(machine, blob)
     return [] if row is None else [owner_of(pin) for pin in row.pins.live]
 
 
 def lacks_claim(machine: SimNode, blob: str, owner: str) -> bool:
-    """Return True if the machine is a replica of the blob but has no pin of `owner`."""
+    """Return True if the machine has a replica of a blob, but does not list `owner` for it."""
     row = _row(machine, blob)
     if row is None or row.role is not Role.REPLICA:
         return False
@@ -120,7 +120,10 @@ def blobs_in_files(cluster: Cluster, name: str) -> list[str]:
 
 
 def last_copies(arena: Arena, name: str, also: Sequence[str] = ()) -> list[str]:
-    """List the blobs that would be lost with the disks of `name` and the machines in `also`."""
+    """List the blobs on the machine `name` that would be lost if its disk were destroyed.
+
+    The disks of the machines in `also` are assumed to be destroyed too.
+    """
     return [
         blob
         for blob, row in blob_rows(arena.cluster.node(name))
@@ -130,7 +133,10 @@ def last_copies(arena: Arena, name: str, also: Sequence[str] = ()) -> list[str]:
 
 
 def is_last_copy(arena: Arena, name: str, blob: str, also: Sequence[str] = ()) -> bool:
-    """Return True if no machine except `name` and `also` will keep an intact, durable copy."""
+    """Return True if a blob would be lost without the machine `name` and those in `also`.
+
+    That is the case if no other machine will keep an intact, durable copy.
+    """
     leaving = [*also, *_list_leaving(arena)]
     others = [arena.cluster.node(n) for n in arena.cluster.names if n not in (name, *leaving)]
     return not any(
@@ -151,7 +157,10 @@ def corrupt_copies(arena: Arena) -> dict[str, None]:
 
 
 def _list_leaving(arena: Arena) -> list[str]:
-    """List the machines that will delete their copies, by the newest layout on any disk."""
+    """List the machines that are leaving the storage, and will delete their blob copies.
+
+    This is decided by the newest storage layout on any disk.
+    """
     names = arena.cluster.names
     newest = max((layout_of(arena.cluster.node(n)) for n in names), key=lambda layout: layout.epoch)
     entries = {name: newest.node(arena.id_of(name)) for name in names}

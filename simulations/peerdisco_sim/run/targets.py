@@ -1,4 +1,4 @@
-"""Chooses the victims of a fault: by name, at random, or by the state of the cluster.
+"""Chooses the nodes that a fault hits: by name, at random, or by the state of the cluster.
 
 Random victims are rarely the interesting ones. Selectors read the state of the real nodes: which
 one coordinates the running job, was elected within the last 100 ms, holds the last copies of a
@@ -44,14 +44,20 @@ Terms = dict[str, int]
 
 
 class TargetResolver:
-    """Finds victims in one arena; `draws` chooses among equal candidates."""
+    """Chooses the nodes of a simulated cluster that a fault will hit.
+
+    The random stream `draws` chooses among equally suitable nodes.
+    """
 
     def __init__(self, arena: Arena, draws: Stream) -> None:
         self._arena = arena
         self.draws = draws
 
     def terms(self) -> Terms:
-        """Return each Raft group's newest term with a leader, as a baseline for `leader:new`."""
+        """Return the newest term in which each Raft group has a leader.
+
+        The target `leader:new` uses this to recognize leaders that are elected later.
+        """
         terms: Terms = {}
         for _, node in self._nodes():
             for group in self._list_led_groups(node, ""):
@@ -74,7 +80,10 @@ class TargetResolver:
     # -- selectors ---------------------------------------------------------------------------
 
     def any(self, argument: str) -> list[str]:
-        """Select as many random running nodes as the argument says, or one by default."""
+        """Select random running nodes.
+
+        The argument gives their number, which is one by default.
+        """
         return self._sample(self._arena.cluster.running, int(argument or "1"))
 
     def all(self, _: str) -> list[str]:
@@ -103,7 +112,10 @@ class TargetResolver:
         return self._pick_one([name for name, groups in led if groups])
 
     def leader(self, argument: str) -> list[str]:
-        """Select the leader of any Raft group, or of the layout if the argument is `layout`."""
+        """Select the leader of some Raft group.
+
+        If the argument is `layout`, select the leader of the group that manages the storage layout.
+        """
         prefix = LAYOUT_GROUP if argument == LAYOUT_GROUP else ""
         return self._pick_one(
             [name for name, node in self._nodes() if self._list_led_groups(node, prefix)]

@@ -1,4 +1,6 @@
-"""Tests the reported fault tolerance by destroying as many machines as `status` says is safe.
+"""Tests the cluster's claimed fault tolerance, by destroying as many machines as it allows.
+
+The claim is taken from `status`.
 
 This begins at a random time in the fault phase. After that phase, all machines are repaired, and
 the cluster has `WITHHELD_S_MAX` to report that it can lose as many machines as it has spare
@@ -38,7 +40,7 @@ GONE_SHARE = 0.5
 
 
 class Trust:
-    """Destroys machines whenever the cluster reports that it can lose them."""
+    """Destroys machines whenever the cluster's status says that it can survive their loss."""
 
     def __init__(self, injector: Injector) -> None:
         self.marks: Counter[str] = Counter()
@@ -89,7 +91,10 @@ class Trust:
             self._world.run_for(LOOK_S)
 
     def _cut_off_zone(self) -> bool:
-        """Cut off a zone for a while, if all nodes allow it; return whether they did."""
+        """Cut off a failure zone for a while, if all nodes report that this is safe.
+
+        Returns True if the zone was cut off.
+        """
         nodes = self._nodes()
         if not all(status_of(node)[1].can_lose_zone for _, node in nodes):
             return False
@@ -124,7 +129,7 @@ class Trust:
         return [(n, node) for n in self._injector.cluster.names if (node := find(n)) is not None]
 
     def _promised(self) -> int:
-        """Return the lowest number of machines that any node says the cluster can lose."""
+        """Return how many machines the cluster can lose, according to its most cautious node."""
         counts = []
         for _, node in self._nodes():
             counts.append(status_of(node)[1].can_lose)
@@ -179,7 +184,9 @@ class Trust:
         return any(event.data.get("kind") == "disk_loss" for event in recent)
 
     def _only_on(self, names: Sequence[str]) -> dict[str, bool]:
-        """Map each blob that only these machines hold to whether it must survive their loss.
+        """Find the blobs that are stored only on the machines in `names`.
+
+        The result maps each blob to True if it must survive the loss of these machines.
 
         A blob need not survive if its replication factor is at most the number of machines.
         """
@@ -193,27 +200,33 @@ class Trust:
         return must_survive
 
     def _is_fatal(self, names: Sequence[str], blobs: dict[str, bool]) -> bool:
-        """Return True if losing these machines destroys all copies of a protected blob."""
+        """Return True if losing these machines would destroy a blob that must survive."""
         cluster = self._arena.cluster
         others = [cluster.node(name) for name in cluster.names if name not in names]
         promised = (blob for blob, is_promised in blobs.items() if is_promised)
         return any(not any(has_intact(machine, blob) for machine in others) for blob in promised)
 
     def _is_new(self, blob: str, names: Sequence[str]) -> bool:
-        """Return True if two of these machines hold a blob too new to have a third copy."""
+        """Return True if a blob was stored so recently that its third copy may still be missing.
+
+        This applies only if at least two of the machines in `names` have stored it.
+        """
         times = [self._stored_at[name, blob] for name in names if (name, blob) in self._stored_at]
         return len(times) > 1 and max(times) > self._world.now - self._window_s
 
 
 def _planned_tolerance(node: Node) -> int:
-    """Return how many nodes the cluster will be able to lose once its registers are resized."""
+    """Return how many node failures the cluster will tolerate once its metadata is replicated.
+
+    The number of metadata replicas is assumed to have reached its target.
+    """
     layout = node.storage.layout
     wanted = register_replicas_wanted(layout) if supports(node._wire, Feature.REGISTER_SETS) else 0
     return replace(layout.placement, register_replicas=wanted).failures_tolerated
 
 
 def status_of(node: Node) -> tuple[ClusterFacts, Verdict]:
-    """Return a node's cluster status, and the verdict on fault tolerance that follows from it."""
+    """Return a node's cluster status, and the assessment of fault tolerance derived from it."""
     facts = node.api.cluster.status()
     return facts, judge(facts, node.api.cluster.members())
 

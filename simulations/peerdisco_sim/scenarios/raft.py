@@ -73,7 +73,10 @@ class RaftRun:
 
     @staticmethod
     def _draw_config(draws: Stream) -> RaftConfig:
-        """Choose random Raft settings, such as tiny batches, frequent snapshots or late notices."""
+        """Choose random Raft settings, such as tiny batches or frequent snapshots.
+
+        The delay of notices, `notice_delay`, varies too.
+        """
         return replace(
             CONFIG,
             append_entries_max=draws.choice([1, 3, 4096]),
@@ -230,7 +233,7 @@ class RaftRun:
         self._later(lambda: self.cluster.degrade(Conditions()))
 
     def _reorganise(self, name: str) -> None:
-        """Change members, transfer leadership, or send a false failure hint."""
+        """Randomly change a group's members or its leader, or falsely report a node as failed."""
         if name not in self.cluster.running:
             return
         group = self._member(name, self.draws.choice(GROUPS))

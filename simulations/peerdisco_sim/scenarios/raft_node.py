@@ -1,4 +1,6 @@
-"""The program of a node in the Raft scenario: `Groups` over plain sockets, and a port for clients.
+"""The program of a node in the Raft scenario, which runs Raft groups and serves clients.
+
+It uses `Groups` over plain sockets.
 
 Links are TCP connections with frames, heartbeats are UDP datagrams, and clients open a connection
 for each request. Nothing is encrypted: what is tested here is Raft. The process exits when its disk
@@ -25,14 +27,20 @@ WORK_TIMEOUT_S = 2.0
 
 
 class LedgerRequest(Message, frozen=True, array_like=True):
-    """A client's request to append `command` to a ledger, or to read it if `command` is None."""
+    """A client's request to append `command` to a replicated list (the ledger).
+
+    If `command` is None, the request reads the list instead.
+    """
 
     group: str
     command: bytes | None
 
 
 class LedgerResponse(Message, frozen=True, array_like=True):
-    """The ledger's entries up to the command. On failure, they are None and `leader` may be set."""
+    """The response to a `LedgerRequest`, with the list's entries up to the appended command.
+
+    After a failure, `entries` is None, and `leader` may name the node to try next.
+    """
 
     entries: tuple[str, ...] | None = None
     leader: str = ""
@@ -62,7 +70,10 @@ class LedgerMachine:
         self.entries: list[str] = []
 
     def apply(self, index: int, command: bytes) -> tuple[str, ...]:  # noqa: ARG002 - election's signature
-        """Add a command, unless a client repeats it because the outcome was unknown."""
+        """Append a command to the list, unless the list already contains it.
+
+        A client repeats a command if it does not know the outcome.
+        """
         entry = command.decode()
         if entry not in self.entries:
             self.entries.append(entry)
@@ -146,7 +157,7 @@ class RaftNode:
             await self.groups.create(name, (), self._machine(name), floor=plan.floor)
 
     async def leave(self, name: str) -> None:
-        """Delete a group, unless this node is an intended member again."""
+        """Delete this node's replica of a group, unless the node is meant to be a member again."""
         plan = self._plans[name]
         if self.me not in plan.wanted:
             plan.left[self.me] = None

@@ -103,7 +103,7 @@ def _count_repair(arena: Arena) -> Mapping[str, dict[str, int]]:
 
 
 def _replicated(arena: Arena, blobs: Sequence[str]) -> Callable[[], bool]:
-    """Return a function that checks on the disks whether every replica has its copy of `blobs`."""
+    """Return a function that checks whether `blobs` are on the disks of all their replicas."""
     seen: dict[tuple[str, str], None] = {}
 
     def has(name: str, blob: str) -> bool:

@@ -1,4 +1,4 @@
-"""Tests how quickly a thousand nodes that run only the membership protocol notice a crash.
+"""Tests how quickly a thousand nodes notice a crash, running only the membership protocol.
 
 Every node runs the real membership code over simulated datagrams. The datagrams are not encrypted,
 which saves a sixth of the time, and all nodes know each other from the start. Other scenarios test

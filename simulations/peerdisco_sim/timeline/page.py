@@ -92,7 +92,10 @@ def timeline_of(outcome: RunOutcome, sampler: Sampler) -> Timeline:
 
 
 def _faults(events: Sequence[TimedEvent], end: float) -> tuple[Bar, ...]:
-    """Make a bar for each fault, as long as it was meant to last but cut off at `end`."""
+    """Build a timeline bar for each fault.
+
+    Each bar has the fault's planned duration, but ends at the time `end` at the latest.
+    """
     return tuple(
         Bar(
             round(event.at, 4),
@@ -126,6 +129,6 @@ def _asset(package: str, name: str) -> str:
 
 
 def _hash_of(text: str) -> str:
-    """Return the content security policy source that allows exactly this inline text."""
+    """Return the Content-Security-Policy hash that permits exactly this inline text."""
     digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
     return f"'sha256-{digest}'"

@@ -65,7 +65,7 @@ class Sampler:
         self._sample()
 
     def finish(self, now: float) -> None:
-        """Close all open bars, and sort them."""
+        """End all timeline bars that are still open, and sort the bars."""
         for name in self.bars:
             self._note(name, {}, now)
             self.bars[name].sort(key=lambda bar: (bar.start, bar.text not in STATES))
@@ -84,7 +84,7 @@ class Sampler:
         self._arena.world.after(SAMPLE_S, self._sample)
 
     def _note(self, name: str, current: Mapping[str, Look], now: float) -> None:
-        """Begin and end the bars of a node according to its current state."""
+        """Update a node's timeline bars: end those that no longer apply, and begin new ones."""
         now = round(now, 4)
         bars = self.bars.setdefault(name, [])
         known = self._open.setdefault(name, {})

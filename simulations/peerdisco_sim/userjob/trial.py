@@ -1,4 +1,4 @@
-"""Runs a job in one process, on a healthy cluster and under faults, and compares the results."""
+"""Compares a job's results in one process, on a healthy cluster, and under faults."""
 
 from __future__ import annotations
 
@@ -120,7 +120,9 @@ def try_job(
     processes: int | None = None,
     show: Callable[[Result], None] = lambda _: None,
 ) -> Trial:
-    """Run a job in one process, then on simulated clusters. Raises JobError if the former fails.
+    """Run a job in this process, and then on simulated clusters.
+
+    Raises JobError if the job already fails in this process.
 
     `replay` returns the command or call that repeats a seed. Each fault phase lasts `duration_s`
     virtual seconds. `processes` clusters run at a time, by default one per processor. `show` is

@@ -135,7 +135,10 @@ class _JobClient:
         return blob.url
 
     async def name(self, blobs: list[str]) -> None:
-        """Add the input blobs to a tag, so that they are not collected when clocks jump by days."""
+        """Add the input blobs to a tag, to protect them from garbage collection.
+
+        They could otherwise be collected when the clocks jump ahead by days.
+        """
         await self._client.call(
             "POST",
             f"/api/v1/tags/{INPUTS}",
@@ -146,7 +149,9 @@ class _JobClient:
         )
 
     async def run(self, program: Program, inputs: list[str], number: int) -> JobView | None:
-        """Submit a job and wait for it. Return its status, or None if it must be submitted again.
+        """Submit a job, wait for it, and return its status.
+
+        Returns None if the job must be submitted again.
 
         A failed job is a violation unless injected faults explain the failure.
         """

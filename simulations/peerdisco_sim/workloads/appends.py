@@ -45,7 +45,7 @@ Table = Counter[tuple[str, str]]
 
 
 def by_partition(interface: Any, _state: None, _label: int, entries: Iterable[str]) -> None:
-    """Write each `PARTITION/RECORD` word of the input to its partition's folder."""
+    """Write each input word, of the form `PARTITION/RECORD`, to that partition's folder."""
     if Task.attempt % FLAKY == 0:
         raise ConnectionResetError("the server has restarted")
     interface.enter(f"day={NULL}/", NOTE)  # for a part without rows
@@ -115,7 +115,10 @@ class AppendsWork(Work):
 
 
 def _draw_write(draws: Stream, writer: str, turn: int, table: Table) -> tuple[SampleProgram, Table]:
-    """Generate a random write job, and return it with the writer's records if it commits."""
+    """Generate a random job that writes to the table.
+
+    Also returns the records that this writer will have in the table if the job commits.
+    """
     mode = draws.choice((APPEND, APPEND, REPLACE_PARTITIONS))
     allowed = [f"{writer}0", f"{writer}1", *(["0", "1"] if mode == APPEND else [])]
     rows = [(draws.choice(allowed), f"{writer}{turn}.{n}") for n in range(draws.choice((0, 2, 4)))]

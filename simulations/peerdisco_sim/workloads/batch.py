@@ -72,7 +72,10 @@ class IngestWork(BatchWork):
 
 
 class PipelineWork(BatchWork):
-    """Runs pipelines. Some have temporary results, which a second job reads before the purge."""
+    """Runs pipeline jobs.
+
+    Some of them have temporary results, which a second job reads before the first job is purged.
+    """
 
     def __init__(
         self, name: str, draw: Callable[[Stream], SampleProgram], params: Mapping[str, Value]

@@ -81,7 +81,7 @@ class BlobsWork(Work):
             await self._set_replicas(client, draws.choice(REPLICAS))
 
     async def _upload(self, client: Client, data: bytes) -> str | None:
-        """Put a blob, and return its id; None if the put was not acknowledged."""
+        """Upload a blob and return its ID, or None if the upload was not acknowledged."""
         try:
             view = await client.call(
                 "POST",

@@ -28,7 +28,10 @@ _RUNS: WeakKeyDictionary[World, Counter[str]] = WeakKeyDictionary()
 
 
 class Item(NamedTuple):
-    """The arguments of `perform`; `token` is unique, except that a resumed map reuses it."""
+    """One item of a simulated map, consisting of the arguments for `perform`.
+
+    `token` is unique, except that a resumed map uses the same token again.
+    """
 
     token: str
     seconds: float
@@ -48,7 +51,7 @@ class Item(NamedTuple):
 
 
 def perform(token: str, seconds: float, fate: str, data: bytes) -> tuple[str, int]:
-    """Run an item: count the run, spend its time, then return, raise or crash."""
+    """Process one item: record the call, let its time pass, and then return, raise or crash."""
     process = computing()
     if not process.is_doomed:
         runs_in(process.world)[token] += 1

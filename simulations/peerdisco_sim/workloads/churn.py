@@ -104,7 +104,10 @@ class UpgradeWork(Work):
         self.operations += 1
 
     def _is_member(self, name: str, boot: int) -> bool:
-        """Return True if a node is ready in boot `boot` or later, and another node sees it."""
+        """Return True if a restarted node is ready, and another node sees it as alive.
+
+        The node's boot number must be at least `boot`.
+        """
         node = self.arena.node(name)
         if node is None or self.arena.cluster.node(name).boot_number < boot:
             return False
@@ -144,7 +147,9 @@ def stop(work: Work, name: str) -> None:
 
 
 def speak_next_version(world: World, upgraded: Mapping[str, None]) -> Callable[[], None]:
-    """Append a field to every message that the `upgraded` machines encode.
+    """Simulate a newer release, whose messages have one extra field.
+
+    The field is appended to every message that the `upgraded` machines encode.
 
     Returns a function that undoes the patch.
     """
@@ -165,7 +170,10 @@ def speak_next_version(world: World, upgraded: Mapping[str, None]) -> Callable[[
 
 
 def _grow(value: object, plain: Any) -> None:
-    """Append a field to each message in `plain`, the encoded form of `value`, at any depth."""
+    """Append an extra field to each message within an encoded value, at any depth.
+
+    `plain` is the encoded form of `value`.
+    """
     if isinstance(value, msgspec.Struct):
         if not value.__struct_config__.array_like:
             return  # such a struct is human-readable JSON, never sent between nodes

@@ -88,7 +88,7 @@ class CrowdWork(Work):
     async def _purge_twin(
         self, runner: JobRunner, first: FinishedJob, program: SampleProgram
     ) -> None:
-        """Run a job again, purge the second one, and read the results of the first."""
+        """Check that purging a duplicate of a job leaves the original's results readable."""
         job = first.view.name
         twin = await runner.run(f"{job}-twin", program)
         # Skip the purge if a replica missed the first put: it may drop its copy until repair.

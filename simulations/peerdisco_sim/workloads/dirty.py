@@ -1,4 +1,7 @@
-"""A workload over dirty data, whose counters and bad records must match a plain loop's (J1).
+"""A workload whose jobs read data that contains bad records.
+
+Each job's counters and skipped records must equal those of a plain loop over the same data. See
+rule J1 in `simulations/RULES.md`.
 
 Attempts fail halfway and partition differently, so that tasks of both stages run again even with
 few faults. Jobs share a cache, and one that has exceeded its limit is resumed with a higher one.
@@ -52,13 +55,19 @@ def _attempt() -> int:
 
 
 def warm_up(rows: object, is_slow: bool) -> None:
-    """Delay the start of a slow job's map task by as long as its slow reduce takes."""
+    """Delay the start of a map task if the job is one of the slow jobs.
+
+    The delay is as long as the job's slow reduce task takes.
+    """
     del rows
     computing().spend(is_slow * SLOW_S)
 
 
 def weigh(row: Mapping[str, int], params: object) -> Iterator[tuple[int, int]]:
-    """Yield a row's weight and update counters before possibly failing. This is the map."""
+    """Yield a row's weight, update counters, and sometimes fail.
+
+    This is the map function.
+    """
     del params
     increment_counter("parsed")
     is_heavy = findings(HEAVY) is not None
@@ -71,7 +80,11 @@ def weigh(row: Mapping[str, int], params: object) -> Iterator[tuple[int, int]]:
 
 
 def by_attempt(key: int, partitions: int, is_slow: bool) -> int:
-    """Choose a partition that varies with the attempt, so that reruns invalidate fast reduces."""
+    """Choose a key's partition so that it differs between the attempts of a map task.
+
+    A rerun map task then invalidates the reduce tasks that have already finished. Slow jobs always
+    use the same partition.
+    """
     return (key + (not is_slow) * _attempt() % 2) % partitions
 
 
@@ -85,7 +98,10 @@ def tally(pairs: Iterator[tuple[int, int]], is_slow: bool) -> Iterator[tuple[int
 
 
 class _PlainLoop:
-    """The expected results for some texts. `bad` lists each bad record's input, line and text."""
+    """The expected results for some input texts, computed by a plain loop.
+
+    `bad` lists the input number, the line number and the text of each bad record.
+    """
 
     def __init__(self, texts: Sequence[str]) -> None:
         self.records: Counter[Any] = Counter()

@@ -1,4 +1,6 @@
-"""A schedule whose runs append to a tag, and are sometimes killed or purged afterwards.
+"""A workload for a job schedule whose runs append to a tag, and then sometimes fail.
+
+Such a run is killed or purged after its append, which stops (holds) the schedule.
 
 The simulator runs no whole programs, so this workload plays the program's part: it writes the
 markers into the journal of each run, and appends one entry to the tag in the run's name. It also
@@ -59,13 +61,20 @@ class _Run:
 
 
 def count_slowly(text: str, params: object) -> Iterator[tuple[str, int]]:
-    """Count words slowly enough that the workload can append in the run's name. This is the map."""
+    """Count words slowly.
+
+    This is the map function. Its delay gives the workload time to append to the tag in the run's
+    name.
+    """
     computing().spend(RUN_S)
     return count_words(text, params)
 
 
 class HoldsWork(Work):
-    """Makes runs fail after an append, resolves the holds, and checks each accepted run."""
+    """Makes scheduled runs fail after an append, and then restarts the stopped schedule.
+
+    It checks each run that the cluster accepts.
+    """
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("holds", params, DEFAULTS)

@@ -87,7 +87,7 @@ class IntruderWork(Work):
         return data[:place] + bytes((data[place] ^ 1 << draws.randrange(8),)) + data[place + 1 :]
 
     async def _call(self, session: aiohttp.ClientSession, draws: Stream) -> None:
-        """Call a peer method without a valid proof: it must be refused."""
+        """Call a peer method without valid credentials, and check that the call is refused."""
         name = draws.choice(self.arena.cluster.names)
         url = f"http://{self.arena.cluster.node(name).ip}:{PEER_PORT}/call/{draws.choice(METHODS)}"
         proof = PlaintextSecurity(FOREIGN.raw, b"i" * 32).request_headers(ANY_NODE)

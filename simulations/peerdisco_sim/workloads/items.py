@@ -1,4 +1,4 @@
-"""Workloads that run jobs over items, with the requests of `peerdisco.map` and the Executor.
+"""Workloads that run map jobs, using the same requests as `peerdisco.map` and the Executor.
 
 Blocks, tasks and results use the production code. Only the client is simulated, because the real
 client uses threads. It sends each request to any node, and retries until it receives a response.
@@ -66,7 +66,7 @@ REPEAT_CHANCE = 0.2
 
 
 class ItemsWork(Work):
-    """The base class of workloads in which several users each run jobs over items in turn."""
+    """The base class of workloads in which several users each run one map job after another."""
 
     def __init__(self, name: str, params: Mapping[str, Value], **more: Value) -> None:
         super().__init__(name, params, {**DEFAULTS, **more})
@@ -93,7 +93,10 @@ class ItemsWork(Work):
         raise NotImplementedError
 
     def verify(self) -> None:
-        """Check how often each item ran (J14), now that no attempt can begin any more."""
+        """Check how often each item has run, now that no further attempt can begin.
+
+        See rule J14.
+        """
         runs = runs_in(self.arena.world)
         events = self.arena.recorder.events
         notes = (event.data for event in events if event.kind == "job")
@@ -137,7 +140,7 @@ class MapWork(ItemsWork):
 
 
 class ExecutorWork(ItemsWork):
-    """Runs open jobs that receive items until they are closed, killed or idle for too long."""
+    """Runs Executor jobs, which accept items until they are closed, killed or idle too long."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("executor", params)
@@ -151,7 +154,10 @@ class ExecutorWork(ItemsWork):
             await job.finish()
 
     async def _feed(self, job: ItemJob, draws: Stream) -> None:
-        """Add items to an open job until it refuses, or end it by kill, idleness or close."""
+        """Add items to an Executor job, and then kill it, close it, or let it time out.
+
+        This stops early if the job refuses the items.
+        """
         for _ in range(draws.randint(0, 6)):
             await self.pause(draws, draws.choice((0.02, 1.0)))
             if not await job.add(close=draws.random() < 0.05):
@@ -174,7 +180,7 @@ class ExecutorWork(ItemsWork):
 
 
 class ItemJob:
-    """The client's side of one job over items, which submits items and checks their results.
+    """The client of one `map` or Executor job, which submits items and checks their results.
 
     Attributes:
         items: All items that were offered to the job, in order.
@@ -227,7 +233,10 @@ class ItemJob:
         return await self._submit(name, pack)
 
     async def resume(self, name: str, old: ItemJob) -> bool:
-        """Resume the finished map `old` with most of its items, some repaired, plus new items."""
+        """Submit a map that resumes the finished map `old`.
+
+        It has most of the old items, some of them repaired, and some new items.
+        """
         draws = self._draws
         items = [
             entry._replace(fate=RETURNS) if draws.random() < 0.5 else entry
@@ -323,7 +332,10 @@ class ItemJob:
         return url
 
     async def _upload(self) -> None:
-        """Store new blobs and list them in the job's input tag; repeat if their lease ran out."""
+        """Upload the new blobs, and add them to the job's input tag.
+
+        This is repeated if their lease expires before they are in the tag.
+        """
         unsent, self._unsent = self._unsent, {}
         listing = Append(urls=tuple((url,) for url in unsent), unique=True, owner=self.name)
         while unsent:
@@ -338,7 +350,11 @@ class ItemJob:
         return await self._post(f"jobs/{self.name}/items", request, may_get=409)
 
     async def _post(self, path: str, body: object, *, may_get: int = 0) -> bool:
-        """Repeat a POST until a node responds; return False if the status is `may_get`."""
+        """Repeat a POST request until a node responds.
+
+        `may_get` is an error status that is expected. Returns False if the response has that
+        status.
+        """
         is_raw = isinstance(body, bytes)
         try:
             await self._client.request(
@@ -415,7 +431,11 @@ class ItemJob:
         return page
 
     async def _judge(self, batch: DoneBatch) -> None:
-        """Check that each item has the right result, or an error that it or a fault caused (J1)."""
+        """Check the result of each item in a batch.
+
+        An error is acceptable only if the item itself or an injected fault has caused it. See rule
+        J1.
+        """
         items = self.items[batch.first : batch.first + batch.count]
         events = self._work.arena.recorder.events
         if (error := batch.error) is not None:

@@ -1,4 +1,6 @@
-"""Runs jobs as a user does, and compares their results with the expected results (J1).
+"""Runs jobs as a user does, and compares their results with the expected results.
+
+See rule J1 in `simulations/RULES.md`.
 
 A submission is retried at any node until it is acknowledged, and all retries refer to the same job.
 While the job runs, the client reads its status from any node. The results must equal those of a
@@ -80,7 +82,10 @@ class JobRunner:
     async def run(
         self, name: str, program: SampleProgram, *, inputs: tuple[tuple[str, ...], ...] = ()
     ) -> FinishedJob | None:
-        """Run a program to its end and check it; None if it has no readable result."""
+        """Run a program as a job, wait for its end, and check its results.
+
+        Returns None if the job has no readable result.
+        """
         began = self._work.now
         name = await self.submit(name, program, inputs=inputs)
         if not name:
@@ -101,7 +106,10 @@ class JobRunner:
     async def submit(
         self, name: str, program: SampleProgram, *, inputs: tuple[tuple[str, ...], ...] = ()
     ) -> str:
-        """Submit a job until acknowledged; return its name, or "" if no node accepted it."""
+        """Submit a job, retrying until it is acknowledged, and return its name.
+
+        Returns "" if no node has accepted the job.
+        """
 
         async def pack(alias: str) -> bytes:
             return _build_pack(alias, program, inputs)
@@ -189,7 +197,7 @@ class JobRunner:
         return history
 
     async def end(self, name: str, *, purge: bool) -> bool:
-        """Kill or purge a job, and return True.
+        """Kill or purge a job, and return True if the request was acknowledged.
 
         If that is never acknowledged, report a violation.
         """
@@ -263,7 +271,11 @@ class JobRunner:
             await asyncio.sleep(RESULT_PAUSE_S)
 
     async def _read(self, url: str) -> bytes:
-        """Read a result's bytes. Raises ClientError, at once if a node says there is none."""
+        """Read the bytes of a result.
+
+        Raises ClientError if that fails. It does so without retrying if a node says that the result
+        does not exist.
+        """
         path = f"{API}/blobs/{blob_id(url)}"
         if url.startswith(JOB):  # a kept output may have moved to another node
             lookup = f"{API}/outputs?url={quote(url, safe='')}"
@@ -307,7 +319,7 @@ class JobRunner:
                 self._work.wrong("J1 not sorted", finished.view.name)
 
     async def _judge_side_results(self, view: JobView, program: SampleProgram) -> None:
-        """Check that each task's side results are present exactly once."""
+        """Check that the values which each task has stored with `put` are present exactly once."""
         actual: dict[str, bytes] = {}
         for url in dict.fromkeys(url for _, url in view.side_results):
             body = await self.blob(view.name, url)
@@ -319,7 +331,10 @@ class JobRunner:
             self._work.wrong("J1 wrong side results", detail)
 
     def judge_death(self, view: JobView, program: SampleProgram, began: float) -> None:
-        """Check that a job has failed if its code is broken, and else only because of faults."""
+        """Check that a job has failed for the right reason.
+
+        A job with broken code must fail. Any other job may fail only because of injected faults.
+        """
         error = view.error
         if view.state is not JobState.DEAD:
             self._work.wrong("J3 not failed", f"{view.name} is {view.state}, its code is broken")

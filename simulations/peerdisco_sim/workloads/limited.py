@@ -87,7 +87,10 @@ class LimitedWork(ItemsWork):
 
 
 class _LimitedJob(ItemJob):
-    """One map with random call limits. `asked` lists the items of its user's earlier maps."""
+    """One map job with random call limits.
+
+    `asked` lists the items of the same user's earlier maps.
+    """
 
     _work: LimitedWork
 

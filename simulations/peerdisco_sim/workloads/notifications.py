@@ -1,4 +1,6 @@
-"""A workload that kills some scheduled runs, and checks that an unreliable webhook hears of each.
+"""A workload that checks that an unreliable webhook is notified of every scheduled run.
+
+Some of the runs are killed.
 
 The runs are observed in the Raft logs of their jobs, and the messages at a web server on this
 workload's machine. Messages about the schedules of other workloads are checked too.

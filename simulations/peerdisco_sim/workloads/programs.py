@@ -99,7 +99,7 @@ def add_up(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[s
 
 
 def word_count(draws: Stream, inputs: int = 6) -> SampleProgram:
-    """Draw a word count over random texts."""
+    """Generate a word count job over random texts."""
     words = [f"w{number}" for number in range(draws.choice((3, 40, 300)))]
     texts = tuple(
         "\n".join(" ".join(draws.choices(words, k=8)) for _ in range(draws.choice((1, 20, 120))))
@@ -128,7 +128,7 @@ def same(pairs: Iterator[tuple[str, str]], params: object) -> Iterator[tuple[str
 
 
 def sort(draws: Stream, inputs: int = 5) -> SampleProgram:
-    """Draw a sort in which every record is unique, so that a lost or duplicated one shows."""
+    """Generate a sort job with unique records, so that any lost or duplicated record is noticed."""
     serial = 0
     texts = []
     truth: Counter[Any] = Counter()
@@ -171,7 +171,7 @@ def join(
 
 
 def inner_join(draws: Stream, inputs: int = 4) -> SampleProgram:
-    """Draw an inner join of two random tables."""
+    """Generate a job that computes the inner join of two random tables."""
     keys = draws.choice((5, 60))
     rows = [
         (draws.choice("LR"), f"k{draws.randrange(keys)}", f"v{serial}")
@@ -196,7 +196,10 @@ SCALE = 1_000_000
 
 
 def read_graph(text: str, params: object) -> Iterator[tuple[str, tuple[int, str]]]:
-    """Parse lines of a page and its links, and spread equal initial ranks over the links."""
+    """Parse a graph, in which each line lists a page and its links.
+
+    Each page starts with the same rank, which is divided among its links.
+    """
     del params
     for line in text.splitlines():
         page, _, links = line.partition(" ")
@@ -218,7 +221,10 @@ def spread_rank(
 def gather_rank(
     pairs: Iterator[tuple[str, tuple[int, str]]], params: object
 ) -> Iterator[tuple[str, tuple[int, str]]]:
-    """Yield each page's new rank, computed with integers so that the order does not matter."""
+    """Yield each page's new rank.
+
+    Ranks are integers, so the order of the additions does not affect the result.
+    """
     del params
     ranks: dict[str, int] = {}
     links: dict[str, str] = {}
@@ -261,7 +267,7 @@ def _ask_server() -> None:
 
 
 def read_words(interface: Any, state: object, label: int, texts: Iterator[str]) -> None:
-    """Write each word under one of three labels, and store the word count as a side result."""
+    """Write each word to one of three partitions, and store the word count with `put`."""
     del state, label
     _ask_server()
     words = [word for text in texts for word in text.split()]
@@ -409,7 +415,7 @@ MISTAKES: tuple[tuple[Functions, str], ...] = (
 
 
 def mistake(draws: Stream) -> SampleProgram:
-    """Draw a job that must fail because of its own code, with a known message."""
+    """Generate a job that must fail because of a bug in its own code, with a known message."""
     functions, message = draws.choice(MISTAKES)
     texts = ["some words to read", "and some more", "words and words"]
     texts.insert(draws.randrange(4), "here is poison for you")

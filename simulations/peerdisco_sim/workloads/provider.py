@@ -39,7 +39,7 @@ ERRORS = {RAISES: KeyError, FLAKY: ConnectionError, REFUSED: TooManyCalls, PAUSE
 
 
 class Provider:
-    """Logs the calls of one world for the rules.
+    """A simulated paid API, which logs all calls so that the call limits can be checked.
 
     Attributes:
         calls: All calls so far; the value of each is its number here.
@@ -63,7 +63,7 @@ class Provider:
         return len(self.calls) - 1, is_first
 
     def _follow(self, loop: CallLoop) -> None:
-        """Observe a task from its first call on."""
+        """Start observing a task's call permits and its end, when it makes its first call."""
         job, world = self.jobs[loop.task.jobname], loop.world
         attempt = self._attempts[loop] = Attempt(job, loop.node.name, world.now)
 

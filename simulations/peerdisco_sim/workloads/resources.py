@@ -37,7 +37,10 @@ def count_greedily(text: str, params: object) -> Iterator[tuple[str, int]]:
 
 
 def equipped_places(draws: Stream, count: int) -> tuple[Place, ...]:
-    """Generate random machines in identical pairs, so that jobs can finish if one stays broken."""
+    """Generate random resources for the machines, so that each kind exists at least twice.
+
+    Jobs can then still finish if one machine stays broken.
+    """
     kinds = [
         Place(
             slots=draws.randint(1, 6),
@@ -81,7 +84,10 @@ class ResourcesWork(Work):
         return dataclasses.replace(program, stages=stages, options=options, temporary=False)
 
     def _asking(self, stage: StageSpec, draws: Stream) -> StageSpec:
-        """Give a stage resource needs that some machine meets, except perhaps for memory."""
+        """Give a stage random resource requests that at least one machine can satisfy.
+
+        Only the memory request may be too large for every machine.
+        """
         place = draws.choice(self.arena.schedule.places or (Place(),))
         gpus = (0, 300, 500, GPU, place.gpus * GPU) if place.gpus else (0,)
         names = [label.split("=")[0] for label in place.labels]

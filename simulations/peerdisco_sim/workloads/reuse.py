@@ -45,7 +45,10 @@ def settings(interface: Any, params: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def spread(interface: Any, params: Mapping[str, Any], label: int, entries: Iterable[Any]) -> None:
-    """Write numbers under random labels. The first stage adds the code version and stores a sum."""
+    """Write each number to a random partition.
+
+    The first stage also pairs each number with the code version, and stores a sum with `put`.
+    """
     del label
     # Read privately, so that the worker does not see the dependence.
     assert Task.unasked is not None
@@ -164,7 +167,7 @@ class ReuseWork(Work):
 
 
 def _resuming(program: SampleProgram, job: str, draws: Stream) -> SampleProgram:
-    """Return the program changed to resume `job`; unchanged if `job` is empty."""
+    """Return a copy of the program that resumes `job`, or the same program if `job` is ""."""
     if not job:
         return program
     stages = len(program.stages)

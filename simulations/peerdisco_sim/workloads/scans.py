@@ -1,4 +1,6 @@
-"""A workload whose later stages scan inputs according to decisions that may flip on reruns.
+"""A workload in which run-time decisions determine which inputs later stages scan.
+
+A decision may change when tasks are run again.
 
 Each attempt draws its labels and its contribution anew, yet every number of every input must be in
 the results once (J1). Its value shows the findings of its input, and how many numbers the first
@@ -76,7 +78,10 @@ def _stage() -> str:
 
 
 def pass_on(interface: Any, state: _State, label: int, entries: Iterable[Any]) -> None:
-    """Write the numbers of a scanned input or an earlier stage, half of them under label 0."""
+    """Pass on the numbers from a scanned input or from an earlier stage.
+
+    About half of them go to partition 0, and the others to random partitions.
+    """
     del label
     name, (share, shares) = Task.input_name(), interface.share
     pairs = [pair for pair in entries if name or pair[0] % shares == share]
@@ -101,7 +106,10 @@ def _value(name: str, is_found: bool, first_numbers: int) -> int:
 
 
 def end(interface: Any, state: _State) -> None:
-    """Contribute a size that differs from attempt to attempt, and one that does not."""
+    """Publish sizes (contributions) on which the job's run-time decisions are based.
+
+    One size differs from attempt to attempt. The first stage also publishes a size that does not.
+    """
     del interface
     if _stage() == state.poisoned:
         raise ValueError(POISON)

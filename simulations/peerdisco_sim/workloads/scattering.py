@@ -30,7 +30,10 @@ exempt: their many retries would make the pauses outlast the fault phase.
 
 
 def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> None:
-    """Write each input number under a random label, which is fixed for even attempts."""
+    """Write each input number to a random partition.
+
+    All attempts with an even number choose the same partitions.
+    """
     del label
     if Task.attempt % FLAKY == 0 and labels < WIDE_LABELS:
         raise ConnectionResetError("the server has restarted")

@@ -82,7 +82,7 @@ class TagsWork(Work):
         return None
 
     async def _list_all(self, client: Client) -> None:
-        """Check that the listing of tags has every list that was appended to, and no others."""
+        """Check that the tag listing contains exactly the tags that were appended to."""
         try:
             page = await client.call(
                 "GET", f"{API}/tags?prefix=sim:list", TagPage, retry_for_s=RECOVERY_TIMEOUT_S

@@ -1,4 +1,6 @@
-"""A workload that permanently deletes tags and jobs, while nodes remove their tombstones.
+"""A workload that permanently deletes tags and jobs, while nodes discard deletion markers.
+
+These markers are called tombstones.
 
 Its runs use the settings in `SHORT_TOMBSTONES`. No write is retried, because these tombstones
 expire much sooner than a client would stop retrying. The rules for tags are in

@@ -1,4 +1,6 @@
-"""A workload that creates garbage blobs, for runs with leases of seconds instead of a day.
+"""A workload that creates unreferenced blobs, to test garbage collection.
+
+It is meant for runs in which blob leases last seconds instead of a day.
 
 Blobs are added to a tag late or never. An append-only tag keeps some of them, and those must always
 be readable. A second tag references only its newest blob. Its earlier blobs become garbage, unless

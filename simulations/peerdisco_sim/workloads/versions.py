@@ -1,4 +1,6 @@
-"""A workload that replaces, deletes and reverts tags, for runs with leases of seconds.
+"""A workload that replaces, deletes and reverts tags, to test their retained versions.
+
+It is meant for runs in which blob leases last only seconds.
 
 Each tag has one writer, which remembers the entries of every version that it has seen. In the end,
 each version that the history calls readable must have these entries, and their blobs must exist
@@ -123,7 +125,11 @@ class VersionsWork(Work):
             self.wrong("B10 version not kept", f"versions {lost} of {path}")
 
     def _must_keep_all(self) -> bool:
-        """Return True if no earlier release, clock jump or full disk can make a version expire."""
+        """Return True if every version of a tag must be retained in this run.
+
+        That is the case unless an earlier release, a clock jump or a full disk can make a version
+        expire.
+        """
         schedule = self.arena.schedule
         if any(fault.kind in ("clock_jump", "disk_low", "disk_full") for fault in schedule.faults):
             return False

@@ -18,7 +18,9 @@ RECOVERY_TIMEOUT_S = 120.0
 
 
 class Work:
-    """The base class of workloads. Raises BadSchedule for parameters that `defaults` lacks.
+    """The base class of workloads.
+
+    The constructor raises BadSchedule for a parameter that is not among `defaults`.
 
     Args:
         name: The key in `WORKLOADS`.
@@ -41,7 +43,10 @@ class Work:
 
     @property
     def arena(self) -> Arena:
-        """The arena of the current run. It is available only after `run` has started."""
+        """The shared state (`Arena`) of the current simulated run.
+
+        It is available only after `run` has started.
+        """
         assert self._arena is not None
         return self._arena
 
@@ -76,7 +81,7 @@ class Work:
         return client
 
     def draws(self, *names: object) -> Stream:
-        """Return a new random stream that is determined by the seed, the workload and `names`."""
+        """Return a new random number generator, seeded by the run, the workload and `names`."""
         return self.arena.world.stream("workload", self.name, *names)
 
     @property
@@ -103,5 +108,8 @@ class Work:
         self.arena.fail(rule, f"{self.name}: {detail}", node)
 
     def timed_out(self, what: str, error: ClientError) -> None:
-        """Report a violation because the repaired cluster did not respond in time (L1)."""
+        """Report a violation because the repaired cluster did not respond in time.
+
+        See rule L1.
+        """
         self.wrong("L1 no response from a healed core", f"{what}: {error}")

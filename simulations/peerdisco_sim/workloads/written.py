@@ -1,4 +1,6 @@
-"""A workload whose jobs write to one tag in turn, with outputs that vary between attempts.
+"""A workload whose jobs write to the same tag, one after another.
+
+The outputs of their tasks vary between attempts. It checks these rules:
 
 J1  once a job is ready, the tag has each of its records once, in the parts that it names
 J1  a job that was killed or has failed leaves the tag as it was

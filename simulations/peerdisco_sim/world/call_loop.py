@@ -89,7 +89,10 @@ class CallLoop(NodeLoop):
         """Do nothing: no simulated job has a `per_process` object to enter."""
 
     def bury(self) -> None:
-        """Stop the loop permanently, without running even `finally` blocks. Idempotent."""
+        """Stop the event loop permanently, without even running `finally` blocks.
+
+        Calling this again is harmless.
+        """
         if not self.dead:
             self.world.graveyard.append((self, sorted(asyncio.all_tasks(self), key=hash)))
             self.dead = True
@@ -98,7 +101,7 @@ class CallLoop(NodeLoop):
 
 
 class _Signal:
-    """A `Signal` for a simulated thread, which cannot block.
+    """A `Signal` (event) that never blocks, because simulated threads cannot block.
 
     Unless the signal is already set, `wait` spends its whole timeout in virtual time.
     """

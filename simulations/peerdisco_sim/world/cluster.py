@@ -65,7 +65,10 @@ class Cluster:
     # -- faults ------------------------------------------------------------------------------
 
     def kill(self, name: str) -> None:
-        """Kill a node as `kill -9` does: connections are reset, the page cache survives."""
+        """Kill a node's process, as `kill -9` does.
+
+        Its connections are reset, but the page cache survives.
+        """
         self._count("kill")
         self.node(name).kill()
 
@@ -75,7 +78,10 @@ class Cluster:
         self.node(name).cut_power()
 
     def restart(self, name: str, *arguments: Any) -> None:
-        """Boot a node again, with new arguments or the previous ones; kills it if it runs."""
+        """Restart a node, first killing it if it is running.
+
+        The node gets the new arguments if any are given, and otherwise its previous ones.
+        """
         self._count("restart")
         node = self.node(name)
         node.kill()

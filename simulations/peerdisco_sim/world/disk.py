@@ -172,7 +172,10 @@ class SimDisk:
     # -- time and faults ---------------------------------------------------------------------
 
     async def call(self, steps: Steps[T]) -> T:
-        """Run a call's steps, each with its delay and any fault, and return its result."""
+        """Run a disk call as a series of steps, and return its result.
+
+        Each step takes virtual time, and may fail because of an injected fault.
+        """
         call = _Call(steps, asyncio.get_running_loop())
         self._begin(call, next(steps))
         result: T = await call.done
@@ -187,7 +190,10 @@ class SimDisk:
         self.world.push(self.world.now + self.duration(operation, size), self._go_on, call)
 
     def _go_on(self, call: _Call) -> None:
-        """Apply a completed step, even if no task waits for it, and begin the next."""
+        """Complete the current step of a disk call, and begin the next step.
+
+        This happens even if no task is waiting for the call any more.
+        """
         if call.loop.is_closed():
             return
         operation, path, _ = call.step
@@ -214,7 +220,10 @@ class SimDisk:
         return (base + size * _BYTE_S) * self.faults.slowness
 
     def error(self, operation: str) -> int:
-        """Return the errno with which a step fails now, or 0. A full disk still allows removals."""
+        """Return the errno with which a disk operation would fail now, or 0 if it would succeed.
+
+        A full disk still allows removals.
+        """
         faults = self.faults
         number = 0
         if operation == "read":
@@ -267,7 +276,10 @@ def _after(step: Step, effect: Callable[[], T]) -> Steps[T]:
 
 
 def sync(inode: Inode, path: str) -> Steps[None]:
-    """Make a file's bytes durable; if the sync fails, they never reach the disk."""
+    """Make a file's bytes durable.
+
+    If the sync fails, those bytes never reach the disk.
+    """
     try:
         yield "sync", path, 0
     except OSError:
@@ -293,7 +305,10 @@ class SimWriter:
         raise AssertionError(f"simulated movers call `write`, so no {size} bytes are to be skipped")
 
     async def sync(self) -> None:
-        """Sync the bytes. The name of a new file is durable only after `Disk.rename`."""
+        """Make the file's content durable.
+
+        The name of a new file becomes durable only after `Disk.rename`.
+        """
         self._check()
         await self._disk.call(sync(self._inode, self._path))
 

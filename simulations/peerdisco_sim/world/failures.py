@@ -1,4 +1,7 @@
-"""Violations as recorded values, because asyncio would swallow assertions raised in callbacks."""
+"""Represents rule violations as values that are recorded, instead of as exceptions.
+
+asyncio would swallow an assertion that is raised in a callback.
+"""
 
 from __future__ import annotations
 

@@ -47,7 +47,10 @@ class SimFiles:
         return io.BufferedReader(raw, _BUFFER_BYTES)
 
     def open_write(self, path: str) -> BinaryIO:
-        """Create or replace a file; not durable until the node makes it so."""
+        """Create or replace a file.
+
+        The file is not durable until the node syncs it.
+        """
         self.check("write", path)
         inode = Inode() if self.is_revoked else self.system.create(check_path(path))
         return cast("BinaryIO", io.BufferedWriter(_Writer(self, inode, path), _BUFFER_BYTES))
@@ -132,7 +135,7 @@ class _Writer(_Raw):
 
 
 def _hide_frames(*owners: object) -> None:
-    """Make the stack frames of these classes and modules look like the interpreter's own.
+    """Make the functions of these classes and modules look built-in in tracebacks.
 
     On a real machine there is nothing between the product's call and the system's error, and the
     product blames a job's code for an OSError only when the call was made by that code.

@@ -25,7 +25,7 @@ _pure = functools.lru_cache(4096)(PurePosixPath)
 
 
 class Inode:
-    """The bytes of one file: as processes see them, and as they are on the disk."""
+    """The content of one simulated file, both in the page cache and on the disk."""
 
     __slots__ = ("data", "durable", "pending")
 
@@ -133,7 +133,11 @@ class Tree:
 
 
 class FileSystem:
-    """A file system with a visible tree, a durable tree, and a journal of unsynced changes."""
+    """A simulated file system that distinguishes durable from unsynced state.
+
+    It has a directory tree that processes see, a tree that is durable, and a journal of the
+    unsynced changes between them.
+    """
 
     def __init__(self, draws: random.Random, capacity_bytes: int) -> None:
         self.capacity_bytes = capacity_bytes
@@ -234,7 +238,10 @@ class FileSystem:
         return sorted(entry or {})
 
     def sync_names(self) -> None:
-        """Make all directory changes so far durable: the journal is written in order."""
+        """Make all directory changes so far durable.
+
+        A sync cannot cover only some of them, because the journal is written in order.
+        """
         for change in self._journal:
             _replay(change, self._durable)
         self._journal.clear()
@@ -250,7 +257,10 @@ class FileSystem:
         self._used_bytes = sum(len(inode.data) for inode in self._tree.inodes())
 
     def corrupt(self, path: str) -> None:
-        """Flip one bit of a file, and of an older file that it has not durably replaced yet.
+        """Flip one bit of a file.
+
+        If the file has replaced an older file, but not durably yet, the older file is corrupted
+        too.
 
         Otherwise that copy, which is about to disappear, would count as a good one.
         """
@@ -281,7 +291,11 @@ def _parts(path: str) -> list[str]:
 
 
 def _replay(change: Change, tree: Tree) -> None:
-    """Apply a journaled change; it was valid when made, and earlier ones came before it."""
+    """Apply a directory change from the journal to `tree`.
+
+    This cannot fail, because the change was valid when it was made, and all earlier changes have
+    been applied.
+    """
     try:
         change(tree)
     except OSError as error:

@@ -112,7 +112,11 @@ class SimForeignTask(Task):
 
 
 def _write(file: BinaryIO, words: Counter[str], *, is_result: bool) -> int:
-    """Write counts, and return the size. Results are records, as all workloads read them."""
+    """Write word counts to a file, and return the number of bytes written.
+
+    Job results are written as records, because all workloads read them in that format. Other
+    outputs are plain text.
+    """
     if not is_result:
         return file.write("".join(f"{word} {number}\n" for word, number in words.items()).encode())
     writer = RecordWriter(file)

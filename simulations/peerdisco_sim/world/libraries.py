@@ -25,7 +25,10 @@ BUILD_STEPS = ("Creating the environment", "Installing its packages")
 
 
 class SimInstallation:
-    """The `Installation` and the `Environments` of a node, for one boot."""
+    """Simulates the libraries and Python environments that are installed on a node.
+
+    It implements both `Installation` and `Environments`, and lasts for one boot.
+    """
 
     def __init__(self, node: SimNode, processes: Processes) -> None:
         self._node = node

@@ -191,7 +191,10 @@ class NodeLoop(base_events.BaseEventLoop):
         self.world.escaped("loop.stop")
 
     def get_debug(self) -> bool:
-        """Keep debug mode off, since it reads clocks and stack traces for every handle."""
+        """Always return False, to keep asyncio's debug mode off.
+
+        Debug mode would read clocks and stack traces for every callback.
+        """
         return False
 
     def run_forever(self) -> None:
@@ -360,7 +363,7 @@ for _name in _NOT_SIMULATED.split():
 
 
 class SimTask(asyncio.Task[T]):
-    """A task that hashes to its serial number within the world.
+    """An asyncio task whose hash is a serial number, so that it is the same in every replay.
 
     `TaskGroup`, `all_tasks` and `asyncio.wait` keep tasks in sets, and a set's order follows the
     hashes. By default those are memory addresses, which differ from process to process.
@@ -385,7 +388,7 @@ class SimTask(asyncio.Task[T]):
 
 
 class SimFuture(asyncio.Future[T]):
-    """A future that hashes to a serial number within the world.
+    """An asyncio future whose hash is a serial number, so that it is the same in every replay.
 
     The number is assigned on first use, which is rare: few futures are ever put into a set.
     """

@@ -67,7 +67,10 @@ def disk_of(node: SimNode) -> SimDisk:
 
 
 def mover_faults_of(node: SimNode) -> MoverFaults:
-    """Return the fault settings of the node's movers, creating them on first use."""
+    """Return the fault settings of the node's data transfer processes (movers).
+
+    They are created on first use.
+    """
     if "movers" not in node.devices:
         node.devices["movers"] = MoverFaults(node.world.stream(node.name, "movers").random)
     faults = node.devices["movers"]

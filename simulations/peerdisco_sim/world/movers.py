@@ -25,7 +25,9 @@ READ = "movers/read"
 
 @dataclass(slots=True)
 class MoverFaults:
-    """The fault settings of a machine's movers. They are a `Device`, so they survive restarts.
+    """The probabilities of faults in a machine's data transfer processes (movers).
+
+    This is a `Device`, so it survives restarts.
 
     Attributes:
         crash, hang: The chance of each, for every piece that a mover reads or writes.
@@ -118,7 +120,10 @@ class SimMovers(NoMovers):
                     yield piece
 
     async def _survive(self) -> None:
-        """Raise OSError if a fault crashes the mover now. A hang raises it after the timeout."""
+        """Possibly make the simulated data transfer process crash or hang now.
+
+        A crash raises OSError at once. A hang raises OSError after the timeout.
+        """
         faults = self.faults
         if (chance := faults.hang + faults.crash) and (drawn := faults.draw()) < chance:
             faults.marks["mover.lost"] += 1

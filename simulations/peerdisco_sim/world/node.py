@@ -1,4 +1,6 @@
-"""A simulated machine: an address, clocks, disks that outlive its processes, and one process.
+"""A simulated machine, with an address, clocks, disks and one main process.
+
+The disks outlive the process.
 
 `boot` starts a process with its own event loop. `kill` is `kill -9`: the kernel still runs,
 resets the connections and keeps its page cache. After `cut_power` no packet is sent, and data that
@@ -28,7 +30,10 @@ _UPTIME_S_MAX = 1_000_000.0
 
 
 class Device(Protocol):
-    """A part of the machine that outlives processes: a disk, stores, the process table."""
+    """A part of a simulated machine that survives the end of its process, such as a disk.
+
+    Metadata stores and the process table are devices too.
+    """
 
     def process_died(self) -> None:
         """Handle the end of the machine's process, while the kernel keeps running."""
@@ -91,7 +96,10 @@ class SimNode:
         return self.world.epoch + self.world.now + self.wall_skew_s
 
     def stream(self, name: str) -> Stream:
-        """Return the random stream `seed/node/boot/name`, which is cached until the next boot."""
+        """Return this machine's random number generator with the given name.
+
+        Its seed is derived from `seed/node/boot/name`, and it is cached until the next boot.
+        """
         key = f"{self.boot_number}/{name}"
         draws = self._streams_of_boot.get(key)
         if draws is None:
@@ -128,7 +136,7 @@ class SimNode:
         return task
 
     def run(self, function: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Start a process like `boot`, but pass any exception to the caller of the task."""
+        """Start a process like `boot`, but raise its exceptions in whoever awaits the task."""
         return self._start_process(function)
 
     def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

@@ -146,7 +146,10 @@ class SimProcesses:
         return self._jittered(self.costs.frame_s + size * self.costs.byte_s)
 
     def fate(self) -> str:
-        """Draw the fault before a worker's next response: `run` (none), `hang` or `crash`."""
+        """Choose at random which fault, if any, strikes before a worker's next response.
+
+        Returns `run` for no fault, or else `hang` or `crash`.
+        """
         if self.faults.hang and self._draws.random() < self.faults.hang:
             return "hang"
         if self.faults.crash and self._draws.random() < self.faults.crash:
@@ -154,7 +157,7 @@ class SimProcesses:
         return "run"
 
     def lies(self) -> Iterator[bytes]:
-        """Yield a false progress frame at random, if the `lie` fault is active."""
+        """Sometimes yield a progress report with false numbers, if the `lie` fault is active."""
         if self.faults.lie and self._draws.random() < self.faults.lie:
             yield encode(Progress(self._draws.choice(_LIES), self._draws.choice(_LIES)))
 
@@ -295,7 +298,10 @@ class SimProcess:
         self.world.push(self.world.now, self._compute, None)
 
     def _compute(self, _: None) -> None:
-        """Run the worker's code until its next response, which is sent after the modelled time."""
+        """Run the worker's code until it produces its next response.
+
+        The response is sent once the simulated computing time has passed.
+        """
         if self._status.done() or self._hanging:
             return
         if self._responses is None:

@@ -153,7 +153,10 @@ class World:
         raise TimeoutError(f"{future!r} was not done at t={self.now:.6f}")
 
     def fail(self, name: str, detail: str, node: str = "") -> None:
-        """Record a violation and stop the world; never raises into the node's code."""
+        """Record a rule violation, and stop the simulation.
+
+        This never raises an exception in the node's code.
+        """
         if self.closing:
             return
         failure = Failure(self.now, name, detail, node)
@@ -178,7 +181,10 @@ class World:
         heapq.heappush(self._heap, (when, serial, function, argument))
 
     def push_timer(self, when: float, handle: asyncio.TimerHandle) -> None:
-        """Queue a node's timer; it goes through the ready queue when its time has come."""
+        """Schedule a node's timer.
+
+        When it is due, its callback joins the queue of ready callbacks.
+        """
         self._serial = serial = self._serial + 1
         heapq.heappush(self._heap, (when, serial, None, handle))
 
@@ -201,7 +207,10 @@ class World:
         heapq.heapify(self._heap)
 
     def next_order(self) -> int:
-        """Return the next serial number, which objects use as a hash instead of their address."""
+        """Return the next serial number.
+
+        Objects use such a number as their hash, because memory addresses differ between runs.
+        """
         return next(self._orders)
 
     def enter(self, loop: NodeLoop | None) -> None:
@@ -216,7 +225,10 @@ class World:
 
     @contextmanager
     def acting(self, node: SimNode) -> Iterator[None]:
-        """Attribute the enclosed code to a machine without entering its loop, as for a worker."""
+        """Treat the code in the `with` block as running on `node`, outside its event loop.
+
+        This is used for the code of workers, for example.
+        """
         self.enter(None)
         self.current = node
         try:
@@ -230,7 +242,7 @@ class World:
         self._release(loop)
 
     def record_wire(self, kind: int, source: int, target: int, data: bytes) -> None:
-        """Add one delivery to the digest."""
+        """Add one network delivery to the hash (digest) of the run."""
         wire = self._wire
         place = self._ordered + len(self._order)  # not `steps`, which also counts observers' events
         wire += _DELIVERY.pack(kind, self.now, place, source, target, len(data))
@@ -239,7 +251,10 @@ class World:
             self._digest_all()
 
     def escaped(self, what: str) -> NoReturn:
-        """Record a failure and raise EscapedSimulation, because a node used `what`."""
+        """Report that a node has used something that is not simulated, described by `what`.
+
+        This records a failure, and raises EscapedSimulation.
+        """
         node = self.current.name if self.current is not None else ""
         self.fail("escaped", f"{what} is not simulated", node)
         raise EscapedSimulation(f"{what} is not simulated")
@@ -275,7 +290,10 @@ class World:
                 sys.set_asyncgen_hooks(*outer_hooks)
 
     def _drive(self, until: float) -> None:
-        """Dispatch callbacks and events until the time `until`, a halt, or the queues are empty."""
+        """Run callbacks and events until the virtual time `until`.
+
+        This stops earlier if the world is halted, or if the queues are empty.
+        """
         ready = self.ready
         heap = self._heap
         pop = heapq.heappop
@@ -325,13 +343,16 @@ class World:
                 self._housekeep()
 
     def _hold(self, loop: NodeLoop, handle: asyncio.Handle) -> None:
-        """Queue a handle of a busy process, behind those that already wait."""
+        """Delay a callback of a busy process, behind the callbacks that are already waiting."""
         if not loop.held:
             self.push(loop.busy_until, self._release, loop)
         loop.held.append(handle)
 
     def _release(self, loop: NodeLoop) -> None:
-        """Let a paused process run its waiting callbacks: one if each costs time, otherwise all."""
+        """Let a process run the callbacks that have waited while it was busy or paused.
+
+        If each callback takes virtual time, only one runs now. Otherwise, all of them run.
+        """
         held = loop.held
         if loop.dead:
             held.clear()
@@ -348,14 +369,20 @@ class World:
             held.clear()
 
     def _housekeep(self) -> None:
-        """Collect garbage at fixed steps, so that finalizers run at the same place every time."""
+        """Run Python's garbage collector at fixed steps of the simulation.
+
+        Finalizers then run at the same point in every replay.
+        """
         gc.collect(2 if self.steps % _COLLECT_ALL_STEPS < _COLLECT_YOUNG_STEPS else 1)
         if self.steps - self._instant_steps > self.steps_per_instant_max:
             self.fail("livelock", f"over {self.steps_per_instant_max} steps at one instant")
         self._digest_all()
 
     def _digest_all(self) -> None:
-        """Hash the buffered data; it is buffered because hashing many small pieces is slow."""
+        """Add the buffered data to the run's hash.
+
+        The data is buffered because hashing many small pieces is slow.
+        """
         self._ordered += len(self._order)
         self._order_digest.update(self._order.tobytes())
         self._wire_digest.update(self._wire)
@@ -420,7 +447,10 @@ class World:
 
 
 def _oldest_first(loop: NodeLoop, handle: asyncio.Handle) -> asyncio.Handle:
-    """Queue a handle and return the oldest waiting one: a real loop never reorders them."""
+    """Add a callback to a process's waiting callbacks, and return the oldest of them.
+
+    This preserves their order, as a real event loop does.
+    """
     loop.held.append(handle)
     while (first := loop.held.popleft())._cancelled:
         pass
@@ -470,7 +500,10 @@ def _tasks(world: World, loops: list[NodeLoop]) -> list[asyncio.Task[Any]]:
 
 
 def _close(task: asyncio.Task[Any]) -> None:
-    """Close a coroutine and everything that it awaits, repeatedly if closing makes it wait."""
+    """Close a task's coroutine, and every coroutine that it is awaiting.
+
+    Closing is repeated if a coroutine awaits something again while it is being closed.
+    """
     task._log_destroy_pending = False  # type: ignore[attr-defined]  # private to asyncio
     chain: list[Coroutine[Any, Any, Any]] = []
     link: Any = task.get_coro()

@@ -41,7 +41,7 @@ class UnauthenticatedConnections:
         self._handshakes: asyncio.TaskGroup | None = None
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """Accept connections while the application serves; close the remaining ones at its end."""
+        """Accept connections while the web application runs, and close any that remain after it."""
         async with asyncio.TaskGroup() as self._handshakes:
             yield
             for transport in self._waiting.values():
@@ -67,7 +67,10 @@ class UnauthenticatedConnections:
             self._waiting.pop(_get_endpoints(request.transport), None)
 
     def _enforce_limit(self, maximum: int, host: str | None) -> None:
-        """Close the oldest connections from `host`, or from any host if None, beyond `maximum`."""
+        """Close the oldest unauthenticated connections, until at most `maximum` remain.
+
+        Only the connections from `host` are considered, or all connections if `host` is None.
+        """
         if len(self._waiting) <= maximum:
             return
         for endpoints in [
@@ -104,7 +107,11 @@ class RelayedConnections:
         """The application's runner, which is set when the application starts to serve."""
 
     async def serve(self, plain: socket.socket, client: asyncio.BaseTransport) -> None:
-        """Serve a relayed socket, whose requests get the addresses and the scheme of `client`."""
+        """Serve HTTP on a plain socket through which a client's TLS connection is relayed.
+
+        Its requests appear to have the addresses and the URL scheme of the original connection,
+        `client`.
+        """
         assert self.runner is not None
         extra_info = {
             name: client.get_extra_info(name) for name in ("peername", "sockname", "sslcontext")
@@ -159,7 +166,10 @@ async def listening(
 
 
 async def _close(server: asyncio.Server) -> None:
-    """Stop accepting, then close: `close` alone would leak a connection that was just accepted."""
+    """Stop accepting connections, and then close the server.
+
+    Calling `close` alone would leak a connection that has just been accepted.
+    """
     try:
         loop = server.get_loop()
         if isinstance(loop, asyncio.SelectorEventLoop):

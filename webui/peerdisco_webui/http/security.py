@@ -136,7 +136,11 @@ class OwnUser:
 
 
 def token_of(request: web.Request) -> str:
-    """Return a request's Bearer token or Basic password, else its session cookie, or ""."""
+    """Return the access token of a request, or "" if it has none.
+
+    The token is taken from the Bearer header or the Basic password, or else from the session
+    cookie.
+    """
     if hdrs.AUTHORIZATION not in request.headers:
         return request.cookies.get(session_cookie(request), "")
     scheme, _, value = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
@@ -151,7 +155,10 @@ def token_of(request: web.Request) -> str:
 
 
 def session_cookie(request: web.Request) -> str:
-    """Return the session cookie's name, which includes the port because cookies ignore ports."""
+    """Return the name of the session cookie.
+
+    The name includes the port, because browsers do not separate cookies by port.
+    """
     port = request.host.rpartition(":")[2]
     return f"peerdisco-{port}" if port.isdecimal() else "peerdisco"
 
@@ -220,13 +227,13 @@ class Guard:
             request[TOKEN_NAME] = self.authorize.name_of(token)
 
     def is_probe(self, request: web.Request) -> bool:
-        """Return True if the request is a health check from a page that a cluster member served."""
+        """Return True if the request is a cross-origin health check by another member's web UI."""
         if request.path != PROBE_PATH or request.method != hdrs.METH_GET:
             return False
         return hdrs.ORIGIN in request.headers and self._is_member(request.headers[hdrs.ORIGIN])
 
     async def _confirm(self, request: web.Request) -> None:
-        """Raise if the request's token was revoked, or if that cannot be ruled out."""
+        """Raise an error if the request's token was revoked, or if that cannot be checked."""
         token = token_of(request)
         if not token or self.authorize.confirm is None:
             return
@@ -316,12 +323,17 @@ def is_program(request: web.Request) -> bool:
 
 
 def _is_browser(request: web.Request) -> bool:
-    """Return True if the User-Agent header is a browser's. Pages cannot change it without CORS."""
+    """Return True if the User-Agent header is that of a browser.
+
+    A web page cannot change this header without CORS permission.
+    """
     return request.headers.get(hdrs.USER_AGENT, "").startswith(("Mozilla/", "Opera/"))
 
 
 def _is_from_disco(request: web.Request) -> bool:
-    """Return True if a write without our header may come from a Disco client, and not from a form.
+    """Return True if a write request may be from a Disco client, and cannot be a forged form.
+
+    This is checked for requests that lack the `X-Peerdisco` header.
 
     A form on a foreign page can send three content types. libcurl sends one of them with every
     POST, so for these types the user agent decides: a page that changes `User-Agent` needs a CORS

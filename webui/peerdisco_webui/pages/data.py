@@ -277,7 +277,10 @@ class DataPages:
 
 
 def _find_owning_job(tag: str) -> str:
-    """Return the job whose purge would delete this tag, or "" for other tags, such as results."""
+    """Return the name of the job that owns a tag, so that purging the job deletes the tag.
+
+    Returns "" for any other tag, such as a tag of saved results.
+    """
     if tag.startswith(RUN_TAG):
         return tag.removeprefix(RUN_TAG).partition(":")[2]
     return tag.split(":", 2)[2] if lists_code(tag) and not tag.startswith(SCHEDULE_TAG) else ""
@@ -293,7 +296,10 @@ def _find_writing_job(tag: str, events: list[TagEvent]) -> str:
 
 
 def _merge_appends(history: TagHistory | None) -> list[TagEvent]:
-    """List a tag's changes, newest first, merging one user's appends within a minute."""
+    """List a tag's changes, newest first, combining appends that happened close together.
+
+    Consecutive appends by the same user within a minute become one row.
+    """
     if history is None:
         return []
     merged: list[TagEvent] = []

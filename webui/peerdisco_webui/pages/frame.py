@@ -50,7 +50,10 @@ PAGE_HEADERS = {
 
 
 class Page:
-    """A template's name and its values. The values must not change, since a thread renders them."""
+    """A page to render, consisting of a template's name and the values for it.
+
+    The values must not change, because they are rendered in another thread.
+    """
 
     def __init__(self, template: str, **values: object) -> None:
         self.template = template
@@ -58,7 +61,9 @@ class Page:
         self.values: Mapping[str, object] = values
 
     def mark_clock_free(self, *, when: bool) -> Page:
-        """If `when` is true, mark the page as independent of the clock. Return the page.
+        """Mark the page as not depending on the current time, if `when` is true.
+
+        Returns the page.
 
         A refresh renders such a page again only if its values change, or after CLOCK_FREE_S.
         """
@@ -160,7 +165,10 @@ class Frame:
         return request[_OFFERS]
 
     def _permit_probes(self, request: web.Request, response: web.Response) -> web.Response:
-        """Extend the page's content security policy to allow health checks of the offered nodes."""
+        """Let the page send health checks to the other nodes that the browser may switch to.
+
+        This extends the page's content security policy.
+        """
         sources = [
             "connect-src",
             *(offer.probe for offer in self._get_offers(request) if offer.probe),
@@ -240,13 +248,19 @@ class Frame:
         return await self._render(page.template, {**values, **page.values})
 
     async def _render(self, template: str, values: Mapping[str, object]) -> bytes:
-        """Render a template in a thread, since compiling or filling it would hold up gossip."""
+        """Render a template in a separate thread.
+
+        Compiling or filling it on the event loop would delay gossip.
+        """
         render = partial(self._assets.render, template, **values)
         html = await asyncio.get_running_loop().run_in_executor(None, render)
         return html.encode(errors="backslashreplace")
 
     async def _serve_static(self, request: web.Request) -> web.Response:
-        """Serve a static file; browsers may cache it for ever if its URL has the revision."""
+        """Serve a static file.
+
+        Browsers may cache it indefinitely if its URL contains the revision.
+        """
         file = self._assets.static.get(request.match_info["name"])
         if file is None:
             raise NotFound("file not found")

@@ -120,7 +120,7 @@ class JobPages:
         return Page(template, **values).mark_clock_free(when=job.state.is_final)
 
     async def _load_status(self, request: web.Request) -> tuple[JobView, bool]:
-        """Return a job's status, and whether it is an outdated one from the cache."""
+        """Return a job's status, and a flag that tells whether it is an outdated cached status."""
         name = request.match_info["name"]
         cached = self._statuses.use(name)
         try:
