@@ -83,13 +83,13 @@ class Sums(Message, frozen=True, array_like=True):
 
     @classmethod
     def of(cls, totals: Mapping[int, Sequence[int]]) -> Sums:
-        """Build the sums from a mapping of labels to (size, records)."""
+        """Build the sums from a mapping of partition labels to (size, records) pairs."""
         labels = tuple(sorted(totals))
         sizes = tuple([totals[label][0] for label in labels])
         records = tuple([totals[label][1] for label in labels])
         return cls(labels, sizes, records)
 
     def between(self, first: int, last: int) -> tuple[int, int]:
-        """Return the total bytes and records of the labels from `first` to `last`, inclusive."""
+        """Return the total bytes and records of the partitions `first` to `last`, inclusive."""
         part = slice(bisect_left(self.labels, first), bisect_right(self.labels, last))
         return sum(self.sizes[part]), sum(self.records[part])

@@ -134,7 +134,7 @@ def sent_to(destination: Destination, values: Mapping[str, Any]) -> dict[str, An
 
 
 def wire_version(values: Mapping[str, Any]) -> int:
-    """Return the lowest wire version that supports all of these validated option values."""
+    """Return the lowest protocol version that supports all of these validated option values."""
     versions = (
         option.wire
         for option in _TABLE

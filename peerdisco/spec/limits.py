@@ -60,7 +60,7 @@ def check_partitions(count: int) -> None:
 
 
 def check_label(label: int) -> None:
-    """Raise OverLimit if a label has too many digits."""
+    """Raise OverLimit if an output label (partition number) has too many digits."""
     if abs(label) >= _LABEL_END:
         raise OverLimit(
             f"a label can have at most {LABEL_DIGITS_MAX} digits: use smaller numbers{_SINCE}"

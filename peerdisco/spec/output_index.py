@@ -72,17 +72,20 @@ def checksum_of(data: bytes) -> bytes:
 
 
 def key_of(label: int) -> bytes:
-    """Encode a label as the key of an index entry."""
+    """Encode a partition label as the key of an index entry."""
     return (label + _KEY_OF_0).to_bytes(KEY_BYTES, "big")
 
 
 def label_of(key: bytes) -> int:
-    """Decode the key of an index entry into its label."""
+    """Decode the key of an index entry into its partition label."""
     return int.from_bytes(key, "big") - _KEY_OF_0
 
 
 def encode_index(entries: Iterable[tuple[int, int, int, int, bytes, bool]]) -> bytes:
-    """Encode entries, which must be in label order, as an index."""
+    """Encode entries as an output index.
+
+    The entries must be sorted by partition label.
+    """
     return b"".join(
         ENTRY.pack(key_of(label), offset, size, records, checksum, by_url)
         for label, offset, size, records, checksum, by_url in entries
@@ -90,7 +93,10 @@ def encode_index(entries: Iterable[tuple[int, int, int, int, bytes, bool]]) -> b
 
 
 def digest_of(index: bytes) -> str:
-    """Hash an index. Attempts with equal digests wrote the same bytes under the same labels."""
+    """Return the hash of an output index.
+
+    Attempts with equal hashes have written the same bytes to the same partitions.
+    """
     return blake3(index).hexdigest(CHECKSUM_BYTES)
 
 
@@ -138,7 +144,7 @@ class IndexPart(NamedTuple):
         )
 
     def between(self, first_label: int, last_label: int) -> IndexPart:
-        """Return the entries in an inclusive range of labels, using binary search."""
+        """Return the entries for an inclusive range of partitions, using binary search."""
 
         def key(position: int) -> bytes:
             return self.entries[position * ENTRY.size : position * ENTRY.size + KEY_BYTES]
@@ -158,7 +164,7 @@ class Pages:
         self._checksums = b"".join(checksum_of(index[at : at + PAGE_BYTES]) for at in starts)
 
     def covering(self, first_label: int, last_label: int) -> range:
-        """Return the numbers of the pages that may contain entries in a range of labels."""
+        """Return the numbers of the index pages that may cover a range of partitions."""
         start = max(0, bisect_left(self._keys, key_of(first_label)) - 1)
         return range(start, max(start, bisect_right(self._keys, key_of(last_label))))
 

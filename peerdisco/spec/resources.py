@@ -135,7 +135,7 @@ def task_variables(asked: Resources, devices: Sequence[str]) -> Variables:
 
 
 def wire_of_stages(stages: Iterable[StageSpec]) -> int:
-    """Return the lowest wire version that supports the per-stage resources of these stages."""
+    """Return the lowest protocol version that supports these stages' resource requests."""
     overrides = (
         value
         for stage in stages
@@ -155,7 +155,7 @@ def check_resources(asked: Resources) -> None:
 
 
 def checked_labels(labels: str | Iterable[str]) -> tuple[str, ...]:
-    """Validate a list or a comma-separated string of labels, and remove duplicates.
+    """Validate a list or a comma-separated string of node labels, and remove duplicates.
 
     Raises ValueError.
     """

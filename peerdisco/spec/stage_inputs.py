@@ -88,7 +88,7 @@ def _total(decision: Decision, known: Mapping[str, Gathered]) -> int:
 
 
 def wire_of_plan(stages: Sequence[StageSpec]) -> int:
-    """Return the lowest wire version that supports all features that these stages use."""
+    """Return the lowest protocol version that supports all features that these stages use."""
     used = {
         Feature.STAGE_INPUTS: any(stage.inputs for stage in stages),
         Feature.CONTRIBUTIONS: any(stage.decisions for stage in stages),

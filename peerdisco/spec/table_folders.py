@@ -45,7 +45,10 @@ def partition_folders(name: str) -> list[str]:
 
 
 def name_in_table(name: str) -> str:
-    """Mark the name of a file found in a folder, so that it gets its partition columns."""
+    """Mark a file's name as belonging to a table, so that the file gets partition columns.
+
+    This is for a file that was found by listing a folder.
+    """
     first, chain, archive = split_chain(name)
     parts = first.split("/")
     if count := len(partition_folders(name)):

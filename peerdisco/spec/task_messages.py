@@ -143,7 +143,7 @@ class MoreInputs(Message, frozen=True, array_like=True):
 
 
 class Output(Message, frozen=True, array_like=True, gc=False):
-    """A file that a task wrote under one label.
+    """A file that a task has written for one partition (label).
 
     Attributes:
         label: The partition number.

@@ -26,7 +26,10 @@ from collections.abc import Iterable, Mapping
 
 
 class Feature(enum.Enum):
-    """A capability of nodes and jobs. `since` is the wire version that introduced it."""
+    """A capability of nodes and jobs.
+
+    `since` is the protocol version that introduced it.
+    """
 
     VERSIONED_GROUPS = 2, "Job records and groups name a version; new voters vote as they join."
     EQUAL_KEYS = 2, "Equal keys go to the same partition, whatever their type and time zone."
@@ -95,7 +98,7 @@ class Feature(enum.Enum):
 
 
 def supports(wire: int, feature: Feature) -> bool:
-    """Return True if nodes and jobs of a wire version support a feature."""
+    """Return True if nodes and jobs with the protocol version `wire` support a feature."""
     return wire >= feature.since
 
 
@@ -118,7 +121,7 @@ Wires = Mapping[str, tuple[int, int]]
 
 
 def common_wire(wires: Wires) -> int:
-    """Return the highest wire version that all nodes support."""
+    """Return the highest protocol version that all nodes support."""
     return min((highest for _, highest in wires.values()), default=1)
 
 
@@ -131,11 +134,11 @@ def wire_of_new_job(wires: Wires, needed: int) -> int:
 
 
 def nodes_of_release(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
-    """Return the nodes whose highest supported wire version is `wire`."""
+    """Return the nodes whose highest supported protocol version is `wire`."""
     return [node for node in nodes if wires.get(node, (1, 1))[1] == wire]
 
 
 def supporting_nodes(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
-    """Return the nodes that are known to support a wire version."""
+    """Return the nodes that are known to support a protocol version."""
     ranges = ((node, wires.get(node, (1, 1))) for node in nodes)
     return [node for node, (lowest, highest) in ranges if lowest <= wire <= highest]

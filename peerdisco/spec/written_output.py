@@ -83,7 +83,10 @@ def final_parts(written: Sequence[Input], committed: Sequence[Input]) -> list[In
 
 
 def part_names(job: str, form: str, count: int) -> list[str]:
-    """Return file names for a job's parts. They sort in order, and are unique to the job."""
+    """Return the names for a job's output files.
+
+    The names sort in the order of the files, and are unique to the job.
+    """
     digits = max(DIGITS_MIN, len(str(count - 1)))
     end = f"{mark_of(job)}.{FORMATS[form]}"
     return [f"part-{number:0{digits}}-{end}" for number in range(count)]

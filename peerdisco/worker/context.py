@@ -1,4 +1,4 @@
-"""Provides the context in which a task's functions run: files, side results and profiling.
+"""Provides what a task's functions need to run: files, `put` and `get`, and profiling.
 
 `tasks.py` and `stages.py` run the functions.
 """

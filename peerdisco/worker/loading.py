@@ -1,4 +1,4 @@
-"""Unpickles the functions and parameters in a job's pack.
+"""Unpickles the functions and parameters of a serialized job (a job pack).
 
 Packs are cached for a job's next tasks, but unpickled again for every task. Otherwise, changes that
 a function makes to its globals or classes would affect later tasks in this worker; only a
@@ -57,7 +57,10 @@ class PlainLoader:
 
 
 class BadFunctions(ValueError):
-    """The functions of a pack cannot be used on this node; the message is for their author."""
+    """Raised when a job's functions cannot be used on this node.
+
+    The message is meant for the author of the functions.
+    """
 
 
 class MissingHere(BadFunctions):
@@ -129,7 +132,10 @@ class WorkerOptions:
 
     @classmethod
     def from_mapping(cls, named: Mapping[str, Any]) -> WorkerOptions:
-        """Build the options from a pack's mapping, ignoring keys that only unpickling needs."""
+        """Build the options from the mapping in a serialized job.
+
+        Keys that are needed only for unpickling are ignored.
+        """
         known = _fields_in(named, cls)
         if (stages := known.get(STAGES)) is not None:
             known[STAGES] = {
@@ -218,7 +224,10 @@ class FunctionCache:
         return functions
 
     def load(self, pack_id: str, path: str) -> Functions:
-        """Unpickle the functions of a job pack. Raises OSError, BadPack and BadFunctions."""
+        """Unpickle the functions of a serialized job.
+
+        Raises OSError, BadPack or BadFunctions.
+        """
         slot = (pack_id, path)
         if (prepared := self._prepared.pop(slot, None)) is not None:
             return prepared
@@ -232,7 +241,7 @@ class FunctionCache:
 
 @dataclass(frozen=True, slots=True)
 class _Pickled:
-    """A pack's content, with the version of cloudpickle that wrote it."""
+    """The pickled content of a job, with the version of cloudpickle that wrote it."""
 
     payload: jobpack.Payload
     cloudpickle: str

@@ -138,7 +138,7 @@ class Task:
 
     @property
     def sources(self) -> Iterable[bytes]:
-        """The source lines of functions that are not in the pack, for tracebacks."""
+        """Source lines for tracebacks, of functions that are not in the serialized job."""
         return ()
 
     @property

@@ -1,4 +1,4 @@
-"""`ScheduleStore` keeps all schedules in one register, so that one read checks them all."""
+"""`ScheduleStore`: keeps all schedules in one replicated entry, so one read covers them all."""
 
 from __future__ import annotations
 

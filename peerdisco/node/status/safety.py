@@ -154,7 +154,7 @@ def report_drained_nodes(layout: Layout, living: Sequence[Member]) -> tuple[str,
 
 
 def list_joining_nodes(layout: Layout, living: Sequence[Member]) -> list[Member]:
-    """Return the nodes that offer their disks, but have not been added to the layout yet."""
+    """Return the nodes that offer their disks, but are not storage nodes yet."""
     placed = {*(node.id for node in layout.nodes), *layout.lost}
     new = (member for member in living if member.id not in placed)
     return [member for member in new if facts_of(member.metadata.get(FACTS_KEY)).stores]

@@ -218,7 +218,10 @@ class Entries:
 
     @property
     def rows(self) -> str:
-        """Describe the last entry's rows in a split Parquet file; empty for other inputs."""
+        """Describe the rows of the latest entry, if the input is a split Parquet file.
+
+        The description is empty for any other input.
+        """
         _, _, row, rows = self.place
         is_split = any(local.split for local in self._inputs if local.url == self.url)
         is_split &= self._reads_row_groups

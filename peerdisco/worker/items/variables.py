@@ -28,7 +28,7 @@ Place = tuple[int, str]
 
 
 class VariableValue(NamedTuple):
-    """The value and version of one global or class attribute, as sent in a parcel.
+    """The value and version of one global variable or class attribute, as sent to a worker.
 
     Attributes:
         holder: A module or a class.

@@ -101,7 +101,7 @@ class Folder:
                 raise OSError(f"{theirs} has a different size than when it was written")
 
     def abort_uploads(self) -> None:
-        """Abort this job's unfinished uploads; its complete files stay."""
+        """Abort this job's unfinished uploads, and keep its complete files."""
         with self._explained():
             self._store.abort_uploads(self._own)
 

@@ -136,7 +136,10 @@ class Parts:
         return ParquetWriter(self._next_file, PART_BYTES)
 
     def enter(self, place: str, note: bytes) -> None:
-        """Send later rows to a partition folder, starting a new part if the folder changes."""
+        """Write later rows to the given partition folder.
+
+        If the folder changes, a new output file is started.
+        """
         if place != self._place and "writer" in vars(self):
             self.writer.finish()
         self._place = place

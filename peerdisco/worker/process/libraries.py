@@ -103,7 +103,7 @@ class Libraries:
 
 
 def libraries_of(pack: Path) -> Libraries:
-    """Find the slow-loading libraries that a job pack mentions, without unpickling anything."""
+    """Find the slow-loading libraries that a serialized job mentions, without unpickling it."""
     try:
         with pack.open("rb") as file:
             start = jobpack.header_end(file.read(_HEAD_BYTES))

@@ -25,7 +25,7 @@ class ProgramCache(FunctionCache):
         super().__init__(LocalFiles(root), partial(_definitions, root.absolute()))
 
     def load(self, pack_id: str, path: str) -> Functions:
-        """Load a pack's functions, and unpack its packages into a folder beside the pack."""
+        """Load a serialized job's functions, and unpack its packages into a folder beside it."""
         functions = super().load(pack_id, path)
         if functions.spec and functions.spec.environment and not is_in_environment():
             # With the node's own libraries, results might be wrong without an error.

@@ -176,7 +176,10 @@ def _data_bytes() -> int:
 
 
 def _limit_memory(allowed: int) -> None:
-    """Let allocations beyond a job's limit fail, on Linux; macOS would refuse the limit."""
+    """Make allocations beyond the job's memory limit fail.
+
+    This is done only on Linux, because macOS would refuse the limit.
+    """
     if allowed and sys.platform == "linux":
         allowed += sum(_uncounted_bytes) + slack_bytes() + exempt_stack_bytes()
         _, most = resource.getrlimit(resource.RLIMIT_DATA)

@@ -80,9 +80,8 @@ class RaftChecker:
     def waiting_for(self) -> str:
         """Describe a Raft group that makes no progress although a majority is running.
 
-        Returns "" if there is none. See rule R10.
-
-        Such a group has no agreed leader, or has uncommitted entries.
+        Such a group has no agreed leader, or has uncommitted entries. Returns "" if there is none.
+        See rule R10.
         """
         for group, members in self._groups_of_core().items():
             nodes = {member.core.me: member for member in members}

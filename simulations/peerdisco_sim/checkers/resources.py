@@ -60,7 +60,8 @@ class ResourceChecker:
 def _task_of(process: SimProcess) -> RunTask | None:
     """Return the task that a process is running.
 
-    Returns None if the process is idle, or has offered its slot to the next task.
+    Returns None if the process is idle, or has given up its slot, for example to wait for a rate
+    limit.
     """
     if not process.request or process.is_draining:
         return None

@@ -192,7 +192,7 @@ def start_cluster(
     worker: ServiceFactory = Sleeper,
     costs: WorkerCosts | None = None,
 ) -> tuple[Cluster, ReadyNodes]:
-    """Start a cluster of storage nodes, and wait until all of them agree on the layout."""
+    """Start a cluster of storage nodes, and wait until all agree on the storage layout."""
     costs = costs or WorkerCosts(frame_s=plan.task_s, byte_s=0.0, jitter=0.0)
 
     async def daemon(sim: SimNode, seeds: tuple[tuple[str, int], ...]) -> None:
@@ -224,7 +224,7 @@ def _setting(name: str, default: T) -> T:
 
 
 def _agree(ready: ReadyNodes, nodes: int) -> bool:
-    """Return True if every node has a layout that includes all nodes."""
+    """Return True if every node's storage layout includes all nodes."""
     known = ready.nodes.values()
     return len(known) == nodes and all(len(node.storage.layout.nodes) == nodes for node in known)
 

@@ -62,7 +62,7 @@ def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -
 
 
 def small_pack(name: str) -> bytes:
-    """Build the pack of a job that counts a few words with two maps and a reduce."""
+    """Build a serialized job that counts a few words with two map tasks and one reduce task."""
     spec = JobSpec(
         name=name,
         owner="measured",

@@ -143,7 +143,7 @@ class SimSocket:
     def close(self) -> None:
         """Release the socket's address.
 
-        This does not close a connection, because the transport owns the connection.
+        A connection is closed too, unless it already belongs to a transport.
         """
         self.listener = None
         if self.local is not None:

@@ -45,7 +45,7 @@ LASTING = ("back_s", "for_s")
 
 
 def draw_schedule(seed: int, nodes: int, duration_s: float) -> Schedule:
-    """Draw a seed's schedule of faults for real daemons."""
+    """Generate a seed's random schedule of faults for real daemons."""
     draws = random.Random(f"{seed}/real/schedule")
     kinds = [kind for kind in WEIGHTS if draws.random() < 0.75] or ["kill"]
     faults: list[Fault] = []

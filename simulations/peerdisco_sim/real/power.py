@@ -23,7 +23,10 @@ _BALLOON = "balloon"
 
 
 class PowerDisk:
-    """One file system in a sparse file; the image and the mount point are created in `root`."""
+    """An ext4 file system in a sparse file, whose power can be cut.
+
+    The image file and the mount point are created in `root`.
+    """
 
     def __init__(self, root: Path, name: str, size_mib: int = 512) -> None:
         self._image = root / f"{name}.ext4"

@@ -38,7 +38,7 @@ NEVER = -1.0
 
 
 class NothingToDo(Exception):
-    """Raised when a fault would have no effect, for example because its victim is already down."""
+    """Raised when a fault would have no effect, for example if its target is already down."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,7 +243,7 @@ def _degrade(injector: Injector, _: list[str], params: Params) -> Undo:
 
 
 def _bad_link(injector: Injector, names: list[str], params: Params) -> Undo:
-    """Degrade all links of the victims, in both directions."""
+    """Degrade all network links of the target nodes, in both directions."""
     network = injector.world.network
     conditions = _conditions(injector.normal_conditions, params)
     nodes = [injector.cluster.node(name) for name in names]

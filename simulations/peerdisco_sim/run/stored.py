@@ -95,7 +95,7 @@ def _row(machine: SimNode, blob: str) -> BlobRow | None:
 
 
 def layout_of(machine: SimNode) -> Layout:
-    """Return the layout that is stored on the machine's disk."""
+    """Return the storage layout that is saved on the machine's disk."""
     store = index_of(machine)
     row = None if store is None else store.get(LAYOUT_ROW)
     return Layout() if row is None else decode_layout(row)

@@ -138,7 +138,7 @@ def _nodes(arena: Arena) -> list[Node]:
 
 
 def _layout_sizes(arena: Arena) -> list[int]:
-    """Return the number of nodes in each node's layout."""
+    """Return the number of storage nodes that each node knows of."""
     return [len(node.storage.layout.nodes) for node in _nodes(arena)]
 
 

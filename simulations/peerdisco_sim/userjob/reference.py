@@ -132,7 +132,9 @@ def _input(piece: Piece, path: Path) -> Input:
 
 
 def _group_inputs(grouping: Grouping, inputs: list[Input]) -> list[tuple[int, list[Input]]]:
-    """Return the label and the inputs of each task of a stage, as if all were on one node.
+    """Return the partition label and the inputs of each task of a stage.
+
+    The inputs are grouped as if all of them were on one node.
 
     It does not use the coordinator's grouping, because that is part of what is being tested.
     """

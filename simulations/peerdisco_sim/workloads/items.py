@@ -214,7 +214,7 @@ class ItemJob:
     # -- writing -----------------------------------------------------------------------------
 
     async def submit(self, name: str, *, is_open: bool) -> bool:
-        """Submit a new job over items, and return whether it was acknowledged."""
+        """Submit a new `map` or Executor job, and return True if it was acknowledged."""
         draws = self._draws
         options = {"timeout": TIMEOUT_S, "retries": draws.choice((None, 2))}
         options |= draws.choice(({}, {}, {}, {"backups": True}, {"max_cores": 2}))

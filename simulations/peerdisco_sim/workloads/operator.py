@@ -39,7 +39,7 @@ MARKS = {
 
 
 class OperatorWork(Work):
-    """Repeatedly drains a random node, removes it from the layout and adds it again."""
+    """Repeatedly drains a random storage node, removes it, and adds it again."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("operator", params, DEFAULTS)
@@ -60,7 +60,10 @@ class OperatorWork(Work):
                     await self.pause(draws, self.seconds("pause_s"))
 
     async def _ask(self, client: Client, action: LayoutAction, name: str, *, is_real: bool) -> bool:
-        """Request a layout change; return False if a later try may still succeed."""
+        """Request a change to the storage nodes.
+
+        Returns False if the request has failed, but a later try may still succeed.
+        """
         path = f"{API}/layout" if is_real else f"{API}/layout/plan"
         body = msgspec.json.encode(LayoutRequest(action=action, node=name))
         try:

@@ -44,7 +44,7 @@ def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> 
 
 
 def label_count(interface: Any, params: int) -> int:
-    """Use the job's parameter, the number of labels, as a task's state."""
+    """Return the job's parameter, the number of partitions, as a task's initial state."""
     del interface
     return params
 

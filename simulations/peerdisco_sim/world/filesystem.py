@@ -116,7 +116,7 @@ class Tree:
             directory.pop(name, None)
 
     def rename(self, source: str, target: str) -> None:
-        """Move a name; the target's file is replaced."""
+        """Rename a file or directory, replacing any file at the target path."""
         entry = self.find(source)
         if entry is None:
             _fail(errno.ENOENT, source)

@@ -193,7 +193,10 @@ class SimStore:
         self._start()
 
     def _check_readable(self) -> None:
-        """Fail a node's read while its disk has a read fault; checkers can always read."""
+        """Raise an error for a node's read while its disk has a read fault.
+
+        Reads by checkers always succeed.
+        """
         disk = self._file.disk
         if not disk.faults.read_error or disk.world.current is None:
             return

@@ -196,7 +196,7 @@ class Frame:
     async def read_shared(
         self, request: web.Request, read: Callable[[str], Awaitable[T]], key: str
     ) -> T:
-        """Call `read(key)`; pages that refresh at the same time share one call."""
+        """Call `read(key)`, sharing one call among pages that refresh at the same time."""
         if REFRESH_HEADER not in request.headers:
             self._reads.pop((read, key), None)  # no later refresh may show something older
             return await read(key)

@@ -16,7 +16,7 @@ from peerdisco_common.rest.jobs import CallsView
 def describe_calls(job: JobStatus) -> Iterator[CallsView]:
     """Yield the call counts and limits of each function that has call limits in a job.
 
-    These are limits on the function's rate or concurrency.
+    Examples of call limits are a maximum rate and a maximum concurrency.
     """
     for limits, counts in job.calls:
         tally = counts.tally

@@ -138,7 +138,10 @@ class _Line:
         """A heap of the claims' ranks. Outdated ranks are removed lazily."""
 
     def place(self, claim: SlotClaim, rank: Rank | None) -> None:
-        """Add a job's slot claim to the queue, or change its rank. A `rank` of None removes it."""
+        """Add a job's `SlotClaim` (its demand for slots) to the queue, or change its rank.
+
+        A `rank` of None removes it from the queue.
+        """
         if claim.rank is not None:
             self.equals[claim.rank[0]] -= 1
             if not self.equals[claim.rank[0]]:
@@ -367,7 +370,10 @@ class Shares:
         )
 
     def _count(self, claim: SlotClaim, tasks: int) -> None:
-        """Record that `claim` now needs resources for `tasks` tasks, and update the totals."""
+        """Record that a job now needs resources for `tasks` tasks, and update the totals.
+
+        `claim` is the job's demand for slots.
+        """
         if tasks == claim.counted == claim.seated:
             return
         need = reserved(claim.need, self._capacity)
@@ -386,7 +392,10 @@ class Shares:
             del self._on_gpus[claim]
 
     def _update_line(self, claim: SlotClaim, is_waiting: bool) -> None:
-        """Queue a job's slot claim at its current rank if `is_waiting`, or else dequeue it."""
+        """Put a job's demand for slots in the queue if `is_waiting`, or else remove it.
+
+        It is queued at its current rank.
+        """
         rank = self._compute_rank(claim) if is_waiting else None
         if rank == claim.rank:
             return

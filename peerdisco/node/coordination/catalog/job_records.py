@@ -1,4 +1,4 @@
-"""`JobRecords`: one replicated register per job, which names the voters of its Raft group.
+"""`JobRecords`: stores one replicated entry per job, which lists the job's Raft voters.
 
 A record is created only if it is absent, so two nodes that receive the same submission agree on one
 group. New voters are added to the record before they join the group, so the record always leads to
@@ -41,7 +41,7 @@ CREATED_REMEMBERED_MAX = 1000
 class _VersionedRecord(Message, frozen=True, array_like=True):
     """Wraps an active job's record if the job needs protocol version 2 or later.
 
-    Nodes that support only version 1 cannot decode the envelope, so they leave the job alone.
+    Nodes that support only version 1 cannot decode this wrapper, so they leave the job alone.
     """
 
     wire: int

@@ -218,7 +218,9 @@ class ReportProcessor:
         return self._drop_unconfirmed(attempt, outcome)
 
     def _expand_bundles(self, attempt: Attempt, outcome: InputsLost) -> InputsLost:
-        """Replace the unreachable bundles in an outcome with the tasks that produced them.
+        """Replace each unreachable group of shuffle outputs with the tasks that wrote it.
+
+        The attempt's `outcome` lists these groups as bundles.
 
         A bundle is the group of shuffle outputs on one node. Tasks whose outputs are already known
         to be lost are left out.

@@ -236,7 +236,7 @@ class InputsRequest(JobRequest, frozen=True, array_like=True):
 
 
 class BundleRequest(JobRequest, frozen=True, array_like=True):
-    """Asks a job's coordinator which output files belong to a bundle.
+    """Asks a job's coordinator which files are in a bundle (one node's shuffle outputs).
 
     A bundle is a group of shuffle outputs on one node. That node sends this request when a task of
     `stage` wants to read the bundle.
