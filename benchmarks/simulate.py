@@ -86,7 +86,10 @@ def measure_swim(seconds: float) -> dict[str, object]:
 
 
 def measure_campaign(seeds: int) -> dict[str, object]:
-    """Simulate many random seeds, and repeat some to check that their digests are equal."""
+    """Run the simulator with many random seeds, and measure the whole campaign.
+
+    Some seeds are run twice, to check that the simulation is deterministic.
+    """
     campaign: Campaign = run_campaign(
         swarm_runs(1, seeds),
         processes=processors(),
@@ -113,7 +116,10 @@ def measure_campaign(seeds: int) -> dict[str, object]:
 
 
 def measure_planted(bugs: int) -> dict[str, object]:
-    """Search for planted bugs, and report how many were found and the most seeds that one took."""
+    """Measure how quickly the simulator finds deliberately planted bugs.
+
+    The result includes the number of bugs found, and the most seeds that any of them required.
+    """
     searches = []
     for bug in itertools.islice(BUGS.values(), bugs):
         searches.append(search(bug, processes=processors(), seeds_max=SEEDS_MAX))

@@ -97,7 +97,7 @@ def run_mixed(peers: str, number: int) -> None:
 
 
 def run(work: Callable[[str, int], None], nodes: Sequence[DaemonProcess], numbers: range) -> None:
-    """Run a job for each number, through all nodes in turn."""
+    """Run one job for each of `numbers`, submitting the jobs to the nodes in rotation."""
     with ThreadPoolExecutor(CLIENTS) as clients:
         list(clients.map(lambda number: work(nodes[number % len(nodes)].http, number), numbers))
 
@@ -133,7 +133,10 @@ def read_disk_bytes(root: Path) -> int:
 
 
 def take_sample(nodes: Sequence[DaemonProcess], jobs: int) -> Sample:
-    """Record the nodes' usage, and the time of a fixed workload to show the machine's speed."""
+    """Record the nodes' current CPU, memory and disk usage.
+
+    The sample also includes the time of a fixed workload, which shows the machine's current speed.
+    """
     began = time.process_time()
     sum(range(1_000_000))
     speed_s = time.process_time() - began
@@ -202,7 +205,10 @@ def measure_purge(nodes: Sequence[DaemonProcess], cluster: Cluster, jobs: int) -
 
 
 def measure_idle(nodes: Sequence[DaemonProcess], idle_s: float) -> dict[str, object]:
-    """Stay idle for `idle_s`, and return the size of the write-ahead logs and of the workers."""
+    """Wait `idle_s` seconds, and measure what the idle nodes still use.
+
+    The result is the size of the write-ahead logs and the memory of the worker processes.
+    """
     time.sleep(idle_s)
     logs = max(sum(path.stat().st_size for path in node.root.rglob("*-wal")) for node in nodes)
     workers = max(sum(map(read_memory_bytes, descendants(node.pid))) for node in nodes)

@@ -62,12 +62,17 @@ def measure(
 
 
 def in_turn(sides: Sequence[T], round_number: int) -> Sequence[T]:
-    """Return the sides in this round's order. Odd rounds are reversed, to favour no side."""
+    """Return the compared alternatives in the order in which they run in this round.
+
+    The order is reversed in odd rounds, so that no alternative benefits from its position.
+    """
     return sides[::-1] if round_number % 2 else sides
 
 
 def estimate(pairs: Sequence[tuple[float, float]]) -> Ratio | None:
-    """Estimate the ratio of the first cost to the second, from one pair of costs per round.
+    """Estimate the ratio between two costs that were measured repeatedly.
+
+    `pairs` contains the numerator and the denominator from each round.
 
     The first round is a warm-up, and is ignored unless it is the only one. Return None if there are
     no rounds, or if a cost is zero because the clock was too coarse.

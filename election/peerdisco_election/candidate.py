@@ -110,7 +110,7 @@ class Candidate:
             self._request_votes()
 
     def on_persisted(self, number: int, now: float) -> None:
-        """Count this candidate's vote for itself, once a completed disk write has stored it.
+        """Count this candidate's vote for itself, once that vote is safely on disk.
 
         `number` is the sequence number of the completed write.
         """
@@ -123,7 +123,10 @@ class Candidate:
         return False
 
     def on_configuration_changed(self, now: float) -> None:
-        """Ignore a change of the group's members. The next vote count uses the new members."""
+        """Do nothing when the group's members change.
+
+        The next count of the votes uses the new members anyway.
+        """
 
     def finish_input(self, now: float) -> None:
         """Abandon the election if a configuration change has removed this node from the voters."""

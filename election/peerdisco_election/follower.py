@@ -107,7 +107,9 @@ class Follower:
         self.deadline = min(self.deadline or now + wait, now + wait)
 
     def _staggered_delay(self, first: float, last: float) -> float:
-        """Return a delay between `first` and `last` seconds before this voter starts an election.
+        """Choose how long this voter waits before it starts an election.
+
+        The delay is between `first` and `last` seconds.
 
         All voters notice a failed leader at about the same time. Each has its own time slot, so
         that they do not split the vote. The order of the slots differs between groups and terms.
@@ -141,7 +143,10 @@ class Follower:
             self._core.start_election(self._suspicion or Cause.TIMEOUT, now)
 
     def on_persisted(self, number: int, now: float) -> None:
-        """Ignore a completed disk write. The caller sends the responses that waited for it."""
+        """Do nothing when a disk write completes.
+
+        The caller itself sends the responses that were waiting for the write.
+        """
 
     def on_configuration_changed(self, now: float) -> None:
         """Reset the election timer, because this node may have become or ceased to be a voter."""
@@ -149,7 +154,10 @@ class Follower:
             self.reset_timer(now)
 
     def finish_input(self, now: float) -> None:
-        """Start the election timer, if this node now has enough of the log to be a candidate."""
+        """Start the election timer if this node has just become eligible to be a candidate.
+
+        A node becomes eligible when it has received enough of the log.
+        """
         if self.deadline is None:
             self.reset_timer(now)
 

@@ -181,7 +181,10 @@ def deploy(words: Sequence[str], peer: str | None, output: Printer, **flags: Any
 
 
 class _Dialogue:
-    """Shows a deployment's steps, as text or JSON, and asks about host keys. Thread-safe."""
+    """Shows a deployment's steps, and asks the user to confirm SSH host keys.
+
+    The steps are shown as text or as JSON. This class is thread-safe.
+    """
 
     def __init__(self, output: Printer, hosts: Sequence[Host], accepted: Sequence[str]) -> None:
         self._output = output
@@ -249,7 +252,10 @@ def _extras(text: str | None) -> tuple[str, ...] | None:
 
 
 def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
-    """Accept only package names: a stored path would go stale, and a URL might leak a login."""
+    """Validate the packages given in an option, which must be names and not paths or URLs.
+
+    A stored path would go stale, and a URL might leak credentials.
+    """
     from peerdisco.deploy.build import package_name
 
     lines = tuple(re.sub(r" *([<>=!~,]+) *", r"\1", text.strip()) for text in given)
@@ -265,7 +271,10 @@ def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
 
 
 def _variables(file: IO[str]) -> str:
-    """Read and check `--env-file`. No error message shows a value."""
+    """Read and validate the environment variables in the file given by `--env-file`.
+
+    Error messages never include a variable's value.
+    """
     from peerdisco.deploy.agent import StepFailed, parse_variables
 
     try:
@@ -288,7 +297,10 @@ def _private_key(file: str) -> str:
 
 
 def _summarize(rollout: Rollout, failed: Sequence[str], output: Printer) -> None:
-    """Print the cluster's health and how to use it, but no token: the output may go to a log."""
+    """Print the deployed cluster's health, and how to use the cluster.
+
+    No token is printed, because the output may go to a log.
+    """
     from peerdisco.deploy import default_cluster
 
     summary: dict[str, object] = {"failed": failed}

@@ -30,7 +30,9 @@ if TYPE_CHECKING:
 def load(
     program: str, name: str | None, cluster: Cluster, given: Container[str] = ()
 ) -> tuple[Job, dict[str, Any]]:
-    """Load a program; return its job, not yet run, and the arguments for `run` that it defines.
+    """Import a program, and return the job that it defines, without running the job.
+
+    The result is a pair of the job and the program's arguments for `Job.run`.
 
     A program is `FILE.py`, `FILE.py:CLASS` or `MODULE.CLASS`. `given` are the options on the
     command line. Raises BadJob.
@@ -74,7 +76,10 @@ def file_of(program: str) -> str:
 
 
 def load_pack(program: str) -> bytes | None:
-    """Read a Disco job pack, from standard input for `-`; return None for any other file."""
+    """Read a Disco job pack from a file, or from standard input if `program` is `-`.
+
+    Returns None if the file is not a job pack.
+    """
     if program == "-":
         data = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
         if not is_disco_pack(data):

@@ -50,7 +50,10 @@ def _parse_assignments(
 
 
 class _SqlCommand(click.Command):
-    """A command whose argument may start with a `--` comment."""
+    """A click command that accepts a query beginning with a `--` SQL comment.
+
+    Otherwise, click would take such a query for an option.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         flags = {flag for parameter in self.params for flag in parameter.opts}
@@ -196,7 +199,7 @@ def _read_query(text: str | None, file: BinaryIO | None) -> str:
 
 @contextmanager
 def _advice_for_shell() -> Iterator[None]:
-    """Make errors and warnings name this command's options, and not the arguments of Python."""
+    """Reword errors and warnings to mention command-line options instead of Python arguments."""
     try:  # Datasets need optional packages, and the command's help must work without them.
         from peerdisco.dataset.query.advice import advise_for_shell
     except ImportError as error:

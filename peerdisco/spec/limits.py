@@ -1,4 +1,6 @@
-"""Limits of a job's shape, which `docs/reference/limits.md` lists. Pure.
+"""Limits on the size of a job, such as its numbers of stages and partitions.
+
+`docs/reference/limits.md` lists them. Pure: it does no I/O and reads no clock.
 
 Stages and outputs are written to the job's log, where an entry has a limited size, and a label
 names a file. The limits are far above real use. A job that would hang or exhaust a node's memory
@@ -58,7 +60,7 @@ def check_partitions(count: int) -> None:
 
 
 def check_label(label: int) -> None:
-    """Raise OverLimit if a label has too many digits."""
+    """Raise OverLimit if an output label (partition number) has too many digits."""
     if abs(label) >= _LABEL_END:
         raise OverLimit(
             f"a label can have at most {LABEL_DIGITS_MAX} digits: use smaller numbers{_SINCE}"

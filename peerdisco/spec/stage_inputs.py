@@ -1,4 +1,6 @@
-"""Determines which stage reads each named input of a job. Pure.
+"""Determines which stage reads each named input of a job.
+
+Pure: it does no I/O and reads no clock.
 
 The first stage reads every input that no stage lists. A later stage lists inputs with conditions.
 It has a scan task for each part of an input whose conditions hold, after the tasks of its grouping.
@@ -86,7 +88,7 @@ def _total(decision: Decision, known: Mapping[str, Gathered]) -> int:
 
 
 def wire_of_plan(stages: Sequence[StageSpec]) -> int:
-    """Return the lowest wire version that supports all features that these stages use."""
+    """Return the lowest protocol version that supports all features that these stages use."""
     used = {
         Feature.STAGE_INPUTS: any(stage.inputs for stage in stages),
         Feature.CONTRIBUTIONS: any(stage.decisions for stage in stages),

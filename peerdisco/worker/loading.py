@@ -1,4 +1,4 @@
-"""Unpickles the functions and parameters in a job's pack.
+"""Unpickles the functions and parameters of a serialized job (a job pack).
 
 Packs are cached for a job's next tasks, but unpickled again for every task. Otherwise, changes that
 a function makes to its globals or classes would affect later tasks in this worker; only a
@@ -42,7 +42,10 @@ class Loader(Protocol):
     """Unpickles what one task needs of a job."""
 
     def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
-        """Unpickle; `modules` names the program's own modules, which were pickled by value."""
+        """Unpickle `data`.
+
+        `modules` names the program's own modules, which were pickled by value.
+        """
 
 
 class PlainLoader:
@@ -54,7 +57,10 @@ class PlainLoader:
 
 
 class BadFunctions(ValueError):
-    """The functions of a pack cannot be used on this node; the message is for their author."""
+    """Raised when a job's functions cannot be used on this node.
+
+    The message is meant for the author of the functions.
+    """
 
 
 class MissingHere(BadFunctions):
@@ -84,7 +90,9 @@ class StageOptions:
 
 @dataclass(frozen=True, slots=True)
 class WorkerOptions:
-    """The options that `peerdisco/spec/job_options.py` sends to workers, under their pickled names.
+    """The job options that workers receive, under the names that they have in the pickle.
+
+    `peerdisco/spec/job_options.py` defines which options are sent to workers.
 
     Attributes:
         stages: The stages of a pipeline by name; None for a classic job.
@@ -124,7 +132,10 @@ class WorkerOptions:
 
     @classmethod
     def from_mapping(cls, named: Mapping[str, Any]) -> WorkerOptions:
-        """Build the options from a pack's mapping, ignoring keys that only unpickling needs."""
+        """Build the options from the mapping in a serialized job.
+
+        Keys that are needed only for unpickling are ignored.
+        """
         known = _fields_in(named, cls)
         if (stages := known.get(STAGES)) is not None:
             known[STAGES] = {
@@ -188,7 +199,10 @@ class Functions:
 
 
 class FunctionCache:
-    """Caches recently used job packs. `loader` creates an unpickler for each task from a path."""
+    """Caches the pickled functions of recently used jobs.
+
+    `loader` takes a path, and creates the unpickler for one task.
+    """
 
     def __init__(self, files: Files, loader: Callable[[str], Loader] | None = None) -> None:
         self._files = files
@@ -198,7 +212,10 @@ class FunctionCache:
         self._prepared: dict[tuple[str, str], Functions] = {}
 
     def prepare(self, pack_id: str, path: str) -> Functions | None:
-        """Load the functions ahead of `load`. Return None on failure, which `load` will raise."""
+        """Unpickle a job's functions in advance, so that a later `load` is fast.
+
+        Returns None if that fails. `load` will then raise the error.
+        """
         try:
             functions = self.load(pack_id, path)
         except Exception:
@@ -207,7 +224,10 @@ class FunctionCache:
         return functions
 
     def load(self, pack_id: str, path: str) -> Functions:
-        """Unpickle the functions of a job pack. Raises OSError, BadPack and BadFunctions."""
+        """Unpickle the functions of a serialized job.
+
+        Raises OSError, BadPack or BadFunctions.
+        """
         slot = (pack_id, path)
         if (prepared := self._prepared.pop(slot, None)) is not None:
             return prepared
@@ -221,7 +241,7 @@ class FunctionCache:
 
 @dataclass(frozen=True, slots=True)
 class _Pickled:
-    """A pack's content, with the version of cloudpickle that wrote it."""
+    """The pickled content of a job, with the version of cloudpickle that wrote it."""
 
     payload: jobpack.Payload
     cloudpickle: str

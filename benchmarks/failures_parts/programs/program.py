@@ -31,7 +31,10 @@ Pairs = list[tuple[int, int]]
 
 
 class Start(NamedTuple):
-    """A record of when a task or the program started, by the monotonic clock, and where."""
+    """A record of when and on which machine a task or the program started.
+
+    The time comes from the monotonic clock.
+    """
 
     at: float
     machine: str
@@ -39,19 +42,28 @@ class Start(NamedTuple):
 
 
 def log_start(folder: str, what: str) -> None:
-    """Record a start outside the system, in a file that survives every fault."""
+    """Record that a task or the program has started.
+
+    The record goes to a file outside the system under test, so it survives every fault.
+    """
     with Path(folder, "starts").open("a") as file:
         file.write(f"{time.monotonic()} {socket.gethostname()} {what}\n")
 
 
 def read_starts(folder: str | Path) -> list[Start]:
-    """Return the starts so far, without a line that is still being written."""
+    """Read the records of all task and program starts so far.
+
+    A last line that is still being written is ignored.
+    """
     lines = Path(folder, "starts").read_text().split("\n")[:-1]
     return [Start(float(at), machine, what) for at, machine, what in map(str.split, lines)]
 
 
 def has_begun(folder: str) -> bool:
-    """Return True if a task has started. Until then, a program may wait for all machines."""
+    """Return True if any task has started.
+
+    Until the first task starts, a program may wait for all machines to join.
+    """
     return any(start.what != PROGRAM for start in read_starts(folder))
 
 
@@ -67,7 +79,10 @@ def run_task(folder: str, job: int, seed: int, task: int) -> Pairs:
 
 
 def sum_partition(partition: int, *outputs: Pairs) -> Pairs:
-    """Run one reduce task, in a system that has no shuffle of its own."""
+    """Sum the values of one partition's keys, given the outputs of all map tasks.
+
+    This is the reduce task for systems that have no shuffle of their own.
+    """
     return [
         (key, sum(value for output in outputs for other, value in output if other == key))
         for key in range(partition, KEYS, PARTITIONS)
@@ -75,7 +90,10 @@ def sum_partition(partition: int, *outputs: Pairs) -> Pairs:
 
 
 def run_jobs(run_job: Callable[[int, int], Iterable[tuple[int, int]]]) -> list[str]:
-    """Call `run_job(job, seed)` for each job, and return the rows to append."""
+    """Run the benchmark's jobs one after another, and return their combined result rows.
+
+    Each job is run by calling `run_job(job, seed)`.
+    """
     rows: list[str] = []
     for job in range(JOBS):
         seed = zlib.crc32("".join(rows).encode())
@@ -94,13 +112,19 @@ def compute_expected_rows() -> list[str]:
 
 
 def append_to_store(folder: str, rows: list[str]) -> None:
-    """Add a file atomically to the table in the peers' store, which never fails."""
+    """Atomically add a file of rows to the output table of the competing systems.
+
+    The table is in a folder that the injected faults never affect.
+    """
     draft = Path(folder, "store", uuid.uuid4().hex)
     draft.write_text("".join(rows))
     draft.rename(draft.with_suffix(".csv"))
 
 
 def finish() -> None:
-    """Print the line that stops the clock, and exit without waiting for any library."""
+    """Print the line that ends the time measurement, and exit immediately.
+
+    The process does not wait for any library to shut down.
+    """
     print(LAST_LINE, flush=True)
     os._exit(0)

@@ -9,7 +9,7 @@ from peerdisco_common.rest.messages import Level, MemberView, View
 
 
 class RunningTask(View, frozen=True, kw_only=True):
-    """An attempt that runs on a node.
+    """A task attempt that is running on a node.
 
     Attributes:
         stage: The number of the attempt's stage, from 0.
@@ -138,7 +138,7 @@ class History(View, frozen=True, kw_only=True):
 
 
 class ClusterEvent(View, frozen=True, kw_only=True):
-    """Something that has happened to the cluster.
+    """An event in the cluster's history, such as a change to a node's state.
 
     Attributes:
         number: A sequence number that increases with each event on the responding node.

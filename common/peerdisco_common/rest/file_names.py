@@ -1,4 +1,6 @@
-"""Records the names of files in the entries of tags, both for whole files and for chunks. Pure.
+"""Records the names of files in the entries of tags, both for whole files and for chunks.
+
+Pure: it does no I/O and reads no clock.
 
 An entry has one of Disco's URLs (`disco_urls.py`) after the blob's own. Disco's names allow few
 characters, so the real file name takes the place of Disco's volume:
@@ -43,7 +45,7 @@ _QUOTED = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The part of a file that a chunk holds.
+    """The range of a file's lines or records that one chunk contains.
 
     Attributes:
         unit: What is counted: `lines` or `records`.
@@ -94,7 +96,11 @@ class StoredFile:
 
     @property
     def content_name(self) -> str:
-        """The file's name. For chunks, a compression suffix such as `.gz` is removed."""
+        """A name that describes the stored content, derived from the file's name.
+
+        For chunks, the range of lines or records precedes the name, and a compression suffix such
+        as `.gz` is removed.
+        """
         if self.name is None or self.name.part is None:
             return self.name.name if self.name else ""
         return f"{self.name.part}{_COMPRESSION.sub('', self.name.name)}"
@@ -121,13 +127,19 @@ def stored_files(entries: Iterable[Sequence[str]]) -> Iterator[StoredFile]:
 
 
 def file_id(file: StoredFile) -> str:
-    """Hash a file's entries into an id that does not depend on their position in the tag."""
+    """Return an id for a stored file, which is a hash of its tag entries.
+
+    The id does not depend on the position of the entries in the tag.
+    """
     urls = "\n".join(" ".join(entry) for entry in file.entries)
     return blake2b(urls.encode(errors="surrogatepass"), digest_size=12).hexdigest()
 
 
 def _join_chunks(before: FileName | None, after: FileName | None) -> FileName | None:
-    """Return the combined name of two chunks, or None unless the second continues the first."""
+    """Merge the names of two consecutive chunks of a file into a name that covers both.
+
+    The result is None if the second chunk does not directly follow the first.
+    """
     if before is None or after is None or before.part is None or after.part is None:
         return None
     is_same_file = before.name == after.name and before.part.unit == after.part.unit
@@ -171,7 +183,10 @@ def is_file(entry: Sequence[str]) -> bool:
 
 
 def upload_stamp(entry: Sequence[str]) -> str:
-    """Return the timestamp in the entry of a whole file, or "" for any other entry."""
+    """Return the upload timestamp that a tag entry records, or "" if it records none.
+
+    Only the entry of a whole file has such a timestamp.
+    """
     alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
     return alias["name"].partition("$")[2] if alias else ""
 
@@ -189,7 +204,10 @@ def file_url(blob: str, name: str, now: float) -> str:
 
 
 def written_part_url(blob: str, name: str, now: float) -> str:
-    """Like `file_url`, but record that a job has written this file as a part of a table."""
+    """Build the URL that records the name of a table's file that a job has written.
+
+    The URL is like that of `file_url`, with a marker for job output.
+    """
     safe = disco_name(name)[: DISCO_NAME_MAX - len(WRITTEN)]
     return disco_blob_url(HOST, blob, f"{safe}{WRITTEN}${stamp(now)}", _volume(name))
 
@@ -211,7 +229,10 @@ def safe_name(name: str) -> str:
 
 
 def disco_name(name: str) -> str:
-    """Return a name for Disco's clients, with unsafe characters replaced and its length limited."""
+    """Convert a file name to a name that Disco's clients accept.
+
+    Unsafe characters are replaced, and a long name is truncated.
+    """
     return safe_name(name)[:DISCO_NAME_MAX]
 
 

@@ -106,7 +106,7 @@ class ReplicaSets:
         )
 
     def should_adopt_count(self, node: NodeId, peer: NodeId, blob: str) -> bool:
-        """Return True if `node` should accept the number of copies that `peer` reports for a blob.
+        """Return True if `node` should trust `peer` about how many copies a blob needs.
 
         Only the nodes in the blob's replica set know that number reliably.
         """
@@ -114,5 +114,8 @@ class ReplicaSets:
         return node not in replica_set and peer in replica_set
 
     def count(self, replicas: int) -> int:
-        """Return `replicas`, or the cluster's default number of copies if it is USUAL."""
+        """Return the number of copies to keep, given the requested number `replicas`.
+
+        The special value USUAL stands for the cluster's default.
+        """
         return replicas if replicas != USUAL else self._layouts.layout.replicas

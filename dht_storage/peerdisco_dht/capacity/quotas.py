@@ -167,7 +167,10 @@ class Quotas:
     async def admit(
         self, quotas: Sequence[Quota], *, size: int = 0, tags: int = 0, named: Sequence[str] = ()
     ) -> None:
-        """Count a write of `size` bytes and `tags` new tags against `quotas`, or raise OverQuota.
+        """Check that a write fits within `quotas`, and add it to their usage.
+
+        The write stores `size` bytes and creates `tags` new tags. Raises OverQuota if it does not
+        fit.
 
         `named` lists existing blobs that the write adds to a tag. Their sizes count too, except
         against a quota whose usage already includes them.
@@ -198,7 +201,10 @@ class Quotas:
     async def _fetch_new_sizes(
         self, quotas: Sequence[Quota], named: Sequence[str]
     ) -> dict[str, int]:
-        """Return the sizes of those blobs in `named` that some quota has not counted yet."""
+        """Fetch the sizes of the blobs in `named` that would add to the usage of a quota.
+
+        A blob that all of the quotas have already counted is omitted.
+        """
         counts = [count for quota, count in self._get_counts(quotas) if quota.bytes_max is not None]
         new: dict[str, None] = {}
         async for blob in in_steps(named if counts else ()):
@@ -211,7 +217,10 @@ class Quotas:
         return [(quota, counts[key]) for quota in quotas if (key := _key(quota)) in counts]
 
     async def _count_if_due(self, quotas: Sequence[Quota]) -> None:
-        """Start recounting usage if that is due. Wait for it only if a quota has no count yet."""
+        """Start recounting the usage of quotas in the background, if the last count is old.
+
+        This waits for the result only if some quota has never been counted.
+        """
         now = asyncio.get_running_loop().time()
         counts = self._counts
         is_uncounted = counts is None or any(_key(quota) not in counts.of for quota in quotas)
@@ -284,7 +293,10 @@ class Quotas:
 
 
 def _valid_for_s(took_s: float) -> float:
-    """Return the seconds to wait before recounting usage, after a count that took `took_s`."""
+    """Return how many seconds a count of quota usage stays valid.
+
+    A slow count is repeated less often. `took_s` is the duration of the count.
+    """
     return max(COUNT_AGE_S, COUNT_SHARE * took_s)
 
 

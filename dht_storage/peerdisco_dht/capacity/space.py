@@ -127,7 +127,10 @@ class DiskSpace:
 
 
 class WritableMembers:
-    """A view of the live nodes that omits this node while its disk is too full for new blobs."""
+    """Lists the live nodes that may receive new blobs.
+
+    This node is left out while its disk is too full. Other nodes are not checked.
+    """
 
     def __init__(self, me: NodeId, members: Members, disk_space: DiskSpace) -> None:
         self._me = me
@@ -189,7 +192,10 @@ class Evictor:
             await asyncio.sleep(max(EVICTION_INTERVAL_S, EVICTION_PAUSE * took_s))
 
     async def _find_caches(self, newest: float) -> list[str]:
-        """Return the cached blobs whose leases end by the wall time `newest`, oldest first."""
+        """List the cached blobs that may be evicted, oldest first.
+
+        These are the blobs whose leases expire no later than the wall time `newest`.
+        """
         caches: list[tuple[float, str]] = []
         after = ""
         while rows := self._blob_store.scan(after, PAGE_ROWS):

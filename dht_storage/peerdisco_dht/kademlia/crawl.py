@@ -142,12 +142,15 @@ class Crawl:
                 self._candidates[contact.key] = _Candidate(contact, distance)
 
     def _list_deciding(self) -> list[_Candidate]:
-        """Return the nearest candidates that were not abandoned, which must all respond."""
+        """Return the nearest candidates, whose responses the lookup needs before it can end.
+
+        Candidates that the lookup has given up on are excluded.
+        """
         states = [state for state in CandidateState if state is not CandidateState.SILENT]
         return self._nearest(self._in_states(*states))
 
     def _list_responsive(self) -> list[_Candidate]:
-        """Return the nearest candidates, skipping those that are slow to respond.
+        """Return the nearest candidate nodes of the lookup, except those that respond slowly.
 
         Skipping them means that several dead nodes near the target cost only one timeout.
         """

@@ -277,7 +277,10 @@ class Kademlia:
         return self._rng.getrandbits(63)
 
     async def _check_contacts(self) -> None:
-        """Ping the oldest contact of full buckets, and drop those that do not respond."""
+        """Ping the oldest contact of each full routing table bucket.
+
+        A contact that does not respond is removed from the table.
+        """
         while True:
             contact = await self._pings.get()
             responses: asyncio.Queue[_Response] = asyncio.Queue()
@@ -293,7 +296,9 @@ class Kademlia:
                 self._waiting.pop(request, None)
 
     async def _keep_fresh(self) -> None:
-        """Add cluster members to the routing table and refresh it, at growing intervals.
+        """Refresh the routing table periodically, and add missing cluster members to it.
+
+        The interval between refreshes grows over time.
 
         If all members fit into one bucket, they are pinged directly and no lookup is needed.
         """

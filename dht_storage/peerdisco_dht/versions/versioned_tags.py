@@ -82,7 +82,9 @@ class VersionedTags(Tags):
     async def versions(
         self, name: str, *, before: int = 0, caller: Caller = ANONYMOUS
     ) -> VersionListing:
-        """List a tag's latest changes. With `before`, list the kept versions below that number.
+        """List a tag's latest changes.
+
+        If `before` is given, list the retained versions with lower numbers instead.
 
         The tag may have been deleted and created again. Versions from before the deletion are
         listed only if the caller has the token of the deleted tag.
@@ -205,7 +207,10 @@ class VersionedTags(Tags):
         )
 
     async def _find_default_target(self, name: str, head: TagHead, current: int) -> int:
-        """Return the number of the version just before the last change to the tag's entries."""
+        """Choose the version that a revert restores when the caller names none.
+
+        This is the version just before the last change to the tag's entries.
+        """
         if head.deleted:
             return current - 1
         change = latest_versions(head, current, 0.0)[0].event
@@ -299,7 +304,7 @@ def _list_latest(head: TagHead, version: int) -> VersionListing:
 
 
 def _find_origin(path: Sequence[KeptVersion]) -> DeletedTag | None:
-    """If the oldest version in `path` is from before a deletion, return the deleted tag.
+    """Return the deleted tag that the oldest version in `path` belongs to, if there is one.
 
     Returns None if that version belongs to the current tag of this name.
     """

@@ -51,7 +51,7 @@ class RecoverResponse(Message, frozen=True, array_like=True):
 
     @property
     def recovery(self) -> Recovery:
-        """The log entries kept and the members removed by the forced recovery, as a `Recovery`.
+        """The outcome of the forced recovery: the log entries kept, and the members removed.
 
         The result is meaningful only if the request was not refused.
         """
@@ -166,7 +166,9 @@ class Overview:
         return next((entry.recovery for entry in forced if entry.recoveries == recoveries), None)
 
     def find_recovery_obstacle(self, kept: str, name_of: Callable[[str], str]) -> str:
-        """Return why the node `kept` should not become the group's only member, or "" if it may.
+        """Explain why the group should not be recovered with `kept` as its only member.
+
+        Returns "" if the recovery may go ahead.
 
         `name_of` converts a node ID to the name to use in the message.
         """
@@ -243,7 +245,7 @@ class Inspector:
         return least, [name for name, number in spare.items() if number == least]
 
     def needs_zone(self, zone_of: Callable[[str], str]) -> bool:
-        """Return True if one zone's failure would break the quorum of a group that we lead."""
+        """Return True if a Raft group that this node leads would not survive losing one zone."""
         alive = set(self.alive())
         groups = filter(None, map(self._groups.get, self._groups.names()))
         for core in (group.status().core for group in groups if group.is_leader):
@@ -279,7 +281,9 @@ class Inspector:
         )
 
     async def recover(self, name: str, kept: str, *, confirmed: bool) -> Recovery:
-        """Force the node `kept` to become the only member of a group, and return what is lost.
+        """Force the node `kept` to become the only member of a Raft group.
+
+        The result describes which log entries are kept, and which members are removed.
 
         Unless `confirmed` is true, this is a dry run. Raises Dropped if the node refuses, and
         OSError if it cannot be reached.
@@ -387,7 +391,9 @@ def _recover_response(recovery: Recovery) -> RecoverResponse:
 
 
 def _count_spare_voters(core: CoreStatus, alive: Sequence[str]) -> int:
-    """Return how many more voters can fail before a group that we lead loses its majority.
+    """Return how many more voters a Raft group can lose and still have a majority.
+
+    This node must be the group's leader.
 
     A voter that has never acknowledged an entry is not counted, because it may never have joined.
     """

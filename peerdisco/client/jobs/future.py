@@ -105,7 +105,11 @@ class Outages:
     is_silent: bool = False
 
     def retry(self, request: Callable[[], T], deadline: float = math.inf) -> T:
-        """Repeat a request during an outage; raise after the deadline, or if the job is unknown."""
+        """Call `request`, and retry it while the cluster is unreachable.
+
+        The error is raised once the deadline has passed, or at once if the job is not known to
+        exist.
+        """
         while True:
             try:
                 return request()
@@ -380,7 +384,10 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
 
 
 def _without_node(url: str) -> str:
-    """Remove the node from an output's URL, since a lost output is recomputed on another node."""
+    """Remove the node's address from the URL of a task output.
+
+    The result still identifies the output if it is lost and recomputed on another node.
+    """
     return _NODE.sub(r"\1", url, count=1)
 
 
@@ -402,7 +409,10 @@ class _Completion:
         """Held while a watcher calls the callbacks, so that the program's exit can wait for it."""
 
     def add_callback(self, callback: Callable[[], object], *, ask: bool = False) -> None:
-        """Register a callback for the job's end. With `ask`, check first whether it has ended."""
+        """Register a callback that runs when the job ends.
+
+        With `ask`, first ask the cluster whether the job has already ended.
+        """
         with self._lock:
             self._callbacks.append(callback)
         if self.state == FINISHED or (ask and self._has_ended()):
@@ -438,14 +448,17 @@ class _Completion:
         return is_over
 
     def finish_at_exit(self) -> bool:
-        """Run the pending callbacks if the job has ended. Return False if no node responds."""
+        """Run a job's pending callbacks when the program exits, if the job has ended.
+
+        Returns False if no node responds.
+        """
         with self._calling:
             if is_over := bool(self._callbacks) and self._has_ended():
                 self.finish()
         return is_over is not None
 
     def acquire(self) -> None:
-        """Lock the state, and bring it up to date."""
+        """Acquire the lock, and check whether the job has ended in the meantime."""
         self._lock.acquire()
         if self.state == FINISHED:
             return

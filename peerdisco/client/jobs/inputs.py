@@ -75,15 +75,24 @@ OnTableFile = Callable[[str], object]
 
 
 class TableFile(str):
-    """The path or URL of a file in a table's folder, whose partition columns must be kept."""
+    """The path or URL of one file of a partitioned table.
+
+    The type tells the job to keep the partition columns that are encoded in the path.
+    """
 
 
 class TablePattern(str):
-    """A path, pattern or URL whose files all keep their partition columns."""
+    """A path, pattern or URL that selects files of a partitioned table.
+
+    The type tells the job to keep the partition columns of all those files.
+    """
 
 
 class ProtectedEntry(list[str]):
-    """The URLs of an entry in a read-protected tag. The job must record the name in `tag`."""
+    """The URLs of an entry that was read from a tag with a read token.
+
+    `tag` is the name of that tag, which the job must record.
+    """
 
     def __init__(self, urls: Iterable[str], tag: str) -> None:
         super().__init__(urls)
@@ -171,7 +180,10 @@ def _locate(
 
 
 def stored_names(cluster: Cluster, locations: Sequence[Location]) -> Iterator[str]:
-    """Yield the names of the stored files among the inputs, reading tags only as needed."""
+    """Yield the file names of the inputs that are already stored in the cluster.
+
+    Tags are read only when the iteration reaches them.
+    """
     entries = (entry for entry in locations if isinstance(entry, tuple))
     for entry in expand(cluster, entries, ignore_missing=True):
         if file := file_name(entry):
@@ -179,7 +191,10 @@ def stored_names(cluster: Cluster, locations: Sequence[Location]) -> Iterator[st
 
 
 def count_inputs(locations: Sequence[Location], *, split: bool) -> int:
-    """Return a lower bound on the job's number of inputs. For `split`, see `push_inputs`."""
+    """Return a lower bound on the number of inputs that the job will have.
+
+    The argument `split` has the same meaning as in `push_inputs`.
+    """
     empty = (split and isinstance(entry, Path) and not entry.stat().st_size for entry in locations)
     return len(locations) - sum(empty)
 
@@ -378,7 +393,10 @@ def _resolve_input(
 
 
 def _readable_by_nodes(cluster: Cluster, url: str) -> str:
-    """Convert a URL for the nodes to read. A blob's URL is kept, since it has the file name."""
+    """Convert an input URL to a form that the nodes can read.
+
+    A blob's URL is returned unchanged, because it contains the file's name.
+    """
     return url if blob_of(url) or url.startswith(BLOB) else over_http(cluster, url)
 
 
@@ -396,7 +414,10 @@ def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Lo
 
 
 def _local_files(path: Path, in_table: OnTableFile) -> list[Location]:
-    """Return the file at a path, or the files of a table if the path is its folder."""
+    """Expand a local path to a list of input files.
+
+    A file yields itself, and a table's folder yields the table's files.
+    """
     try:
         if path.is_dir():
             if names := local_table(path):

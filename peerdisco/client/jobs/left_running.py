@@ -28,7 +28,10 @@ def how_to_stop(job: str, *, is_embedded: bool) -> str:
 
 
 def announce_interrupt(interrupt: KeyboardInterrupt) -> None:
-    """At a prompt, print an interrupt's notes first, and let IPython omit the traceback."""
+    """Print the notes of a KeyboardInterrupt, and suppress its traceback in IPython.
+
+    This has an effect only at an interactive prompt or in a notebook.
+    """
     if not is_at_prompt():
         return
     sys.stderr.write("".join(f"{note}\n" for note in interrupt.__notes__))
@@ -47,7 +50,10 @@ def report_if_running(cluster: Cluster, job: str) -> None:
 
 
 def watch(cluster: Cluster, job: str) -> None:
-    """Register a job with paid calls, to be reported if the program exits with an exception."""
+    """Remember a job whose calls cost money, in case the program exits with an exception.
+
+    The user is then told if the job is still running.
+    """
     if not cluster.ends_with_us:
         _watched.append((cluster, job))
 

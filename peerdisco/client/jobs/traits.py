@@ -1,4 +1,4 @@
-"""Computes the traits of a job's stages, which must match for one job to resume another.
+"""Computes the properties (traits) of a job's stages that a resuming job must match.
 
 A user who resumes a job accepts the results of its functions, but cannot see how those results were
 partitioned or stored. Traits record such properties, for example whether a stage had a combiner.
@@ -36,14 +36,16 @@ OF_QUERY_TIMES = -2
 
 
 def recorded_query_times(spec: JobSpec) -> tuple[str, ...]:
-    """Return the `query_times` of a job that can be resumed."""
+    """Return the `query_times` that a resumable job has recorded in its spec."""
     return tuple(name for stage, name, _ in spec.traits if stage == OF_QUERY_TIMES)
 
 
 def compute_traits(
     spec: JobSpec, plan: JobPlan, types: Mapping[str, Mapping[str, str]]
 ) -> tuple[tuple[int, str, str], ...]:
-    """Compute `JobSpec.traits` for a job. Call this with `PICKLING` held.
+    """Compute the properties that another job must match in order to resume this job.
+
+    The result is stored as `JobSpec.traits`. The caller must hold the lock `PICKLING`.
 
     `types` maps each input's name to the types of its partition columns.
     """
@@ -151,7 +153,10 @@ def _join_names(streams: Any) -> str:
 
 
 def _hash(value: object, own_modules: list[ModuleType] | None = None) -> str:
-    """Hash a value, or return '' if that fails. Callers then use the job's unique name instead."""
+    """Hash a value, or return '' if it cannot be hashed.
+
+    In that case, callers use the job's unique name in place of the hash.
+    """
     from peerdisco.program.fingerprint import Fingerprint  # few jobs need it
 
     try:
@@ -162,7 +167,10 @@ def _hash(value: object, own_modules: list[ModuleType] | None = None) -> str:
 
 
 def _with_attributes(method: MethodType) -> dict[str, object]:
-    """Return a method's function and the attributes of `self` that it reads, directly or not."""
+    """Return a method's function, and the attributes of `self` that the method depends on.
+
+    This includes the attributes that it reads indirectly, through other methods or properties.
+    """
     from inspect import getattr_static
 
     attributes: dict[str, object] = {"": method.__func__}

@@ -1,4 +1,6 @@
-"""Derives from the nodes' reports what must finish before a machine can safely fail. Pure.
+"""Determines which repairs must finish before the cluster can safely lose a machine.
+
+Pure: it does no I/O and reads no clock.
 
 Each node reports its pending repairs by gossip (`load.py`). A report names the placement that it
 refers to, so an old report does not count after the layout has changed. The status never promises
@@ -152,14 +154,17 @@ def report_drained_nodes(layout: Layout, living: Sequence[Member]) -> tuple[str,
 
 
 def list_joining_nodes(layout: Layout, living: Sequence[Member]) -> list[Member]:
-    """Return the nodes that offer their disks, but have not been added to the layout yet."""
+    """Return the nodes that offer their disks, but are not storage nodes yet."""
     placed = {*(node.id for node in layout.nodes), *layout.lost}
     new = (member for member in living if member.id not in placed)
     return [member for member in new if facts_of(member.metadata.get(FACTS_KEY)).stores]
 
 
 def warn_of_overdue_joins(layout: Layout, overdue: Sequence[Member]) -> tuple[str, ...]:
-    """Return a notice that says what the nodes which should already store data are waiting for."""
+    """Return a notice that explains why some new nodes are not storing data yet.
+
+    The nodes in `overdue` should have been added to the storage nodes by now.
+    """
     if not overdue:
         return ()
     nodes = few([f"{name_of(member)} ({format_address(member.address)})" for member in overdue])

@@ -30,7 +30,7 @@ JOBS = 5
 
 
 def measure() -> float:
-    """Return how many sequential disk syncs lie between a small job's submission and result."""
+    """Return how many sequential disk syncs a small job needs from submission to result."""
     with World(1) as world:
         free = WorkerCosts(start_s=FORK_S, frame_s=0.0, byte_s=0.0, jitter=0.0)
         cluster, ready = start_cluster(world, Plan(nodes=len(NODES), slots=2), Service, free)
@@ -62,7 +62,7 @@ def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -
 
 
 def small_pack(name: str) -> bytes:
-    """Build the pack of a job that counts a few words with two maps and a reduce."""
+    """Build a serialized job that counts a few words with two map tasks and one reduce task."""
     spec = JobSpec(
         name=name,
         owner="measured",

@@ -23,7 +23,10 @@ _BALLOON = "balloon"
 
 
 class PowerDisk:
-    """One file system in a sparse file; the image and the mount point are created in `root`."""
+    """An ext4 file system in a sparse file, whose power can be cut.
+
+    The image file and the mount point are created in `root`.
+    """
 
     def __init__(self, root: Path, name: str, size_mib: int = 512) -> None:
         self._image = root / f"{name}.ext4"
@@ -54,7 +57,7 @@ class PowerDisk:
         self._mounted = True
 
     def _replace_image(self) -> None:
-        """Continue with a copy of the image: another process keeps the old file system busy.
+        """Replace the disk image with a copy, because another process still uses the old image.
 
         A process with its own mount namespace, such as a container, holds a copy of our mount, and
         the kernel would give us the same shut-down file system again.
