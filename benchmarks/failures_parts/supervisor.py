@@ -69,11 +69,11 @@ class Supervisor:
         return service
 
     def read_log(self, service: Service) -> str:
-        """Return all that the service has printed on its present machine."""
+        """Return everything that a service has printed on the machine where it now runs."""
         return self._locate_log(service).read_text(errors="replace")
 
     def check(self) -> None:
-        """Move the services of silent machines, and start the services that have ended."""
+        """Restart the services that have exited, and move services off disconnected machines."""
         for service in self._services:
             if service.has_ended:
                 continue

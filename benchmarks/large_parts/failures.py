@@ -36,7 +36,9 @@ WAIT_S = 240.0
 
 
 def measure() -> dict[str, object]:
-    """Run the scenario, and return its figures, or none if network namespaces are unavailable.
+    """Run the two-failure scenario, and return its measurements.
+
+    The result is empty if network namespaces are unavailable.
 
     Raises AssertionError for a wrong result, or the client's error if there is no result.
     """
@@ -92,7 +94,7 @@ def _run(cluster: RealCluster) -> dict[str, object]:
 
 
 def _wait_until_tolerant(cluster: RealCluster, nodes: int) -> None:
-    """Wait until `nodes` nodes are alive and have joined, and the cluster can lose any two."""
+    """Wait until `nodes` nodes have joined, and the cluster can survive any two failures."""
     rest = cluster.rest()
     deadline = time.monotonic() + WAIT_S
     headline = ""
@@ -126,7 +128,9 @@ def _store_lines(cluster: RealCluster) -> list[str]:
 
 
 def _kill_two(cluster: RealCluster, job: Job) -> float:
-    """Once a map task has finished, kill the job's coordinator and another voter.
+    """Kill the job's coordinator and one other voting member of its Raft group.
+
+    This first waits until a map task has finished.
 
     Return the time of the kills.
     """
@@ -145,7 +149,10 @@ def _kill_two(cluster: RealCluster, job: Job) -> float:
 
 
 def _append(cluster: RealCluster, client: int, stop: threading.Event) -> list[float]:
-    """Append until stopped, then check the tags; return the duration of each append."""
+    """Append to tags until `stop` is set, and return the duration of each append.
+
+    At the end, this checks that the tags contain exactly the appended entries.
+    """
     ddfs = DDFS(cluster.rest(client))
     waits = []
     sent: dict[str, list[str]] = {}

@@ -22,7 +22,10 @@ LOGGED_S_MIN = 0.002
 
 
 def _describe_callback(handle: Any) -> str:
-    """Return a callback's name, or for a task, the coroutines in which it is now waiting."""
+    """Return a readable name for an event loop callback.
+
+    For a task, the name lists the coroutines in which the task is now waiting.
+    """
     task = getattr(handle._callback, "__self__", None)
     if not isinstance(task, asyncio.Task):
         return getattr(handle._callback, "__qualname__", "callback")
@@ -35,7 +38,10 @@ def _describe_callback(handle: Any) -> str:
 
 
 def watch(file: TextIO) -> None:
-    """Patch asyncio to write slow callbacks, loop iterations and collections to `file`."""
+    """Patch asyncio to log everything that blocks the event loop to `file`.
+
+    This covers slow callbacks, slow loop iterations and garbage collections.
+    """
 
     def write_line(kind: str, took_s: float, what: str) -> None:
         file.write(json.dumps([kind, 1000 * took_s, what]) + "\n")

@@ -25,7 +25,7 @@ WEIGHTS = np.cumprod(np.full(LINE_BYTES // 4, ODD))
 
 
 def measure(run: Run) -> Figures:
-    """Run the selected parts out of `sort` and `save`, and return their figures."""
+    """Run the `sort` and `save` benchmarks, if selected, and return their measurements."""
     digests = write(run, LARGE_FILES if "sort" in run.parts else SAVED_FILES)
     figures: Figures = {}
     with run.system() as system:
@@ -42,7 +42,10 @@ def measure(run: Run) -> Figures:
 
 
 def _sort(run: Run, system: System, digests: list[Digest], stored: Figures) -> Figures:
-    """Measure how the sort's cost per byte grows with its size, and break down the large sort."""
+    """Compare the cost per byte of a small sort and a large sort.
+
+    The cost of the large sort is also broken down by stage.
+    """
 
     def sort(label: str, files: int) -> Figures:
         expected = sum(digests[:files], Digest()), True

@@ -1,4 +1,4 @@
-"""`ClaimMerger`: decides which claims about members this node accepts, and refutes false ones.
+"""`ClaimMerger`: decides which gossip about members to accept, and refutes false gossip.
 
 Every change to a member passes through here, whether it comes from gossip, from this node's own
 probes or from a push-pull. A claim that is greater than the known one, in the order that
@@ -174,7 +174,7 @@ class ClaimMerger:
             self._queue.put(claim)
 
     def _admit(self, claim: Claim, now: float) -> None:
-        """Add a previously unknown member to the table, if the claim says that it is alive."""
+        """Add a previously unknown member to the table, if the gossip reports it as alive."""
         if not isinstance(claim, Alive):
             return  # only an Alive claim carries the address that a record needs
         if self._add(_new_record(claim, MemberState.ALIVE, now)):
@@ -281,7 +281,7 @@ class ClaimMerger:
             self._queue.put(update)
 
     def is_refuted(self, update: Update) -> bool:
-        """Return True if `update` is an outdated claim about this node's own state."""
+        """Return True if `update` is gossip about this node's own state that is out of date."""
         return (
             not isinstance(update, Metadata)
             and update.id == self.me.id
@@ -289,7 +289,9 @@ class ClaimMerger:
         )
 
     def _raise_incarnation(self, generation: int, incarnation: int) -> None:
-        """Increase the version of this node's own state beyond (`generation`, `incarnation`).
+        """Raise this node's incarnation number, so that it can override gossip about itself.
+
+        The node's new version is higher than the pair (`generation`, `incarnation`).
 
         Its next claim to be alive then overrides any gossip about it that has the given version.
         """
@@ -347,7 +349,10 @@ class ClaimMerger:
         self.next_timeout = min(self.next_timeout, max(now, self._timeout_at(suspicion, now)))
 
     def _timeout_at(self, suspicion: Suspicion, now: float) -> float:
-        """Return when to declare a suspect dead, allowing extra time if this node was cut off."""
+        """Return the time at which a suspected member will be declared dead.
+
+        The member is allowed extra time if this node itself may have been cut off from the network.
+        """
         if suspicion.confirmations_needed < max(1, self._config.confirmations):
             # The cluster is too small for all confirmations (by default, it has under five
             # members). Silence may then well mean that all the others have failed.
@@ -368,7 +373,10 @@ class ClaimMerger:
             record.suspicion.postpone(seconds, earliest)
 
     def depart(self, now: float, back_in_s: float | None) -> None:
-        """Gossip that this node is stopping for `back_in_s` seconds, or for good if None."""
+        """Gossip that this node is stopping.
+
+        The node expects to return in `back_in_s` seconds. None means that it is leaving for good.
+        """
         self.is_leaving = True
         self._raise_incarnation(self.me.generation, self.me.incarnation)
         me = self.me
@@ -498,7 +506,9 @@ class ClaimMerger:
             self._apply_metadata(_to_update(row, entry))
 
     def _remember_absent(self, alive: Alive, row: Row, sender: str, now: float) -> None:
-        """Add an unknown member that a peer lists as dead or left, so that we can try to reconnect.
+        """Record a previously unknown member that a peer reports as dead or gone.
+
+        This node can then try to reconnect to that member.
 
         The record keeps the peer's time of death. If the absence were counted from now, two nodes
         could keep reminding each other of a member that both nodes should forget.
@@ -548,7 +558,9 @@ def _to_update(row: Row, entry: Entry) -> Metadata:
 
 
 def _is_plausible(claim: Claim, record: Record) -> bool:
-    """Return False if gossip about a member raises its incarnation number implausibly far.
+    """Return True if gossip about a member has a plausible incarnation number.
+
+    The number must not be far above the one that this node has recorded.
 
     The limit is `INCARNATION_JUMP_MAX`.
     """

@@ -255,7 +255,7 @@ class _AioudpPort:
         return self._socket.send(address, data)
 
     async def open(self, host: str, port: int) -> None:
-        """Bind the socket, and obtain its transport by sending a datagram to ourselves.
+        """Bind the socket, and send it a datagram in order to obtain its asyncio transport.
 
         This is necessary because aioudp hides its socket, and reveals the asyncio transport only to
         the handler of an incoming datagram. Raises OSError if the datagram never arrives.
@@ -320,7 +320,7 @@ class _AioudpPort:
                 self._sessions.pop(address, None)
 
     def _authenticate(self, address: Address, queue: asyncio.Queue[bytes | None]) -> bool:
-        """Deliver the queued datagrams from `address` until one is authentic.
+        """Deliver the queued datagrams from `address`, stopping after the first authentic one.
 
         Returns True if one was. aioudp would keep a task and a queue for every remote address
         forever. They are kept only after an authentic datagram, so that forged addresses use no

@@ -27,7 +27,10 @@ def hide_argument(_: click.Context, __: click.Parameter, secret: str | None) -> 
 
 
 def tag_command(function: Callable[..., None]) -> Callable[..., None]:
-    """Like `client_command`, with `--token`; the function gets `files` and `output`."""
+    """Decorate a `ddfs` command, adding the options `--peer`, `--json` and `--token`.
+
+    The decorated function receives a `DDFS` client as `files`, and a Printer as `output`.
+    """
 
     @wraps(function)
     def command(*args: Any, token: str | None, cluster: Cluster, **options: Any) -> None:
@@ -86,14 +89,20 @@ version_option = click.option(
 
 
 def expand_prefixes(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[str]:
-    """Return the named tags, or with `prefix` all tags that begin with one of the names."""
+    """Return the tag names that a command's arguments select.
+
+    With `prefix`, each argument selects all tags whose names begin with it.
+    """
     if not prefix:
         return list(tags)
     return [name for tag in tags for name in files.list(tag)]
 
 
 def entries(urls: Iterable[str]) -> list[list[str]]:
-    """Convert arguments to entries of a tag; several URLs in one argument are replicas."""
+    """Convert command-line arguments to tag entries.
+
+    An argument with several URLs, separated by spaces, becomes one entry with several replicas.
+    """
     split = [(url, url.split()) for url in urls]
     return [parts if all(map(has_scheme, parts)) else [url] for url, parts in split]
 
@@ -104,7 +113,10 @@ def existing(files: DDFS, tags: Iterable[str], *, ignore_missing: bool) -> list[
 
 
 def print_urls(urls: Sequence[Sequence[str]], output: Printer) -> None:
-    """Print one entry per line, its replicas separated by tabs; on a terminal, with file names."""
+    """Print tag entries, one per line, with tabs between the URLs of an entry's replicas.
+
+    On a terminal, the names of the files are shown too.
+    """
     from peerdisco_common.rest.file_names import file_name, readable
 
     names = [str(file_name(entry) or "") for entry in urls]

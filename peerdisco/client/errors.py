@@ -1,4 +1,6 @@
-"""The exceptions that clients raise. Pure.
+"""The exceptions that clients raise.
+
+Pure: it does no I/O and reads no clock.
 
 The base class and the exit codes are in `peerdisco.errors`.
 """
@@ -42,7 +44,10 @@ class JobError(PeerdiscoError):
         return escape_text("\n".join(filter(None, [self._text(), self.hint])))
 
     def _render_traceback_(self) -> list[str]:
-        """Return the traceback for IPython: the user's frames on the node, not the client's."""
+        """Return the traceback lines for IPython to display.
+
+        They show the user's code as it ran on the node, instead of the client's frames.
+        """
         if self.error is None or not self.error.traceback:
             return f"{type(self).__name__}: {self}".splitlines()
         heading = f"Job {self.args[0]} failed"
@@ -94,7 +99,10 @@ class JobError(PeerdiscoError):
 
 
 class StillRunning(TimedOut, TimeoutError):
-    """Waiting for a job timed out. It is also a TimeoutError, as with any future."""
+    """The wait for a job timed out while the job was still running.
+
+    This exception is also a TimeoutError, which is what futures raise.
+    """
 
 
 class Refused(CommError):
@@ -195,7 +203,10 @@ __all__ = [
 
 @contextmanager
 def as_bad_input() -> Iterator[None]:
-    """Convert BadRecord, raised when records do not fit a requested format, to BadInput."""
+    """Convert a BadRecord error in the `with` block to BadInput.
+
+    BadRecord is raised when records do not fit a requested format.
+    """
     from peerdisco.dataflow.errors import BadRecord  # its package loads zstandard
 
     try:

@@ -35,7 +35,10 @@ _SECTION = struct.Struct(">IIIB")
 
 
 class IndexEntry(NamedTuple):
-    """One output in the data file; for `by_url` see `Output`."""
+    """The index entry that locates one of a task's outputs in its data file.
+
+    `Output` explains the field `by_url`.
+    """
 
     label: int
     offset: int
@@ -69,17 +72,20 @@ def checksum_of(data: bytes) -> bytes:
 
 
 def key_of(label: int) -> bytes:
-    """Encode a label as the key of an index entry."""
+    """Encode a partition label as the key of an index entry."""
     return (label + _KEY_OF_0).to_bytes(KEY_BYTES, "big")
 
 
 def label_of(key: bytes) -> int:
-    """Decode the key of an index entry into its label."""
+    """Decode the key of an index entry into its partition label."""
     return int.from_bytes(key, "big") - _KEY_OF_0
 
 
 def encode_index(entries: Iterable[tuple[int, int, int, int, bytes, bool]]) -> bytes:
-    """Encode entries, which must be in label order, as an index."""
+    """Encode entries as an output index.
+
+    The entries must be sorted by partition label.
+    """
     return b"".join(
         ENTRY.pack(key_of(label), offset, size, records, checksum, by_url)
         for label, offset, size, records, checksum, by_url in entries
@@ -87,7 +93,10 @@ def encode_index(entries: Iterable[tuple[int, int, int, int, bytes, bool]]) -> b
 
 
 def digest_of(index: bytes) -> str:
-    """Hash an index. Attempts with equal digests wrote the same bytes under the same labels."""
+    """Return the hash of an output index.
+
+    Attempts with equal hashes have written the same bytes to the same partitions.
+    """
     return blake3(index).hexdigest(CHECKSUM_BYTES)
 
 
@@ -107,7 +116,10 @@ def entry_at(index: bytes, position: int) -> IndexEntry:
 
 
 def outputs_of(index: bytes, directory: str, listed_max: int = 0) -> tuple[Output, ...]:
-    """List the outputs of an index; more than `listed_max` are summarised as one."""
+    """List the outputs that an index describes.
+
+    If there are more than `listed_max`, a single `Output` summarizes them all.
+    """
     entries = list(ENTRY.iter_unpack(index))
     if 0 < listed_max < len(entries):
         size, records = (sum(map(itemgetter(field), entries)) for field in (2, 3))
@@ -120,7 +132,7 @@ def outputs_of(index: bytes, directory: str, listed_max: int = 0) -> tuple[Outpu
 
 
 class IndexPart(NamedTuple):
-    """Adjacent entries of an index, and the position of the first."""
+    """A range of consecutive entries of an output index, starting at position `start`."""
 
     start: int
     entries: bytes
@@ -132,7 +144,7 @@ class IndexPart(NamedTuple):
         )
 
     def between(self, first_label: int, last_label: int) -> IndexPart:
-        """Return the entries in an inclusive range of labels, using binary search."""
+        """Return the entries for an inclusive range of partitions, using binary search."""
 
         def key(position: int) -> bytes:
             return self.entries[position * ENTRY.size : position * ENTRY.size + KEY_BYTES]
@@ -152,12 +164,15 @@ class Pages:
         self._checksums = b"".join(checksum_of(index[at : at + PAGE_BYTES]) for at in starts)
 
     def covering(self, first_label: int, last_label: int) -> range:
-        """Return the numbers of the pages that may contain entries in a range of labels."""
+        """Return the numbers of the index pages that may cover a range of partitions."""
         start = max(0, bisect_left(self._keys, key_of(first_label)) - 1)
         return range(start, max(start, bisect_right(self._keys, key_of(last_label))))
 
     def checked(self, pages: range, data: bytes) -> IndexPart | None:
-        """Check the data of some pages, and return their entries; None if they are damaged."""
+        """Verify some pages of an index against their checksums, and return their entries.
+
+        Returns None if the pages are damaged.
+        """
         starts = range(0, len(pages) * PAGE_BYTES, PAGE_BYTES)
         actual = b"".join(checksum_of(data[at : at + PAGE_BYTES]) for at in starts)
         expected = self._checksums[pages.start * CHECKSUM_BYTES : pages.stop * CHECKSUM_BYTES]
@@ -176,12 +191,18 @@ def span_of(index: bytes, start: int, stop: int) -> tuple[int, int]:
 
 
 def section(place: int, attempt: bytes, start: int, entries: bytes) -> bytes:
-    """Encode a part of an index as a section of a table; `place` orders the tasks."""
+    """Encode some of a task's index entries as one section of a table of outputs.
+
+    `place` is the task's position in the order in which outputs are read.
+    """
     return _SECTION.pack(place, start, len(entries) // ENTRY.size, len(attempt)) + attempt + entries
 
 
 def outputs_in(table: bytes) -> Iterator[tuple[int, str, int, int, int, int, bytes]]:
-    """Yield (place, attempt, position, label, records, size, checksum) for a table's outputs."""
+    """Decode an encoded table of shuffle outputs, and yield one tuple for each output.
+
+    The tuple is (place, attempt, position, label, records, size, checksum).
+    """
     offset = 0
     while offset < len(table):
         place, start, count, length = _SECTION.unpack_from(table, offset)

@@ -24,7 +24,9 @@ from peerdisco_common.codec import Message
 
 
 class ItemBatch(Message, frozen=True, array_like=True):
-    """The items that one task processes, all from one block; see `scheduling/batches.py`.
+    """The range of a map's items (function calls) that one task processes.
+
+    All of them come from one submitted block. See `scheduling/batches.py`.
 
     Attributes:
         first: The index of the batch's first item within the job.
@@ -141,7 +143,7 @@ class MoreInputs(Message, frozen=True, array_like=True):
 
 
 class Output(Message, frozen=True, array_like=True, gc=False):
-    """A file that a task wrote under one label.
+    """A file that a task has written for one partition (label).
 
     Attributes:
         label: The partition number.

@@ -1,4 +1,6 @@
-"""What each wire version can do, which one a job uses, and which nodes support it. Pure.
+"""Defines the protocol (wire) versions and their features, and chooses a version for each job.
+
+It also finds the nodes that support a version. Pure: it does no I/O and reads no clock.
 
 While a cluster is upgraded node by node, it runs releases that read inputs, partition keys, log and
 report in different ways. A release is known by its highest wire version. A job gets that of the
@@ -24,7 +26,10 @@ from collections.abc import Iterable, Mapping
 
 
 class Feature(enum.Enum):
-    """A capability of nodes and jobs. `since` is the wire version that introduced it."""
+    """A capability of nodes and jobs.
+
+    `since` is the protocol version that introduced it.
+    """
 
     VERSIONED_GROUPS = 2, "Job records and groups name a version; new voters vote as they join."
     EQUAL_KEYS = 2, "Equal keys go to the same partition, whatever their type and time zone."
@@ -93,7 +98,7 @@ class Feature(enum.Enum):
 
 
 def supports(wire: int, feature: Feature) -> bool:
-    """Return True if nodes and jobs of a wire version support a feature."""
+    """Return True if nodes and jobs with the protocol version `wire` support a feature."""
     return wire >= feature.since
 
 
@@ -102,7 +107,9 @@ OUTPUTS_WIRE = 4
 
 
 def outputs_wire(needed: int, wire: int) -> int:
-    """Return the format version of a job's outputs. Outputs are reused only between equal versions.
+    """Return the format version of a job's outputs.
+
+    A job can reuse only outputs that have the same format version as its own.
 
     `needed` is the lowest wire version that the job requires, and `wire` the version that it uses.
     """
@@ -114,21 +121,24 @@ Wires = Mapping[str, tuple[int, int]]
 
 
 def common_wire(wires: Wires) -> int:
-    """Return the highest wire version that all nodes support."""
+    """Return the highest protocol version that all nodes support."""
     return min((highest for _, highest in wires.values()), default=1)
 
 
 def wire_of_new_job(wires: Wires, needed: int) -> int:
-    """Return the wire version of the oldest running release that supports version `needed`."""
+    """Choose the protocol version for a new job that requires at least version `needed`.
+
+    The result is the version of the oldest running release that is new enough.
+    """
     return min((highest for _, highest in wires.values() if highest >= needed), default=needed)
 
 
 def nodes_of_release(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
-    """Return the nodes whose highest supported wire version is `wire`."""
+    """Return the nodes whose highest supported protocol version is `wire`."""
     return [node for node in nodes if wires.get(node, (1, 1))[1] == wire]
 
 
 def supporting_nodes(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
-    """Return the nodes that are known to support a wire version."""
+    """Return the nodes that are known to support a protocol version."""
     ranges = ((node, wires.get(node, (1, 1))) for node in nodes)
     return [node for node, (lowest, highest) in ranges if lowest <= wire <= highest]

@@ -1,4 +1,4 @@
-"""`Verifier`: reads a copy of a blob to its end before others rely on it.
+"""`Verifier`: checks a whole copy of a blob for corruption before anything relies on it.
 
 Others rely on a copy when a process opens the file directly, when a tag references the blob, or
 when another node deletes its own copy because this one exists. A copy may have become corrupt
@@ -94,7 +94,9 @@ class Verifier:
             return await self.is_good(blob, within_s=within_s or TRUSTED_S)
 
     async def may_replace(self, blob: str, *, within_s: float) -> bool:
-        """Return True if the local copy of a blob is intact, so that a peer may delete its own.
+        """Verify the local copy of a blob before a peer deletes its own copy.
+
+        Returns True if the local copy is intact.
 
         The copy is read at a limited rate, unless it was verified within `within_s` seconds.
         """

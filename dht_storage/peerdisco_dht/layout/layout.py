@@ -128,7 +128,9 @@ class Placement(Message, frozen=True, array_like=True):
         return len(zones) <= self.failures_tolerated or (len({*zones}) == 1 and self.survives_zone)
 
     def _zone_max(self) -> int:
-        """Return the most replicas of a metadata record that one zone may hold, or 0 for no limit.
+        """Return the maximum number of a metadata record's replicas in any one zone.
+
+        The result is 0 if there is no limit.
 
         There is no limit if none is needed, or if there are too few zones to meet it.
         """
@@ -140,7 +142,7 @@ class Placement(Message, frozen=True, array_like=True):
 
 
 class Forgetting(Message, frozen=True, array_like=True):
-    """Records how far the cluster has got in removing tombstones (records of deleted metadata).
+    """The cluster's progress in removing tombstones (records of deleted metadata).
 
     Removal happens in rounds. Each round marks the new tombstones, and removes those that the
     previous round has marked. A round is identified by a version of the storage layout.
@@ -205,7 +207,10 @@ class Layout(Message, frozen=True, array_like=True):
 
     @property
     def has_register_sets(self) -> bool:
-        """True if metadata has more copies than blobs, or had more before a pending data move."""
+        """True if metadata has its own replication factor, separate from that of blobs.
+
+        This also holds while data is still moving from an earlier placement that had one.
+        """
         return any(placement.register_replicas for placement in (self.placement, *self.previous))
 
     def node(self, node: str) -> StorageNode | None:
@@ -442,7 +447,10 @@ def _change_placement(
 
 
 def _give_up(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
-    """Remove permanently lost nodes from a storage layout, so that no data move waits for them."""
+    """Remove permanently lost nodes from a storage layout.
+
+    Pending moves of data then no longer wait for these nodes.
+    """
     kept = tuple(node for node in layout.nodes if node.id not in ids)
     # No limit on pending handovers: most likely they are waiting for these very nodes.
     result = _change_placement(layout, kept, previous_max=sys.maxsize)

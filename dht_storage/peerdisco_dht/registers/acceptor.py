@@ -68,7 +68,7 @@ def peek(row: AcceptorRow) -> AcceptorResponse:
 
 
 def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
-    """Return a deleted key's Paxos state, marked so that the key can be erased later.
+    """Mark a deleted key's Paxos state for later erasure, and return the marked state.
 
     The mark is a promise for a special ballot that contains `epoch`, the version of the storage
     layout. Any later write replaces that promise, and so cancels the erasure. An existing mark is
@@ -81,7 +81,7 @@ def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
 
 
 def get_mark_epoch(promised: Ballot) -> int:
-    """Return the storage layout's version at the time when a record was marked for removal.
+    """Return the layout version at which a deleted key was marked for removal.
 
     Such a mark is stored as a special ballot. The result is 0 if `promised` is an ordinary ballot.
     """

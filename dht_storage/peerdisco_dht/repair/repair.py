@@ -229,7 +229,10 @@ class Repair:
             yield [(blob, row) for blob in some if (row := self._blob_store.row(blob)) is not None]
 
     async def _confirm_new(self) -> None:
-        """Confirm that newly stored blobs have reached their other replicas, or repair them."""
+        """Check that newly stored blobs have reached all of their replicas.
+
+        Any blob that has not is queued for repair.
+        """
         while await self._survives_several.wait():
             await asyncio.sleep(self._context.config.retry_s)
             new = self._new
@@ -280,7 +283,10 @@ class Repair:
         return False
 
     async def _scan(self, *, caches: bool) -> None:
-        """Check the replication of every local replica and, with `caches`, of every cached copy."""
+        """Check that every blob of which this node is a replica has enough copies.
+
+        With `caches`, the blobs that are only cached here are checked too.
+        """
         after = ""
         self._coverage.begin_scan(
             asyncio.get_running_loop().time(), self._context.layouts.layout.since
@@ -352,7 +358,7 @@ class Repair:
     def _announce_displaced(
         self, blobs: Iterable[str], responses: Mapping[NodeId, Mapping[str, Stored]]
     ) -> None:
-        """Announce the local blobs that no node of their replica set is known to have."""
+        """Publish in Kademlia that this node has blobs that are missing from their usual nodes."""
 
         def has_copy(node: NodeId, blob: str) -> bool:
             stored = responses.get(node, {}).get(blob)
@@ -377,7 +383,10 @@ class Repair:
         self._coverage.note_zones(blob, len(zones), wanted)
 
     def _find_stranded(self, rows: Mapping[str, BlobRow]) -> dict[str, None]:
-        """Return the blobs that have at least two dead replicas, and at most one live replica."""
+        """Return the blobs that have lost all or nearly all of their replicas to dead nodes.
+
+        Such a blob has at least two dead replicas, and at most one live replica.
+        """
         layouts = self._context.layouts
         down = set(layouts.list_down_nodes(self._context.members.alive()))
         # If more nodes are down than the layout survives, the network is probably partitioned.
@@ -397,7 +406,9 @@ class Repair:
         sender: NodeId,
         asked: float,
     ) -> bool:
-        """Send, keep or give up the local copy of a blob, depending on what its replicas report.
+        """Repair one blob, based on what its replicas have reported about their copies.
+
+        The local copy is sent to other nodes, kept, or given up.
 
         `state` has each replica's response, or None if the replica did not respond. `sender` is the
         node that is responsible for sending missing copies.
@@ -447,7 +458,7 @@ class Repair:
         responses: Mapping[NodeId, Mapping[str, Stored]],
         stranded: Iterable[str],
     ) -> Mapping[str, Sequence[NodeId]]:
-        """Return the nodes that store each blob in place of its full or dead replicas."""
+        """Find the substitute nodes that store blobs whose usual nodes are full or dead."""
         reported = [item for response in responses.values() for item in response.items()]
         full = dict.fromkeys(blob for blob, stored in reported if stored.copy is Copy.FULL)
         return await self.missing.replicas_among(
@@ -455,7 +466,9 @@ class Repair:
         )
 
     async def _adopt_replica_count(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
-        """Learn from other nodes how many copies a blob should have. Return True if that changed.
+        """Adopt the number of copies that other nodes report as required for a blob.
+
+        Returns True if the locally recorded number has changed.
 
         Garbage collection tells this number only to the blob's replicas. A node that has a copy
         without being a replica must therefore learn the number from them.
@@ -522,7 +535,10 @@ class Repair:
             self._overflowed = True
 
     def _must_recount(self, blob: str) -> bool:
-        """Return True if a blob is still recorded as endangered, but has no transfer pending.
+        """Return True if a blob's copies must be counted again.
+
+        This is the case if the blob is recorded as having too few copies, but no transfer is
+        pending.
 
         Without another check, it would be reported as endangered until the next scan.
         """
@@ -545,7 +561,9 @@ class Repair:
         return [node for node in self._list_replicas(blob, row) if node != self._context.me]
 
     def _choose_sender(self, blob: str, row: BlobRow, holding: Sequence[NodeId]) -> NodeId:
-        """Choose which node sends a blob: one of the replicas that have it, or else this node.
+        """Choose the node that sends a blob's missing copies.
+
+        This is one of the replicas that have the blob, or this node if no replica has it.
 
         The choice is made by hash, so that all nodes agree, and the replicas share the work.
         """
@@ -556,7 +574,9 @@ class Repair:
         return min(senders, key=lambda replica: rank(blob, replica), default=self._context.me)
 
     async def _ask_replicas(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
-        """Ask the live replicas of some blobs whether they have them, and tell them the owners.
+        """Ask the other nodes that should store these blobs whether they have them.
+
+        Only live nodes are asked. The request also tells them which owners need each blob.
 
         Returns the responses by node and blob.
         """

@@ -355,7 +355,9 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
 
 
 class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
-    """An action by which garbage collection reports that a deleted tag is too old to restore.
+    """An action that records that a deleted tag is now too old to be restored.
+
+    Garbage collection submits this action.
 
     The tag is discarded only when a second collection reports the same. A single jump of a clock
     therefore cannot destroy it.
@@ -432,7 +434,7 @@ class TagKind:
         return isinstance(content, TagHead) and content.deleted
 
     def first_version(self, forgotten: int) -> int:
-        """Return a first version for a new tag that is higher than that of any erased tag.
+        """Return the starting version for a new tag, which is above that of any erased tag.
 
         An erased tag may have had the same name. A conditional write that was meant for that tag
         must not succeed on the new one.
@@ -468,7 +470,11 @@ class TagKind:
 
 
 def _applies_to(head: TagHead, request: Action) -> bool:
-    """Return False if the tag is deleted, and `request` should treat it as nonexistent."""
+    """Return True if `request` can act on the tag.
+
+    Most requests treat a deleted tag as nonexistent. The exceptions restore the tag or discard it
+    permanently.
+    """
     if not head.deleted or isinstance(request, Undelete | EndQuarantine):
         return True
     return isinstance(request, DeleteTag) and request.now
@@ -568,7 +574,9 @@ def _end_quarantine(head: TagHead | None, version: int, request: EndQuarantine) 
 
 
 def is_over(head: TagHead, generation: int) -> bool:
-    """Return True if an earlier garbage collection recently found this deleted tag expired.
+    """Return True if a deleted tag's period for restoring it is confirmed to be over.
+
+    A recent, earlier garbage collection must have recorded that the period has ended.
 
     `generation` is the number of the current collection.
     """
@@ -576,7 +584,10 @@ def is_over(head: TagHead, generation: int) -> bool:
 
 
 def _make_head(claim: Claim) -> TagHead:
-    """Make the initial state of a new tag. Its creator's token protects both reads and writes."""
+    """Create the initial state of a new tag.
+
+    The creator's token becomes both the read token and the write token.
+    """
     return TagHead(owner=claim.name, read_token=claim.secret, write_token=claim.secret)
 
 
@@ -666,7 +677,7 @@ def segments(head: TagHead) -> list[str]:
 
 
 def entry_name(entry: Urls) -> object:
-    """Return the key by which duplicate entries of a tag are recognized in a `unique` append.
+    """Return the key that identifies a tag entry when a `unique` append looks for duplicates.
 
     For a blob that has a Disco URL, the key is the file's name without directories or timestamp. A
     second upload of the same file is then a duplicate, as in Disco.

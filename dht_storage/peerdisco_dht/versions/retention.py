@@ -1,4 +1,6 @@
-"""`Retention`: expires the earlier versions of tags, and finds the blobs that the others need.
+"""`Retention`: drops the expired earlier versions of tags.
+
+It also finds the blobs that the remaining versions need.
 
 Versions are dropped when they are too old or exceed the space budget. Dropping a version is a
 change of the tag's register. Garbage collection stops marking the version's blobs only after it has
@@ -80,7 +82,7 @@ class Retention:
         return head
 
     async def kept_blobs(self, head: TagHead) -> KeptBlobs:
-        """Return the blobs that a tag's earlier versions need in addition to its current blobs."""
+        """Return the extra blobs that must be kept for a tag's earlier versions."""
         if head.log is None:
             return KeptBlobs()
         pages = [page.blob for page in head.log.pages]
@@ -98,7 +100,7 @@ class Retention:
         return found
 
     async def find_downgrade_obstacle(self) -> str:
-        """Return the reason why releases before 0.6.0 must not collect garbage, or "" if they may.
+        """Explain why nodes older than 0.6.0 must not collect garbage, or return "" if they may.
 
         Those releases would delete the blobs that only earlier versions of tags still need.
         """
@@ -116,7 +118,10 @@ class Retention:
         )
 
     async def _find_tag_with_versions(self, *, deleted: bool) -> str:
-        """Return any tag whose earlier versions need extra blobs, or "" if there is none."""
+        """Find a tag whose earlier versions use blobs that its current version does not.
+
+        Returns the tag's name, or "" if there is no such tag.
+        """
         after: str | None = ""
         while after is not None:
             page = await self._tags.list(after=after, deleted=deleted)
@@ -147,7 +152,10 @@ class Retention:
         return open_content(register, await self._router.read(register))
 
     async def _find_expiry_limit(self, log: VersionLog) -> int:
-        """Return the version number below which all versions have expired, or 0 if none has."""
+        """Find the boundary between a tag's expired versions and its retained versions.
+
+        All versions with lower numbers than the result have expired. The result is 0 if none has.
+        """
         cutoff = self._context.wall_time() - self._context.config.quarantine_s
         before = 0
         versions: Sequence[KeptVersion] = log.recent
@@ -163,7 +171,9 @@ class Retention:
         return before
 
     async def _find_budget_limit(self, head: TagHead, generation: int) -> int:
-        """Return the version number below which versions must go to meet the space budget.
+        """Find the oldest version that a tag can keep within its space budget.
+
+        All versions with lower numbers must be dropped.
 
         Returns 0 if all of the tag's earlier versions fit.
         """
@@ -199,7 +209,10 @@ class Retention:
         return 0
 
     async def _compute_budget(self, tag_bytes: int, generation: int) -> float:
-        """Return how many bytes the earlier versions of a tag of `tag_bytes` bytes may use."""
+        """Return the space budget in bytes for a tag's earlier versions.
+
+        `tag_bytes` is the size of the tag's current version.
+        """
         config = self._context.config
         if self._was_low[0] != generation:
             self._was_low = generation, await self._is_low()
@@ -208,5 +221,8 @@ class Retention:
 
 
 def _make_removed_head(kept: KeptVersion) -> TagHead:
-    """Return a temporary tag with the entries that the change after the version `kept` removed."""
+    """Wrap the entries that a change has removed from a tag in a temporary `TagHead`.
+
+    The change is the one that replaced the version `kept`.
+    """
     return TagHead(kept.delta.items if kept.delta is not None else ())

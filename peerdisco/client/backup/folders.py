@@ -34,7 +34,10 @@ class BackupFolder(Protocol):
     """Access to files by relative path. The methods propagate the underlying system's errors."""
 
     def files(self, folder: str) -> Iterable[tuple[str, int]]:
-        """List the base name and size of each file below a folder; none if it does not exist."""
+        """List the base name and the size of each file below a folder.
+
+        The list is empty if the folder does not exist.
+        """
 
     def open(self, path: str) -> IO[bytes]:
         """Open a file for reading; it must be seekable."""
@@ -61,7 +64,9 @@ class Missing(TargetFailed):
 
 
 class BackupTarget:
-    """The folder or store that holds backups. Thread-safe; methods raise TargetFailed.
+    """The folder or object store that holds backups.
+
+    This class is thread-safe. Its methods raise TargetFailed if an operation fails.
 
     Attributes:
         name: The display name, without a password.
@@ -105,7 +110,10 @@ class BackupTarget:
                 writing.close()
 
     def touch(self, path: str) -> None:
-        """Create an empty file. This is the first write to a target, so it checks the bucket."""
+        """Create an empty file.
+
+        This is always the first write to a target, so it also checks that the bucket exists.
+        """
         with self.errors("write", path):
             if isinstance(self._folder, Store) and (bucket := self._folder.missing_bucket()):
                 raise BadInput(f"{bucket} does not exist: create it first")

@@ -18,7 +18,10 @@ from peerdisco.jobpack import Unpicklable
 
 
 class NamedFunction(NamedTuple):
-    """The function of an `Executor.map`, pickled when the map started if that was possible."""
+    """The function of an `Executor.map`, together with its display name.
+
+    If possible, the function is pickled when the map starts.
+    """
 
     function: Function | Pinned
     kind: Hashable
@@ -39,7 +42,7 @@ class Snapshots:
         self._lock = threading.RLock()
 
     def pin(self, function: Function) -> NamedFunction:
-        """Pickle a function now, for later calls of `submit_all`."""
+        """Pickle a function in its current state, for use in later calls of `submit_all`."""
         with self._lock:
             self._calls.sharer.next_instant()
             try:
@@ -83,7 +86,11 @@ class Snapshots:
         *,
         is_alone: bool,
     ) -> None:
-        """Pickle and queue a call. Set `is_alone` if user code may change values between calls."""
+        """Pickle one call, and queue it.
+
+        Set `is_alone` if the user's code may modify the arguments before or after this call is
+        pickled.
+        """
         self._dispatcher.check()
         try:
             with self._lock:
@@ -110,7 +117,10 @@ def _name_function(sent: Function | Pinned, function: Function) -> NamedFunction
 
 
 def _prepare_error(error: Exception) -> Exception:
-    """Prepare an error for a future by dropping its traceback, which keeps the arguments alive."""
+    """Return an error without its traceback, to be stored in a future.
+
+    The traceback would keep the call's arguments in memory.
+    """
     if not isinstance(error, Unpicklable):
         return error.with_traceback(None)
     refusal = BadJob(str(error))

@@ -60,7 +60,10 @@ class Built:
 
 
 class StandInClass(type):
-    """A stand-in for anything that a pickle may use as a class: a name, definition or new class."""
+    """A harmless substitute for any object that a pickle may use as a class.
+
+    It can stand for an imported name, a pickled definition, or a newly created class.
+    """
 
     parts: list[Any]
     called: Callable[[Any, tuple[Any, ...]], Any]
@@ -83,7 +86,10 @@ class StandIns:
     def load(
         self, data: Any, outside: Callable[[Any], Any] = repr, buffers: Any = None
     ) -> tuple[Any, Any]:
-        """Return the value of a pickle, and its memo. `outside` loads persistent ids."""
+        """Unpickle `data` using stand-ins, and return the value and the unpickler's memo.
+
+        The function `outside` is called to load each persistent id.
+        """
         unpickler = _Unpickler(data, buffers, self._named, outside)
         outer = self._pairs
         self._pairs = []

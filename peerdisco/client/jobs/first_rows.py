@@ -27,7 +27,10 @@ _Parts = Callable[[Reader], Iterable[Iterable[Any]]]
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """A caption and the cells of a table. The first element of `lines` is the header."""
+    """A table of a job's first result rows, with a caption.
+
+    The first element of `lines` is the table's header.
+    """
 
     caption: str
     lines: Sequence[Sequence[str]] = ()
@@ -59,7 +62,11 @@ class FirstRows:
         self._reading: Future[Preview] | None = None
 
     def get(self) -> Preview:
-        """Return the preview, or a caption that explains its absence. Only the first call waits."""
+        """Return the preview of the first rows.
+
+        If the rows are not available, the preview has only a caption that says why. Only the call
+        that starts the read waits for it.
+        """
         if (reading := self._reading) is None:
             reading = self._reading = Future()
             thread = threading.Thread(target=self._read, args=[reading], daemon=True)

@@ -53,7 +53,7 @@ class Display:
         raise NotImplementedError
 
     def stop(self, *, erase: bool = False) -> None:
-        """Hand the terminal back to the program until the next update."""
+        """Pause the display until the next update, so that the program can use the terminal."""
 
     def erase(self) -> None:
         """Remove the display permanently, if the terminal or notebook allows it."""
@@ -80,7 +80,10 @@ def display(show: Show, host: object = None) -> Iterator[Display | None]:
 
 
 def new_display(show: Show, host: object = None, *, default: bool = False) -> Display | None:
-    """Create the display that `show` selects. None defers to the environment, then to `default`."""
+    """Create the progress display that `show` selects, or return None for no display.
+
+    If `show` is None, the environment variables decide, or else `default`.
+    """
     if isinstance(show, Display):
         return show
     configured = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", default))
@@ -113,7 +116,10 @@ def show_step(text: str) -> None:
 
 
 def printed_in(event: EventView | Said) -> str | None:
-    """Return the line that a task has printed, or None for any other event."""
+    """Extract the printed line from an event that records a task's output.
+
+    Returns None for any other kind of event.
+    """
     match = _PRINTED.fullmatch(event.text)
     return match[1] if match else None
 
@@ -137,7 +143,10 @@ def write_warnings(warnings: Iterable[str]) -> None:
 
 
 def show_forecasts(job: JobView, shown: Container[str]) -> None:
-    """Write the new warnings of a job's status, whether or not its progress is shown."""
+    """Write the warnings in a job's status to standard error, except those in `shown`.
+
+    This happens even if the job's progress is not displayed.
+    """
     forecasts = () if job.state.value == "ready" else job.forecasts
     show_new(job.name, (*forecasts, *job.warnings), shown)
 
@@ -273,7 +282,7 @@ class Notebook(Display):
 
 
 class _Pace:
-    """Estimates a job's item rate and remaining time.
+    """Estimates how many items a job finishes per second, and its remaining time.
 
     The rate is averaged over the whole time since this program first saw the job running, because
     slow items finish in bursts.
@@ -310,7 +319,10 @@ class _Bar(NamedTuple):
 
 
 def _build_bars(job: JobView, pace: _Pace) -> list[_Bar]:
-    """Return a bar for each stage, or one for the job's items, plus one while nodes prepare."""
+    """Return a job's progress bars: one for each stage, or a single bar for a map's items.
+
+    An extra bar appears while nodes prepare the job's environment.
+    """
     step = escape_line(job.preparing.removeprefix(PREPARING))
     preparing = [_Bar("environment", 0, 0, [step])] if step else []
     if job.items:
@@ -429,7 +441,10 @@ def _failure_hint(job: JobView) -> str:
 
 
 def _warn_by_colour(progress: Progress) -> None:
-    """Change the bars' colour, since a full green bar would suggest that nothing has failed."""
+    """Turn the progress bars yellow, to show that some of the work has failed.
+
+    A full green bar would suggest that everything has succeeded.
+    """
     from rich.progress import BarColumn, TextColumn
 
     for column in progress.columns:

@@ -107,7 +107,9 @@ def with_recipes(spec: JobSpec, plan: JobPlan) -> JobSpec:
 
 
 def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, ...]]:
-    """Reuse the partitioning of the last resuming job that wrote to this job's cache.
+    """Partition a job's data in the same way as its cached outputs, so that they can be reused.
+
+    The partitioning is that of the last job that used `resume` and wrote to this cache.
 
     Return the spec with that job's number of labels, and the way in which that job split its
     inputs.
@@ -121,7 +123,10 @@ def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, 
 
 
 class _Recipes:
-    """Iterates over the cache keys of a job's stages, except the one that commits an `output`."""
+    """Iterates over the cache keys of a job's stages.
+
+    The final stage that commits an `output` has no cache key.
+    """
 
     def __init__(self, spec: JobSpec, plan: JobPlan) -> None:
         self._spec = spec
@@ -192,7 +197,10 @@ class _Recipes:
         return parts | {name: _hash(value) for name, value in context.items()}
 
     def _hash_details(self, number: int) -> Iterator[tuple[str, str]]:
-        """Yield a hash of each global and function, so that a cache miss can name its cause."""
+        """Yield a separate hash for each global variable and function that a stage uses.
+
+        After a cache miss, these hashes show what has changed.
+        """
         details: dict[str, list[object]] = {}
         for item in self._collect_values(number).items():
             fingerprint = self._fingerprint(*item)
@@ -233,7 +241,10 @@ class _Recipes:
         return values
 
     def _later_classes(self) -> tuple[type, ...]:
-        """Return the classes used only by later stages, which may occur in the job's input."""
+        """Return the classes that later stages use, but the first stage does not.
+
+        Instances of these classes may still occur in the job's input.
+        """
         first, *later = (
             _sent_classes(self._fingerprint(*item) for item in self._collect_values(number).items())
             for number in range(len(self._stages))
@@ -273,7 +284,7 @@ class _Recipes:
         }
 
     def _worker_files(self) -> Iterator[tuple[str, object]]:
-        """Yield the key components of a non-Python worker.
+        """Yield the parts of the cache key for a worker that is not written in Python.
 
         A `cache` string replaces its program.
         """
@@ -313,7 +324,10 @@ class _Recipes:
 
 
 def find_spare_attributes(plan: JobPlan) -> Spare:
-    """Return the job attributes to omit from hashes if a job's functions are its own methods."""
+    """Return the attributes of a `Job` object that must not affect its cache keys.
+
+    This matters only if the job's functions are methods of the job itself.
+    """
     functions = plan.functions
     for holder in (functions, *functions.get(STAGES, {}).values()):
         for job in (
@@ -330,7 +344,10 @@ def _sent_classes(fingerprints: Iterable[Fingerprint]) -> list[type]:
 
 
 def _check_names(classes: Iterable[type]) -> None:
-    """Raise BadJob if two classes have the same name, so that cached records could confuse them."""
+    """Raise BadJob if two different classes have the same name.
+
+    Their instances could be confused in cached records.
+    """
     seen: dict[str, type] = {}
     for kind in classes:
         if seen.setdefault(name_of(kind), kind) is not kind:

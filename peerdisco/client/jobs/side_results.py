@@ -22,7 +22,10 @@ class KnownJob(Protocol):
 
 
 def values_of_job(job: KnownJob, prefix: str) -> tuple[bytes, ...]:
-    """Return the sorted, distinct side results whose keys start with `prefix`."""
+    """Return the values that a job's tasks stored with `put` under keys with a `prefix`.
+
+    The values are sorted, and duplicates are removed.
+    """
     reader = SideResultReader(job.status())
     # Sorting the keys by blob means that each blob is read only once.
     keys = sorted(
@@ -46,7 +49,9 @@ def findings_of(job: KnownJob, key: str) -> tuple[bytes, ...] | None:
 
 
 class SideResultReader:
-    """Reads the side results in one status of a job, and caches the last blob read.
+    """Reads a job's side results, the values that its tasks stored with `put`.
+
+    The reader uses one snapshot of the job's status, and caches the last blob that it has read.
 
     Attributes:
         is_final: Whether the job has ended, so that its side results cannot change any more.

@@ -55,7 +55,9 @@ _nodes: weakref.WeakKeyDictionary[Cluster, _Nodes] = weakref.WeakKeyDictionary()
 
 
 class Packages:
-    """Resolves and submits the packages of one job, given its validated options. Raises BadJob.
+    """Resolves the packages that a job requires, and submits the job with them.
+
+    The job's options must already be validated. Problems with the packages raise BadJob.
 
     A job without `packages` gets a minimal environment if no node has this program's Python
     version. This is detected only when a node rejects the job, so other jobs need no extra request.
@@ -118,7 +120,10 @@ class Packages:
 
     @property
     def are_asked_for(self) -> bool:
-        """Whether the job has an environment regardless of the nodes' Python version."""
+        """Whether packages were requested for the job.
+
+        Such a job has its own environment even if the nodes run the same Python version.
+        """
         return self._wanted is not None
 
     @property
@@ -131,13 +136,19 @@ class Packages:
         return self._resolution.environment.lock if self._resolution else ""
 
     def as_libraries(self) -> AbstractContextManager[None]:
-        """Return a context for packing the job, in which `provided` modules count as libraries."""
+        """Return a context manager in which the `provided` modules are treated as libraries.
+
+        Use it while packing the job, so that these modules are not sent as the user's own code.
+        """
         from peerdisco.program.modules import as_libraries  # slow to import
 
         return as_libraries(self.provided)
 
     def note_urls(self, urls: Iterable[str]) -> None:
-        """Record the URLs that workers open with fsspec, so that "same" adds their libraries."""
+        """Record the URLs that the job's tasks will open with fsspec.
+
+        With `packages="same"`, the libraries for their URL schemes are then added to the job.
+        """
         if self.follows_imports:
             from peerdisco.program.libraries import libraries_of_schemes  # slow to import
 
@@ -156,9 +167,9 @@ class Packages:
             check_python(spec, nodes.pythons[0] if nodes.pythons else "")
 
     def prepare(self, libraries: Sequence[Library]) -> None:
-        """Resolve the environment for the job's imports if needed.
+        """Resolve the job's environment, if it depends on the `libraries` that the job imports.
 
-        Raise BadJob if one is missing.
+        Raises BadJob if one of the libraries is missing.
         """
         libraries = (*libraries, *self._url_libraries)
         if self.follows_imports and (self._resolution is None or libraries != self._libraries):
@@ -169,7 +180,10 @@ class Packages:
             self._check_complete(libraries)
 
     def submit(self, pack: bytes, send: Callable[[bytes], object] | None = None) -> None:
-        """Submit a job pack, or pass it to `send`. A retry never creates a second job."""
+        """Submit a job pack, adding the job's package environment if it needs one.
+
+        If `send` is given, it is called to submit the pack. A retry never creates a second job.
+        """
         send = send or self._cluster.submit
         if self._wanted is None and not self._lacks_python(asks=False):
             try:
@@ -310,7 +324,9 @@ class Packages:
             raise BadJob(f"{why}, so the job needs an environment: {error}") from None
 
     def _lacks_python(self, *, asks: bool) -> bool:
-        """Return True if no node has this program's Python, but some node can build an environment.
+        """Return True if the nodes must build an environment with this program's Python version.
+
+        That is the case if no node runs this version, but some node can build an environment.
 
         With `asks`, the cluster is queried. Otherwise, only earlier responses are considered.
         """

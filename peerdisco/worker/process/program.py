@@ -1,4 +1,8 @@
-"""A job's program in a task process: its definitions in modules, its packages' files on disk."""
+"""Loads a job's code into a task process.
+
+The job's functions and classes are placed in modules, and the files of its packages are written to
+disk.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ class ProgramCache(FunctionCache):
         super().__init__(LocalFiles(root), partial(_definitions, root.absolute()))
 
     def load(self, pack_id: str, path: str) -> Functions:
-        """Load a pack's functions, and unpack its packages into a folder beside the pack."""
+        """Load a serialized job's functions, and unpack its packages into a folder beside it."""
         functions = super().load(pack_id, path)
         if functions.spec and functions.spec.environment and not is_in_environment():
             # With the node's own libraries, results might be wrong without an error.
@@ -49,7 +53,10 @@ def _install(root: Path, pack: str, package: Package) -> Path:
 
 
 def _unpack(package: Package, home: Path) -> Path:
-    """Unpack a package once, and return its folder; atomically, since tasks run side by side."""
+    """Unpack a package unless it is already unpacked, and return its folder.
+
+    The folder appears atomically, because several tasks may do this at the same time.
+    """
     if not package.compressed:
         return Path(package.folder)
     folder = home / package.name

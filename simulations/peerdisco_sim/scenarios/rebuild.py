@@ -103,7 +103,7 @@ def _count_repair(arena: Arena) -> Mapping[str, dict[str, int]]:
 
 
 def _replicated(arena: Arena, blobs: Sequence[str]) -> Callable[[], bool]:
-    """Return a function that checks on the disks whether every replica has its copy of `blobs`."""
+    """Return a function that checks whether `blobs` are on the disks of all their replicas."""
     seen: dict[tuple[str, str], None] = {}
 
     def has(name: str, blob: str) -> bool:
@@ -138,7 +138,7 @@ def _nodes(arena: Arena) -> list[Node]:
 
 
 def _layout_sizes(arena: Arena) -> list[int]:
-    """Return the number of nodes in each node's layout."""
+    """Return the number of storage nodes that each node knows of."""
     return [len(node.storage.layout.nodes) for node in _nodes(arena)]
 
 
