@@ -497,7 +497,7 @@ class Group:
                     [replaced[1]],
                     Unknown("this node has lost the log entry; another node may still have it"),
                 )
-        fail(submitted[proposed.count :], Dropped("too many uncommitted bytes"))
+        fail(submitted[proposed.count :], Dropped("too many uncommitted bytes in the Raft log"))
 
     def _apply(self, entry: Entry) -> None:
         assert entry.index > self._applied

@@ -301,9 +301,7 @@ class Session:
             reason = "; ".join(map(self._describe_failure, failures, failures.values()))
             self.is_replaced = _OtherCluster in kinds
             if kinds == {_OtherCluster} and busy is None:
-                raise WrongCluster(
-                    f"{reason}. A new Job, DDFS or connect() will use the new cluster."
-                )
+                raise WrongCluster(f"{reason}. A new Job, DDFS or connect() will use that cluster.")
             retry_s = self._retry_timeout_s
             if not self._cluster and busy is None:
                 retry_s = min(retry_s, FIRST_CONTACT_TIMEOUT_S)
