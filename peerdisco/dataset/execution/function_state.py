@@ -21,6 +21,7 @@ from __future__ import annotations
 import _thread
 import hashlib
 import io
+import os
 import pickle
 import sys
 from abc import ABC
@@ -48,8 +49,8 @@ _SEEDING = frozenset({"seed", "manual_seed", "set_seed", "seed_everything"})
 _DRAWING = frozenset({"random", "default_rng", "uuid1", "uuid4", "urandom", "secrets"})
 """If a `per_process` setup uses one of these names, every process might build another object."""
 
-_INDIRECT = frozenset({"globals", "__subclasses__"})
-"""With these names, code can reach state that none of its variables refers to."""
+_INDIRECT = frozenset({"globals", "__subclasses__", "duckdb"})
+"""With these names, code can reach state outside its variables, such as DuckDB's own database."""
 
 _STATELESS = (_thread.LockType, _thread.RLock)
 _STATELESS_BASES = (object, ABC, Generic)
@@ -148,6 +149,8 @@ class _StatePickler(pickle.Pickler):
             dumped = len(self._modules), len(self._names)
             names = sorted(self._names)
             self.dump([vars(module).get(name) for module in self._modules for name in names])
+        if "environ" in self._names:
+            self.dump(dict(os.environ))
 
     def has_hidden_state(self) -> bool:
         """Return True if the names in the user's code suggest state that the pickle lacks."""

@@ -1,5 +1,6 @@
 """The state check follows a function into the modules and packages that it uses."""
 
+import os
 import sys
 from datetime import date
 from functools import partial
@@ -7,10 +8,10 @@ from importlib import import_module
 
 import pytest
 
-pytest.importorskip("duckdb")
+duckdb = pytest.importorskip("duckdb")
 
-from peerdisco.dataset.execution import user_code
-from peerdisco.dataset.execution.function_state import FunctionState
+from peerdisco.dataset.execution import user_code  # noqa: E402 - after the skip
+from peerdisco.dataset.execution.function_state import FunctionState  # noqa: E402
 
 pytestmark = pytest.mark.quick
 
@@ -92,6 +93,13 @@ def test_state_in_a_module_that_is_an_argument_is_found(shop):
     assert keeps_state(lambda row: shop.module_argument(row, state))
     state.seen.clear()
     assert keeps_state(partial(shop.module_argument, state=state))
+
+
+def test_state_in_the_environment_or_in_duckdb_is_found(monkeypatch):
+    monkeypatch.setenv("LAST_ROW", "0")
+    assert not keeps_state(lambda _: os.environ["LAST_ROW"])
+    assert keeps_state(lambda row: os.environ.update(LAST_ROW=str(row)))
+    assert keeps_state(lambda _: duckdb.sql("select 1"))
 
 
 def test_importing_a_library_in_the_first_call_is_not_a_change(shop, monkeypatch):
