@@ -176,6 +176,7 @@ class _StatePickler(pickle.Pickler):
         if isinstance(value, ModuleType):
             if self._user_code.includes(value.__name__):
                 self._modules.append(value)
+            self._note_package(value.__name__)
             return [value.__name__]
         if isinstance(value, Enum):
             return [id(value), *(part for name, part in vars(value).items() if name[0] != "_")]
@@ -218,6 +219,11 @@ class _StatePickler(pickle.Pickler):
         """Record a function's real name, because `import ... as` hides it from the user's code."""
         if callable(value) and type(value).__module__.startswith(("builtins", CYTHON)):
             self._names.add(getattr(value, "__name__", ""))
+            self._note_package(getattr(value, "__module__", ""))
+
+    def _note_package(self, module: object) -> None:
+        """Record the real name of a module's package. `_duckdb` counts as `duckdb`."""
+        self._names.add(str(module).partition(".")[0].lstrip("_"))
 
     def _list_class_parts(self, kind: type) -> list[Any]:
         if not self._user_code.includes(kind.__module__):

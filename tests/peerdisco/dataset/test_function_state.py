@@ -100,6 +100,8 @@ def test_state_in_the_environment_or_in_duckdb_is_found(monkeypatch):
     assert not keeps_state(lambda _: os.environ["LAST_ROW"])
     assert keeps_state(lambda row: os.environ.update(LAST_ROW=str(row)))
     assert keeps_state(lambda _: duckdb.sql("select 1"))
+    assert keeps_state(lambda _, alias=duckdb: alias.sql("select 1"))
+    assert keeps_state(lambda _, sql=duckdb.sql: sql("select 1"))
 
 
 def test_importing_a_library_in_the_first_call_is_not_a_change(shop, monkeypatch):
