@@ -30,6 +30,7 @@ RELEASES = {
     "0.4.0": Release("1054cf1e", 4),
     "0.5.0": Release("c203593d", 5),
     "0.6.0": Release("7150c525", 6),
+    "0.7.0": Release("8a60ee84", 7),
 }
 RELEASE = RELEASES["0.1.0"].commit
 """The first one: whose clusters, data and programs every later commit must go on with."""

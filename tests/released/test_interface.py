@@ -15,6 +15,7 @@ RECORDS = {
     "0.1.0": "interface.json",
     "0.5.0": "interface-0.5.0.json",
     "0.6.0": "interface-0.6.0.json",
+    "0.7.0": "interface-0.7.0.json",
 }
 
 
