@@ -135,10 +135,59 @@ def test_every_writer_gives_the_same_values(tmp_path, name):
         (12345678, r"000\-00\-0000", "012345678"),
         (1.5, "000", "1.5"),
         (1e22, "General", "1e+22"),
+        (612345678, '0#" "##" "##" "##" "##', "0612345678"),
+        (1234, r"[<=99999]00000;00000\-0000", "01234"),
+        (12345678, r"[<=99999]00000;00000\-0000", "012345678"),
+        (7, "[>=100]0;000;@", "007"),
+        (306406152, "0-000-00000-0", "0306406152"),
+        (42, "##0000", "0042"),
+        (42, '"a;b"0000', "0042"),
+        (3012345, '"0"#', "03012345"),
+        (3012345, r"\(\0##\)\ #####", "03012345"),
+        (3012345, '"00"General', "003012345"),
+        (5, "0 ??/??", "5"),
+        (5, "00.00", "5"),
+        (5, '#,##0"000"', "5"),
+        (46035, '[=0]"";yyyy-mm-dd', "2026-01-13"),
+        (2958467, "yyyy-mm-dd", "2958467"),
     ],
 )
 def test_a_number_format_says_what_a_number_means(value, number_format, text):
     assert text == convert_number(value, number_format, is_1904=False).text
+
+
+@pytest.mark.parametrize("is_1904", [False, True])
+def test_the_whole_range_of_dates_is_read(tmp_path, is_1904):
+    days = [date(1, 1, 1), date(1753, 1, 1), date(1900, 1, 1), date(1903, 12, 31), date.max]
+    times = [datetime.combine(day, time(23, 59, 59)) for day in days]
+    book = openpyxl.Workbook()
+    if is_1904:
+        book.epoch = openpyxl.utils.datetime.MAC_EPOCH
+    for row in [("day", "at"), *zip(days, times, strict=True)]:
+        book.active.append(row)
+    book.save(tmp_path / "book.xlsx")
+    assert {"day": days, "at": times} == columns(read(tmp_path / "book.xlsx"))
+
+
+def test_the_last_instant_and_negative_hours_keep_their_types(tmp_path):
+    with xlsxwriter.Workbook(tmp_path / "book.xlsx", {"date_1904": True}) as book:
+        sheet = book.add_worksheet()
+        sheet.write_row(0, 0, ["until", "overtime"])
+        last = datetime.combine(date.max, time.max)
+        sheet.write(1, 0, last, book.add_format({"num_format": "yyyy-mm-dd hh:mm"}))
+        sheet.write(1, 1, -0.25, book.add_format({"num_format": "h:mm"}))
+    expected = {"until": [last.replace(microsecond=999_000)], "overtime": [timedelta(hours=-6)]}
+    assert expected == columns(read(tmp_path / "book.xlsx"))
+
+
+@pytest.mark.parametrize("is_inline", [False, True])
+def test_escaped_characters_and_their_lookalikes_keep_their_values(tmp_path, is_inline):
+    strings = ["tax005F_1", "_x000D_", "a\rb", "_x005F_", "First_x0020_Name", "a\x01b\uffff"]
+    with xlsxwriter.Workbook(tmp_path / "book.xlsx", {"constant_memory": is_inline}) as book:
+        book.add_worksheet().write_column(0, 0, ["text", *strings, "smile"])
+    member = "xl/worksheets/sheet1.xml" if is_inline else "xl/sharedStrings.xml"
+    edit(tmp_path / "book.xlsx", member, b"smile", b"_xD83D__xDE00_")
+    assert {"text": [*strings, "\U0001f600"]} == columns(read(tmp_path / "book.xlsx", header=True))
 
 
 def test_a_regional_date_format_is_a_date(save):

@@ -7,17 +7,16 @@ format tells them apart.
 from __future__ import annotations
 
 import enum
-import re
+from contextlib import suppress
 from datetime import datetime, timedelta
-from functools import lru_cache
 from typing import NamedTuple
 
-FORMATS_MAX = 1024
-"""The number of classified number formats that each process caches."""
+from peerdisco.dataset.sources.excel.number_formats import Display, find_display
+
 WHOLE_MAX = 1 << 53
 """Beyond this size, a float no longer holds every integer."""
-DAYS_MAX = 2_957_003
-"""The number of days that fit before the year 10000 in both date systems."""
+DAYS_MAX = 2_958_466
+"""The number of the first day after the year 9999, in the 1900 date system."""
 LEAP_DAY = 60
 """The number of 29 February 1900, which Excel counts although that day never existed."""
 REGIONAL_FORMATS = {
@@ -30,11 +29,8 @@ REGIONAL_FORMATS = {
 
 _START_1900 = datetime(1899, 12, 30)  # noqa: DTZ001 - workbooks have no time zones
 _START_1904 = datetime(1904, 1, 1)  # noqa: DTZ001 - likewise
+_END = datetime(9999, 12, 31, 23, 59, 59, 999_000)  # noqa: DTZ001 - likewise
 _DAY_MS = 86_400_000
-_DECORATION = re.compile(r'"[^"]*"|[\\_*].|\[(?!(h+|m+|s+)\])[^\]]*\]|general|standard')
-"""Matches literal text, padding, colours, conditions and locales in a lowercase number format."""
-_DIGIT_PLACE = re.compile(r"[#?]|(?<![.,0])0")
-_PADDED = re.compile(r"00[0 ()/-]*")
 
 
 class Kind(enum.Enum):
@@ -74,55 +70,40 @@ class Row(NamedTuple):
     cells: dict[int, Cell]
 
 
-class _Format(NamedTuple):
-    has_date: bool = False
-    has_time: bool = False
-    is_duration: bool = False
-    digits: int = 0
-
-
 def convert_number(value: float, number_format: str, *, is_1904: bool) -> Cell:
     """Interpret a stored number according to the number format of its cell.
 
     The result is a date, a time, a duration, a zero-padded code or a plain number.
     """
-    shown = _classify(number_format)
-    if shown.is_duration and abs(value) <= DAYS_MAX:
-        return Cell(Kind.DURATION, str(timedelta(milliseconds=round(value * _DAY_MS))))
-    if (shown.has_date or shown.has_time) and 0 <= value <= DAYS_MAX:
-        return _convert_days(value, shown, is_1904=is_1904)
+    shown = find_display(number_format, value)
+    if abs(value) <= DAYS_MAX and (shown.has_date or shown.has_time):
+        with suppress(OverflowError):  # No year from 1 to 9999 has such a day.
+            return _convert_days(value, shown, is_1904=is_1904)
     if abs(value) < WHOLE_MAX and value == int(value):
         value = int(value)
     if shown.digits and isinstance(value, int) and value >= 0:
-        return Cell(Kind.TEXT, str(value).zfill(shown.digits))
+        return Cell(Kind.TEXT, shown.prefix + str(value).zfill(shown.digits))
     return Cell(Kind.NUMBER, repr(value))
 
 
-def _convert_days(value: float, shown: _Format, *, is_1904: bool) -> Cell:
+def _convert_days(value: float, shown: Display, *, is_1904: bool) -> Cell:
     # A float has too few digits for microseconds, so Excel itself stops at milliseconds.
-    days, milliseconds = divmod(round(value * _DAY_MS), _DAY_MS)
-    start = _START_1904 if is_1904 else _START_1900 + timedelta(days < LEAP_DAY)
-    timestamp = start + timedelta(days, milliseconds=milliseconds)
+    elapsed = timedelta(milliseconds=round(value * _DAY_MS))
+    days = elapsed.days
+    is_sum_of_hours = not shown.has_date and days != 0 and value < LEAP_DAY
+    if shown.is_duration or is_sum_of_hours:
+        return Cell(Kind.DURATION, str(elapsed))
+    # Excel has no negative dates, but LibreOffice and openpyxl store earlier dates in that way.
+    start = _START_1904 if is_1904 else _START_1900 + timedelta(0 < days < LEAP_DAY)
+    if elapsed == _END - start + timedelta(milliseconds=1):  # `datetime.max` was rounded up.
+        elapsed = _END - start
+    timestamp = start + elapsed
     if not days and not (is_1904 and shown.has_date):
         return Cell(Kind.TIME, timestamp.time().isoformat())
-    if not shown.has_date and value < LEAP_DAY:  # such as a sum of hours that exceeds a day
-        return Cell(Kind.DURATION, str(timedelta(days, milliseconds=milliseconds)))
     if days == LEAP_DAY and not is_1904:
         return Cell(Kind.DATE, "1900-02-29")
-    has_time = shown.has_time or milliseconds
+    has_time = shown.has_time or elapsed != timedelta(elapsed.days)
     return Cell(Kind.DATE, timestamp.isoformat(" ") if has_time else timestamp.date().isoformat())
-
-
-@lru_cache(FORMATS_MAX)
-def _classify(number_format: str) -> _Format:
-    codes = _DECORATION.sub("", number_format.lower()).partition(";")[0].strip()
-    if _PADDED.fullmatch(codes.lstrip("(")):
-        return _Format(digits=codes.count("0"))
-    if _DIGIT_PLACE.search(codes):
-        return _Format()
-    has_time = "h" in codes or "s" in codes
-    has_date = "y" in codes or "d" in codes or ("m" in codes and not has_time)
-    return _Format(has_date, has_time, is_duration="[" in codes)
 
 
 def name_cell(row: int, column: int) -> str:

@@ -11,6 +11,7 @@ import warnings
 import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from importlib import import_module
 from typing import Any, BinaryIO, NamedTuple, Protocol
 
@@ -29,8 +30,8 @@ LOADED_BYTES_MAX = 512 << 20
 """The maximum size of what is loaded: an `.xls` file, or all but the sheets of an `.xlsx`."""
 
 _MAIN = "{http://schemas.openxmlformats.org/spreadsheetml/2006/main}"
-_CONTROL_CHARACTER = re.compile("_x(00[01][0-9A-Fa-f])_")
-"""Matches the escape for a character that XML cannot hold, such as a carriage return."""
+_ESCAPE = re.compile("_x([0-9A-Fa-f]{4})_")
+"""Matches an escaped UTF-16 code unit, such as a carriage return or the `_` of a literal escape."""
 _ASKS_FOR_CALCULATION = re.compile(rb'fullCalcOnLoad="(1|true)"')
 
 
@@ -115,6 +116,26 @@ def _too_large(name: str) -> BadRow:
     )
 
 
+def _read_shared_strings(reader: Any) -> None:
+    """Load the strings of a workbook unchanged. openpyxl would delete every `x005F_` in them."""
+    part = reader.package.find(import_module("openpyxl.xml.constants").SHARED_STRINGS)
+    if part is None:
+        return
+    parse_text = import_module("openpyxl.cell.text").Text.from_tree
+    with reader.archive.open(part.PartName[1:]) as source:
+        for _, element in import_module("openpyxl.xml.functions").iterparse(source):
+            if element.tag == f"{_MAIN}si":
+                reader.shared_strings.append(parse_text(element).content)
+                element.clear()
+
+
+def _unescape(text: str) -> str:
+    if "_x" not in text:
+        return text
+    units = _ESCAPE.sub(lambda escape: chr(int(escape[1], 16)), text)
+    return units.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+
+
 class _Xlsx:
     """A workbook whose sheets are streamed.
 
@@ -124,9 +145,12 @@ class _Xlsx:
 
     def __init__(self, file: BinaryIO, name: str) -> None:
         with warnings.catch_warnings(action="ignore"):  # They concern styles and print areas.
-            self._book = import_module("openpyxl").load_workbook(
+            reader = import_module("openpyxl.reader.excel").ExcelReader(
                 file, read_only=True, data_only=True, keep_links=False
             )
+            reader.read_strings = partial(_read_shared_strings, reader)
+            reader.read()
+        self._book = reader.wb
         with zipfile.ZipFile(file) as archive:
             main = next(part for part in archive.namelist() if f"/{part}".endswith("/workbook.xml"))
             description = archive.read(main)
@@ -181,8 +205,7 @@ class _Xlsx:
             return Cell(Kind.BOOLEAN, str(value).lower())
         if kind == "d":
             return Cell(Kind.DATE, str(value))
-        text = _CONTROL_CHARACTER.sub(lambda escape: chr(int(escape[1], 16)), value)
-        return Cell(Kind.ERROR if kind == "e" else Kind.TEXT, text)
+        return Cell(Kind.ERROR if kind == "e" else Kind.TEXT, _unescape(value))
 
     def _find_format(self, worksheet: Any, style: int) -> str:
         if style not in self._formats:
