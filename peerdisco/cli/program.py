@@ -168,7 +168,10 @@ def _from_functions(
 ) -> tuple[Job, dict[str, Any]]:
     options = options_in(module, Source.MODULE, {})
     if not {"map", "reduce", "pipeline"} & options.keys():
-        raise BadJob(f"{module.__file__} has neither a Job class nor functions map and reduce")
+        raise BadJob(
+            f"{module.__file__} has neither a Job class nor functions map and reduce. The file "
+            'was imported, so any code outside `if __name__ == "__main__":` has run'
+        )
     if "pipeline" in options:  # map and reduce may be functions of its stages
         options = {key: value for key, value in options.items() if not OPTIONS[key].stage}
     return Job(name or module.__name__.replace(".", "_"), cluster), options

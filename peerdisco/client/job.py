@@ -50,6 +50,7 @@ from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.runs.current import Parts, Steps, current_run
+from peerdisco.client.simulating import refuse_if_simulating
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.spec import written_output
 from peerdisco.spec.job_options import DISCO_PACK
@@ -234,6 +235,8 @@ class Job(Future):
         if arguments.get("runner") == "inline":
             from peerdisco.client.jobs.inline import InlineJob  # imports the worker's code
 
+            if self._output or arguments.get("output_change"):
+                refuse_if_simulating()
             if self._output and current_run():
                 raise BadJob(
                     f"an inline job would write {self._output} twice if this run restarted. "

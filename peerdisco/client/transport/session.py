@@ -37,6 +37,7 @@ from peerdisco.client.errors import (
     WrongCluster,
 )
 from peerdisco.client.runs.current import current_attempt
+from peerdisco.client.simulating import refuse_if_simulating
 from peerdisco.client.target import Target, parse_http
 from peerdisco.client.transport import known_nodes, uploads
 from peerdisco.client.transport.connection import (
@@ -256,6 +257,7 @@ class Session:
 
     def _send(self, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
         """Try each node in turn, and repeat with backoff until a node responds or time runs out."""
+        refuse_if_simulating()
         deadline = time.monotonic() + request.total_timeout_s
         self._prefer_responsive_node(deadline)
         started = time.monotonic()

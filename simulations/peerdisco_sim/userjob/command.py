@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import atexit
 import shlex
 import sys
 
 import click
 
+from peerdisco.client.simulating import forbid_clusters
 from peerdisco.errors import PeerdiscoError
 from peerdisco_sim.campaign.options import DURATION
 from peerdisco_sim.campaign.result import Result
@@ -86,6 +88,8 @@ def job(
     except PeerdiscoError as error:
         click.echo(str(error), err=True)
         sys.exit(error.exit_code)
+    finally:
+        atexit.register(forbid_clusters)  # This runs before any exit handlers of the file.
     click.echo(trial.text())
     if as_json:
         click.echo(trial.json())

@@ -18,6 +18,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.planning import JobPlan, collect_arguments, plan_job
+from peerdisco.client.simulating import without_clusters
 from peerdisco.client.target import LOCAL, Target
 from peerdisco.client.transport.session import Session
 from peerdisco_common.urls import FILE, RAW
@@ -60,6 +61,7 @@ class Program:
     pieces: tuple[Piece, ...]
 
 
+@without_clusters()
 def load_program(
     source: Source, inputs: Iterable[Input] | None = None, *, nodes: int = 1
 ) -> Program:

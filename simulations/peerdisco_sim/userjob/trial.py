@@ -6,6 +6,7 @@ import functools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from peerdisco.client.simulating import without_clusters
 from peerdisco_sim.campaign.campaign import processors
 from peerdisco_sim.campaign.result import Result, summary
 from peerdisco_sim.campaign.runner import Run, run_all
@@ -110,6 +111,7 @@ class Trial:
         return summary([self.quiet, *self.stormy], **{"seeds": len(self.stormy), **extra})
 
 
+@without_clusters()
 def try_job(
     program: Program,
     *,
