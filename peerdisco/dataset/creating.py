@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Literal
 
 from peerdisco.client.jobs.inputs import Input
@@ -99,19 +100,23 @@ def read(
     if resolved and filename:
         raise BadQuery(f"{resolved.name} holds remembered results, not files: leave out filename=")
 
-    def resolve(columns: Columns | None) -> Source:
+    def resolve(inputs: Input | Iterable[Input], columns: Columns | None) -> Source:
         files = build_source(
-            LazyCluster(peer), source, format, columns, encoding, options, version, peer=peer
+            LazyCluster(peer), inputs, format, columns, encoding, options, version, peer=peer
         )
         return with_filename(files, filename) if filename else files
 
-    def with_strings(names: Sequence[str]) -> Source:
-        return resolve({**dict.fromkeys(names, str), **types_of(schema or {})})
+    def with_strings(original: Source, names: Sequence[str]) -> Source:
+        columns = {**dict.fromkeys(names, str), **types_of(schema or {})}
+        if not original.anchor.has_moved:
+            return resolve(source, columns)
+        files = original.with_fixed_files(LazyCluster(peer)).inputs
+        return replace(resolve(files, columns), name=original.name)
 
     source = list(source) if isinstance(source, Iterator) else source
-    resolved = resolved or resolve(schema)
+    resolved = resolved or resolve(source, schema)
     if resolved.is_from_csv:
-        resolved = replace(resolved, with_strings=with_strings)
+        resolved = replace(resolved, with_strings=partial(with_strings, resolved))
     return dataset_from_source(resolved, peer, schema if resolved.schema is None else None)
 
 

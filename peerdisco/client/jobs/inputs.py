@@ -88,6 +88,19 @@ class TablePattern(str):
     """
 
 
+class NamedPath(type(Path())):  # type: ignore[misc]  # Python 3.11 cannot subclass `Path` itself.
+    """The absolute path of a local file that a job knows by another name, `input_name`."""
+
+    input_name = ""
+
+
+def name_location(location: Location) -> str:
+    """Return the name that a job uses for a local file, or the first URL of another input."""
+    if isinstance(location, NamedPath) and location.input_name:
+        return location.input_name
+    return with_slashes(location) if isinstance(location, Path) else location[0]
+
+
 class ProtectedEntry(list[str]):
     """The URLs of an entry that was read from a tag with a read token.
 
@@ -235,7 +248,7 @@ def push_inputs(
     files: list[tuple[str, ...]] = []
     for entry in locations:
         if isinstance(entry, Path):
-            name = with_slashes(entry)
+            name = name_location(entry)
             name = name_in_table(name) if name in in_tables else name
             for blob, part in next(pushed):
                 resolved.append(((blob.url,), f"{part or ''}{printable_name(name)}"))
@@ -343,7 +356,7 @@ def _resolve_input(
     if isinstance(entry, TablePattern):
         places = _resolve_input(cluster, str(entry), protected, in_table)
         for place in places:
-            in_table(with_slashes(place) if isinstance(place, Path) else place[0])
+            in_table(name_location(place))
         return places
     if isinstance(entry, TableFile):
         entry = str(entry)

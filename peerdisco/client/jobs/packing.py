@@ -33,6 +33,7 @@ from peerdisco.client.jobs.inputs import (
     PackInputs,
     count_inputs,
     find_inputs,
+    name_location,
     push_inputs,
     stored_names,
 )
@@ -54,7 +55,7 @@ from peerdisco.spec.table_folders import name_in_table
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.written_output import is_tag
 from peerdisco.worker.process.main_shim import is_in_task
-from peerdisco_common.local_paths import is_windows, with_slashes
+from peerdisco_common.local_paths import is_windows
 from peerdisco_common.urls import FILE, JOB, file_path, is_foreign
 
 if TYPE_CHECKING:
@@ -255,7 +256,7 @@ def _find_source(cluster: Cluster, name: str, plan: JobPlan, protected: OnProtec
     locations = find_inputs(
         cluster, inputs, plan.values.get("schemes", ()), protected, in_tables.add
     )
-    paths = (with_slashes(entry) if isinstance(entry, Path) else entry[0] for entry in locations)
+    paths = map(name_location, locations)
     names = [name_in_table(path) if path in in_tables else path for path in paths]
     stored, stored_again = tee(
         stored_names(cluster, locations)

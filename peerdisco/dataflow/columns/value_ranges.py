@@ -55,6 +55,12 @@ def _is_within(chunk: Any, least: int, most: int) -> bool:
     return all(least <= value <= most for value in (statistics.min_raw, statistics.max_raw))
 
 
+def has_trusted_bounds(chunk: Any) -> bool:
+    """Return True if Arrow accepts a column chunk's minimum and maximum, or it has only nulls."""
+    statistics = chunk.statistics
+    return statistics is not None and (statistics.has_min_max or _is_all_null(chunk))
+
+
 def _is_all_null(chunk: Any) -> bool:
     statistics = chunk.statistics
     nulls = 0 if statistics is None else statistics.null_count

@@ -21,6 +21,7 @@ from pyarrow import types
 from peerdisco.dataflow.columns.footers import footer_of, parse_footer
 from peerdisco.dataflow.columns.parquet import row_groups
 from peerdisco.dataflow.columns.statistics import has_misordered_decimals, may_hold
+from peerdisco.dataflow.columns.value_ranges import has_trusted_bounds
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
@@ -111,8 +112,9 @@ def _scan(
         number, count = (local.split.number, local.split.count) if local.split else (0, 1)
         first, indexes = row_groups(metadata, number, count)
         groups = list(map(metadata.row_group, indexes))
-        # Arrow hides the wrongly ordered statistics of old writers, but DuckDB would use them.
-        if not all(group.column(index).is_stats_set for group in groups for index in columns):
+        # Arrow hides bounds whose sort order is wrong or undefined, but DuckDB would use them.
+        chunks = (group.column(index) for group in groups for index in columns)
+        if not all(map(has_trusted_bounds, chunks)):
             return None
         starts = accumulate((group.num_rows for group in groups), initial=first)
         needed = [

@@ -58,7 +58,7 @@ def _fingerprint(file: File) -> Hashable:
     if isinstance(place, Path):
         with suppress(OSError):
             status = place.stat()
-            return place, status.st_size, status.st_mtime_ns
+            return place, status.st_size, status.st_mtime_ns, status.st_ctime_ns
     return place
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import io
+import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from itertools import groupby, islice
 from pathlib import Path
 from typing import IO, Any, TypeVar
@@ -14,7 +15,7 @@ from urllib.parse import unquote
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
-from peerdisco.client.jobs.inputs import Input, Location, TableFile, find_inputs
+from peerdisco.client.jobs.inputs import Input, Location, TableFile, find_inputs, name_location
 from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.splitting import open_for_ranges
 from peerdisco.client.opening import open_any
@@ -34,7 +35,7 @@ from peerdisco.stores.urls import locate
 from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.range_file import RangeFile, ReadAt
 from peerdisco_common.rest.file_names import file_name, readable
-from peerdisco_common.urls import BLOB, FILE, WEB, file_path, is_foreign
+from peerdisco_common.urls import BLOB, FILE, WEB, file_path, has_scheme, is_foreign, split_chain
 
 T = TypeVar("T")
 FILES_AT_ONCE = 16
@@ -94,7 +95,7 @@ def pin_files(cluster: Cluster, inputs: Sequence[Input]) -> Sequence[Input]:
     in_tables: set[str] = set()
     protected: list[str] = []
     inputs, places = _find(cluster, inputs, protected=protected.append, in_table=in_tables.add)
-    names = (with_slashes(place) if isinstance(place, Path) else place[0] for place in places)
+    names = map(name_location, places)
     pairs = zip(places, names, strict=True)
     return (
         inputs
@@ -126,7 +127,7 @@ def list_files(cluster: Cluster, inputs: Iterable[Input], count: int | None = No
     def files_at(place: Any) -> Iterator[File]:
         for location in [place] if isinstance(place, Path) else expand(cluster, [place]):
             if isinstance(location, Path):
-                name = with_slashes(location)
+                name = name_location(location)
             else:
                 name = str(file_name(location) or location[0])
             if name in in_tables:
@@ -194,3 +195,15 @@ def warn_of_folders(source: str, files: Iterable[File], columns: Iterable[str]) 
                 "get them, read the folder of the whole table, which must have Parquet files"
             )
             return
+
+
+def list_locations(inputs: Iterable[Input]) -> Iterator[str]:
+    """Yield the paths and fsspec URLs among the inputs, with symbolic links to folders resolved."""
+    resolve = cache(os.path.realpath)
+    for entry in inputs:
+        name = str(entry) if isinstance(entry, str | Path) else next(iter(entry), "")
+        if name.startswith(FILE) or not has_scheme(name):
+            folder, file = os.path.split(file_path(name) if name.startswith(FILE) else name)
+            yield with_slashes(os.path.join(resolve(folder), file))
+        elif is_foreign(name) and not split_chain(name)[1]:
+            yield name

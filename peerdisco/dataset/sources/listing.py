@@ -26,7 +26,7 @@ from peerdisco_common.urls import FILE, TAG, file_path, is_foreign
 
 Entries = Sequence[Sequence[str]]
 
-_TAG_NAME = re.compile(r"[\w@:-]+")
+TAG_NAME = re.compile(r"[\w@:-]+")
 
 
 @dataclass(eq=False)
@@ -189,7 +189,7 @@ class Lister:
 def _as_url(location: object) -> Any:
     """Convert a bare tag name to a `tag://` URL, and return any other input unchanged."""
     is_name = (
-        isinstance(location, str) and _TAG_NAME.fullmatch(location) and not os.path.exists(location)
+        isinstance(location, str) and TAG_NAME.fullmatch(location) and not os.path.exists(location)
     )
     return f"{TAG}{location}" if is_name else location
 

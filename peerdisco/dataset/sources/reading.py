@@ -22,7 +22,8 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataflow.remembered import remembered_rows
 from peerdisco.dataset.plan.python_steps import Read
-from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sources import decoding, table_formats
+from peerdisco.dataset.sources.anchor import Anchor
 from peerdisco.dataset.sources.arrow import arrow_source
 from peerdisco.dataset.sources.csv.source import csv_source
 from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
@@ -123,10 +124,12 @@ def build_source(
         if not entries:  # A table's first version is empty, so no file tells the format.
             file_format = file_format or "parquet"
     folders = [with_slashes(str(entry)) for entry in inputs if is_plain_folder(entry)]
-    for folder in folders if file_format != "files" else ():
-        _check_folder(folder, list_files(cluster, [folder]))
-    files = list_files(cluster, inputs, 1 if file_format in ("text", "jsonl", "files") else None)
-    file_format = file_format or detect_format(cluster, name, files)
+    with table_formats.explain_refusal(inputs):
+        for folder in folders if file_format != "files" else ():
+            _check_folder(folder, list_files(cluster, [folder]))
+        count = 1 if file_format in ("text", "jsonl", "files") else None
+        files = list_files(cluster, inputs, count)
+        file_format = file_format or detect_format(cluster, name, files)
     if file_format not in FORMATS:
         meant = format_from_name(f"a.{file_format}")
         raise BadInput(
@@ -143,6 +146,7 @@ def build_source(
         options=repr(sorted(dialect.items())) if dialect else "",
         is_folder=bool(folders),
         listings=listings,
+        anchor=Anchor.for_inputs(inputs),
     )
     return _with_reader(cluster, source, files, file_format, columns, dialect, peer)
 
@@ -167,6 +171,7 @@ def _with_reader(
     if file_format == ARROW:
         return arrow_source(cluster, replace(source, encoding=None), files, declared)
     if file_format == "parquet":
+        table_formats.warn_if_in_table(source.inputs, files)
         source = check_direct_read(source, files)
         return parquet_source(cluster, replace(source, encoding=None), files, declared)
     if file_format in ("json", "jsonl"):
@@ -174,7 +179,10 @@ def _with_reader(
         source = _json_lines_source(source, columns)
         if files and columns is None:
             encoding = source.encoding or None
-            source = replace(source, sample_rows=partial(sample_rows, peer, files[0], encoding))
+            first = files[0]
+            if isinstance(first.place, Path):
+                first = replace(first, place=first.place.absolute())
+            source = replace(source, sample_rows=partial(sample_rows, peer, first, encoding))
         return with_documents(cluster, source, files) if file_format == "json" else source
     if declared:
         raise BadInput(f"the format {file_format} has fixed columns, so it takes no schema=")
@@ -214,6 +222,7 @@ def _check_folder(folder: str, files: Sequence[File]) -> None:
     # Only the last extension counts, so that a copy such as `a.csv.bak` is not taken for data.
     formats = {_outer_format(file.name): file.name for file in reversed(files)}
     if len(formats) > 1:
+        table_formats.refuse_if_in_table(files)
         [(extension, _)] = Counter(Path(file.name).suffix for file in files).most_common(1)
         examples = " and ".join([*formats.values()][:2])
         pattern = f"{glob.escape(folder.rstrip('/'))}/**/*{extension}"

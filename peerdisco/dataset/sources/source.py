@@ -19,6 +19,7 @@ from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sources.anchor import Anchor
 from peerdisco.dataset.sources.drift import Drift
 from peerdisco.dataset.sources.files import File, list_files, pin_files
 from peerdisco.dataset.sources.listing import Lister, Listing
@@ -62,6 +63,7 @@ class Source:
             the named columns as JSON. The names are lowercase.
         sample_rows: For JSON without a schema, a function that returns the first few rows.
         has_chosen_tasks: Whether the user has limited the number of tasks that process the rows.
+        anchor: The folder to which the relative paths in `inputs` refer.
     """
 
     name: str
@@ -89,6 +91,12 @@ class Source:
     with_documents: Callable[[Collection[str]], Source] | None = None
     sample_rows: Callable[[], Sequence[Any]] | None = None
     has_chosen_tasks: bool = False
+    anchor: Anchor = field(default_factory=Anchor)
+
+    @property
+    def anchored_inputs(self) -> Sequence[Input]:
+        """The inputs, in a form that is valid in the current working directory."""
+        return self.anchor.resolve(self.inputs)
 
     def reader_for(self, wanted: RequiredColumns) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:
@@ -116,9 +124,9 @@ class Source:
         """
         if not self.is_files:
             return self
-        inputs, listings = (
-            lister.pin(self.inputs) if lister else (pin_files(cluster, self.inputs), [])
-        )
+        anchored = self.anchored_inputs
+        inputs, listings = lister.pin(anchored) if lister else (pin_files(cluster, anchored), [])
+        inputs = self.anchor.restore_names(cluster, self.inputs, inputs)
         changes = self.drift.describe(cluster, inputs) if self.drift else ""
         if changes:
             warn(

@@ -51,4 +51,6 @@ def _find_local_version(path: Path) -> Hashable | None:
         status = path.stat()
     except OSError:
         return None
-    return str(path), status.st_size, status.st_mtime_ns, status.st_ino
+    # `cp -p` can preserve everything but the change time.
+    times = status.st_mtime_ns, status.st_ctime_ns
+    return str(path.absolute()), status.st_size, times, status.st_ino

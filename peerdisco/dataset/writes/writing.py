@@ -99,7 +99,7 @@ def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
 def _check_outside_sources(rows: Node, target: str) -> None:
     """Raise BadJob if the query reads a whole folder that would contain its own output."""
     sources = (node.source for node in walk(rows) if node.source and node.source.is_folder)
-    for folder in (entry for source in sources for entry in source.inputs):
+    for folder in (entry for source in sources for entry in source.anchored_inputs):
         if (
             is_plain_folder(folder)
             and Path(str(folder)).resolve() in Path(target).resolve().parents

@@ -7,15 +7,13 @@ appends. Files that the user has named are always read, because they may be an e
 
 from __future__ import annotations
 
-import os
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import cache, partial
-from pathlib import Path
+from functools import partial
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
@@ -25,14 +23,13 @@ from peerdisco.client.runs.current import read_recorded
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.sources.delta.current_files import read_current_files
 from peerdisco.dataset.sources.delta.log import LOG_FOLDER, has_log
-from peerdisco.dataset.sources.files import FILES_AT_ONCE, File
+from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, list_locations
 from peerdisco.dataset.sources.listing import Lister
 from peerdisco.dataset.sources.source import Source
 from peerdisco.spec.table_folders import is_marker, is_partition
 from peerdisco.spec.written_output import shown
 from peerdisco.stores.urls import locate
-from peerdisco_common.local_paths import with_slashes
-from peerdisco_common.urls import FILE, file_path, has_scheme, is_foreign, split_chain
+from peerdisco_common.urls import is_foreign
 
 PROBES_MAX = 8
 """With more remote folders than this, one recursive listing replaces a request for each folder."""
@@ -60,7 +57,8 @@ class CheckedSource(Source):
             # Patterns remain among the inputs if one of the inputs is a protected tag.
             patterns = [entry for entry in fixed.inputs if type(entry) is str]
             files = [entry for entry in fixed.inputs if type(entry) is not str]
-            _check_found_files(self.given, [*files, *find_inputs(cluster, patterns)])
+            given = self.anchor.resolve(self.given)
+            _check_found_files(given, [*files, *find_inputs(cluster, patterns)])
         return replace(fixed, given=())
 
 
@@ -71,8 +69,8 @@ def check_direct_read(source: Source, files: Sequence[File]) -> Source:
     """
     places = [file.place for file in files]
     _check_found_files(source.inputs, places)
-    given = set(_locations(source.inputs))
-    named = [name for name in _locations(places) if name in given]
+    given = set(list_locations(source.inputs))
+    named = [name for name in list_locations(places) if name in given]
     # A list may come from the program's own glob. Its first file is enough to find the table.
     if len(named) > 1 and (problem := _recorded_problem(source.inputs, named, named[:1])):
         warn(problem)
@@ -80,22 +78,10 @@ def check_direct_read(source: Source, files: Sequence[File]) -> Source:
 
 
 def _check_found_files(given: Sequence[Input], places: Iterable[Input]) -> None:
-    named = set(_locations(given))
-    found = [name for name in _locations(places) if name not in named and not is_marker(name)]
+    named = set(list_locations(given))
+    found = [name for name in list_locations(places) if name not in named and not is_marker(name)]
     if found and (problem := _recorded_problem(given, found, found)):
         raise BadInput(problem)
-
-
-def _locations(inputs: Iterable[Input]) -> Iterator[str]:
-    """Yield the paths and fsspec URLs among the inputs, with symbolic links to folders resolved."""
-    resolve = cache(os.path.realpath)
-    for entry in inputs:
-        name = str(entry) if isinstance(entry, str | Path) else next(iter(entry), "")
-        if name.startswith(FILE) or not has_scheme(name):
-            folder, file = os.path.split(file_path(name) if name.startswith(FILE) else name)
-            yield with_slashes(os.path.join(resolve(folder), file))
-        elif is_foreign(name) and not split_chain(name)[1]:
-            yield name
 
 
 def _recorded_problem(given: Sequence[Input], names: Sequence[str], probed: Sequence[str]) -> str:
@@ -148,7 +134,7 @@ def _find_tables(given: Sequence[Input], candidates: Collection[str]) -> set[str
     """
     tables = {folder for folder in candidates if not is_foreign(folder) and has_log(folder)}
     remote = set(filter(is_foreign, candidates))
-    for url in _locations(given) if len(remote) > PROBES_MAX else ():
+    for url in list_locations(given) if len(remote) > PROBES_MAX else ():
         if is_foreign(url) and (url.endswith("/") or "**" in url):
             top = url.partition("*")[0].rpartition("/")[0]
             below = {folder for folder in remote if folder.startswith(f"{top}/")}

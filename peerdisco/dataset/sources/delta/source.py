@@ -14,6 +14,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.output import is_external
 from peerdisco.client.runs.current import read_recorded
 from peerdisco.dataset.plan.python_steps import Read
+from peerdisco.dataset.sources.anchor import Anchor
 from peerdisco.dataset.sources.declared import Columns, check_declared, declared_schema
 from peerdisco.dataset.sources.delta.log import Snapshot, has_log, read_snapshot
 from peerdisco.dataset.sources.delta.reader import decode_tables, delta_file_reader
@@ -70,6 +71,7 @@ def delta_source(location: str, version: int | None, declared: Columns) -> Sourc
         selects=True,
         is_stored=has_scheme(location),
         folders=_typed_partitions(snapshot, own),
+        anchor=Anchor.for_inputs([location]),
     )
 
 
