@@ -358,6 +358,7 @@ class RunInfo(Message, frozen=True, array_like=True):
         timezone: The IANA name of the zone in which the program sees these times; empty for UTC.
         schedule: The name of the schedule that has started the run, if any.
         sources: The options that name local files and packages, as they were given, for display.
+        allow_shrink: Whether a person has allowed this run to remove rows of an earlier load.
     """
 
     command: str
@@ -366,6 +367,7 @@ class RunInfo(Message, frozen=True, array_like=True):
     timezone: str = ""
     schedule: str = ""
     sources: tuple[tuple[str, str], ...] = ()
+    allow_shrink: bool = False
 
 
 class JobSpec(Message, frozen=True, array_like=True):

@@ -9,12 +9,14 @@ import click
 
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.run import program_flags, program_options
+from peerdisco.client.errors import NotFound
+from peerdisco.spec import run_logs
 from peerdisco_common.units import duration, span
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
-    from peerdisco_common.rest.schedules import ScheduledRunView, ScheduleView
+    from peerdisco_common.rest.schedules import HoldView, ScheduledRunView, ScheduleView
 
 SCHEDULE_FLAGS = (
     *("cron", "timezone", "when", "replace", "paused", "since"),
@@ -47,8 +49,8 @@ def schedule() -> None:
 @click.option(
     "--hold/--no-hold",
     default=None,
-    help="Whether to wait for `schedule resolve` if a run fails after appending to a table. "
-    "With --no-hold, the next run appends the same interval again.  [default: hold]",
+    help="Whether to wait for `schedule resolve` if a failed run is not safe to repeat. "
+    "With --no-hold, the next run loads the same interval again.  [default: hold]",
 )
 @click.option(
     "--repeat-failed",
@@ -173,15 +175,20 @@ def trigger_schedule(name: str, wait: bool, cluster: Cluster, output: Printer) -
 
 @schedule.command("resolve")
 @click.argument("name")
-@click.option("--undo", is_flag=True, help="Remove the run's appended rows, and run it again.")
+@click.option("--undo", is_flag=True, help="Revert the run's changes, and run it again.")
 @click.option("--accept", is_flag=True, help="Keep the rows, and count the interval as done.")
 @click.option("--repeat", is_flag=True, help="Keep the rows, and run the interval again anyway.")
+@click.option(
+    "--allow-shrink", is_flag=True, help="Let the run replace loaded rows with fewer rows."
+)
 @client_command
-def resolve_schedule(name: str, cluster: Cluster, output: Printer, **flags: bool) -> None:
+def resolve_schedule(
+    name: str, allow_shrink: bool, cluster: Cluster, output: Printer, **flags: bool
+) -> None:
     """Decide what happens to a held schedule.
 
-    A schedule is held if a run has failed after appending to a table, because repeating its
-    interval would double rows. If --undo is impossible for any table, nothing is changed.
+    A schedule is held if a run has failed, and repeating its interval could double or erase rows.
+    If --undo is impossible for any table, nothing is changed.
     """
     decisions: list[Any] = [decision for decision, is_given in flags.items() if is_given]
     if len(decisions) != 1:
@@ -189,9 +196,9 @@ def resolve_schedule(name: str, cluster: Cluster, output: Printer, **flags: bool
         raise click.UsageError(
             "\n".join(["specify one of --undo, --accept and --repeat", *choices])
         )
-    view = cluster.schedules.resolve(name, decisions[0])
+    view = cluster.schedules.resolve(name, decisions[0], allow_shrink=allow_shrink)
     done = {
-        "undo": "Removed the rows that the failed run had appended.",
+        "undo": "Reverted the appends and rewrites of the failed run.",
         "accept": "The interval of the failed run counts as done.",
         "repeat": "The interval of the failed run will be loaded again.",
     }
@@ -214,7 +221,10 @@ def resolve_schedule(name: str, cluster: Cluster, output: Printer, **flags: bool
     metavar="TIME",
     help="The end of the interval, which is not part of the interval.",
 )
-@click.option("-y", "--yes", is_flag=True, help="Proceed although the schedule's runs append.")
+@click.option("-y", "--yes", is_flag=True, help="Proceed although the runs append or rewrite.")
+@click.option(
+    "--allow-shrink", is_flag=True, help="Let the run replace loaded rows with fewer rows."
+)
 @click.option("--wait", is_flag=True, help="Wait for the run, and fail if the run fails.")
 @client_command
 def backfill_schedule(
@@ -222,6 +232,7 @@ def backfill_schedule(
     since: datetime,
     until: datetime,
     yes: bool,
+    allow_shrink: bool,
     wait: bool,
     cluster: Cluster,
     output: Printer,
@@ -231,9 +242,12 @@ def backfill_schedule(
     The schedule's position does not move. If a run is active, the backfill starts after it.
     """
     with warnings_printed():
-        view = cluster.schedules.backfill(name, since, until, confirmed=yes, wait=wait)
+        view = cluster.schedules.backfill(
+            name, since, until, confirmed=yes, allow_shrink=allow_shrink, wait=wait
+        )
     if wait:
-        output.value(view, f"The backfill of the schedule {name} has succeeded.")
+        lines = [*_list_loads(cluster, view), f"The backfill of the schedule {name} has succeeded."]
+        output.value(view, "\n".join(lines))
     else:
         output.value(view, f"Requested a backfill of the schedule {name}.{_describe_active(view)}")
 
@@ -266,6 +280,16 @@ def remove_schedule(name: str, cluster: Cluster, output: Printer) -> None:
     output.value(view, text)
 
 
+def _list_loads(cluster: Cluster, view: ScheduleView) -> list[str]:
+    """Return the reports of the rows that the latest successful backfill has removed and added."""
+    run = next(run for run in view.runs if run.is_backfill and run.state == "done")
+    try:
+        journal = cluster.tag(run_logs.journal_tag(run.name))
+    except NotFound:  # The run has been purged already.
+        return []
+    return run_logs.find_markers((urls[0] for urls in reversed(journal.urls)), run_logs.LOADED)
+
+
 def _describe_version(view: ScheduleView) -> str:
     if not view.previous_version:
         return str(view.version)
@@ -286,17 +310,42 @@ def _describe_run(view: ScheduleView, run: ScheduledRunView) -> tuple[str, ...]:
 
 def _describe_choices(view: ScheduleView) -> list[str]:
     """Return the lines that explain why a schedule is on hold, and how to resolve the hold."""
-    if not view.held:
+    hold = view.held_run
+    if hold is None:
         return []
     command = f"  peerdisco schedule resolve {view.name}"
-    return [
-        "",
-        f"The schedule is held, because {view.held}.",
-        "Loading the same interval again would double those rows. Choose one:",
-        f"{command} --undo      # Remove the run's rows, and load the interval again.",
+    lines = ["", f"The schedule is held, because {view.held}."]
+    if hold.shrinking_table and not hold.tables:
+        return [
+            *lines,
+            "If you have restored the source's rows, or have changed the program to an upsert:",
+            f"{command} --repeat",
+            "To keep the loaded rows, and load only the rest of the interval:",
+            f"{command} --accept",
+            f"  peerdisco schedule backfill {view.name} {_describe_rest(view, hold)} --wait",
+            "To remove the rows that the source no longer has:",
+            f"{command} --repeat --allow-shrink",
+        ]
+    lines += [
+        "Loading the same interval again could count its rows twice. Choose one:",
+        f"{command} --undo      # Revert the run's changes, and load the interval again.",
         f"{command} --accept    # Keep the rows, and count the interval as done.",
         f"{command} --repeat    # Keep the rows, and load the interval again anyway.",
     ]
+    if hold.shrinking_table:
+        lines.append("To remove the rows that the source no longer has, add --allow-shrink.")
+    return lines
+
+
+def _describe_rest(view: ScheduleView, hold: HoldView) -> str:
+    """Return the options of a backfill for the part of a held interval after its first try."""
+    ends = [
+        run.time
+        for run in view.runs
+        if run.since == hold.since and run.time < hold.time and not run.is_backfill
+    ]
+    since = datetime.fromtimestamp(min(ends), UTC).isoformat() if ends else "TIME"
+    return f"--since {since} --until {datetime.fromtimestamp(hold.time, UTC).isoformat()}"
 
 
 def _describe_next(view: ScheduleView) -> str:

@@ -114,8 +114,8 @@ class Schedules:
             since: The start of the next run's interval. Without a time zone, the schedule's zone
                 applies. With `replace`, this moves the schedule's position, clears its history and
                 releases a hold.
-            hold: Whether to wait for `resolve` if a run fails after it has appended to a table.
-                The default is True. With False, the next run appends the same interval again.
+            hold: Whether to wait for `resolve` if a failed run is not safe to repeat.
+                The default is True. With False, the next run loads the same interval again.
             repeat_failed: How often to repeat a failed run that has not appended. The default is 0.
             repeat_delay: The seconds to wait before each repetition. The default is 300.
             keep_runs: How many runs to keep, with their output. The default is 20.
@@ -189,14 +189,21 @@ class Schedules:
 
         return _request_once("trigger", name, send)
 
-    def resolve(self, name: str, decision: Literal["undo", "accept", "repeat"]) -> ScheduleView:
-        """Unblock a schedule that was put on hold when a run failed after appending to a table.
+    def resolve(
+        self,
+        name: str,
+        decision: Literal["undo", "accept", "repeat"],
+        *,
+        allow_shrink: bool = False,
+    ) -> ScheduleView:
+        """Unblock a schedule that was put on hold, because its failed run is not safe to repeat.
 
         Args:
             name: The name of the schedule.
-            decision: `"undo"` removes the rows that the run has appended, and then repeats the
+            decision: `"undo"` reverts the appends and rewrites of the run, and then repeats the
                 interval. `"accept"` counts the interval as done. `"repeat"` repeats the interval
                 without removing any rows.
+            allow_shrink: Whether the repeated run may replace an earlier load with fewer rows.
 
         Raises:
             Refused: The schedule is not held, or the rows of a table cannot be removed.
@@ -207,7 +214,11 @@ class Schedules:
         def send(query: str) -> ScheduleView:
             # Naming the run keeps a late retry from resolving the hold of a later run.
             held = self.show(name).held_run
-            request = Resolution(decision=Decision(decision), run=held.name if held else "")
+            request = Resolution(
+                decision=Decision(decision),
+                run=held.name if held else "",
+                allow_shrink=allow_shrink,
+            )
             return call_schedule(self._session, "POST", name, f"/resolve{query}", request)
 
         return _request_once("resolve", name, send)
@@ -219,6 +230,7 @@ class Schedules:
         until: datetime,
         *,
         confirmed: bool = False,
+        allow_shrink: bool = False,
         wait: bool = False,
     ) -> ScheduleView:
         """Run the program for a past interval, without changing the schedule's own progress.
@@ -229,7 +241,8 @@ class Schedules:
             name: The name of the schedule.
             since: The start of the interval. Without a time zone, the schedule's zone applies.
             until: The end of the interval, which the program also sees as `run_time()`.
-            confirmed: Whether to proceed although the schedule's runs append to a table.
+            confirmed: Whether to proceed although the schedule's runs append or rewrite rows.
+            allow_shrink: Whether the run may replace an earlier load with fewer rows.
             wait: Whether to wait for the run's end, and raise PeerdiscoError unless it succeeds.
 
         Raises:
@@ -242,6 +255,7 @@ class Schedules:
                 since=_to_seconds("since", since, zone),
                 until=_to_seconds("until", until, zone),
                 confirmed=confirmed,
+                allow_shrink=allow_shrink,
             )
             view = call_schedule(self._session, "POST", name, f"/backfill{query}", request)
             return self._wait_for_run(view, lambda run: run.is_backfill) if wait else view

@@ -64,6 +64,7 @@ class DatasetActions:
         key: str | Sequence[str] | None = None,
         replace_where: str | Sql | None = None,
         evolve_schema: bool = False,
+        allow_shrink: bool = False,
         **options: Any,
     ) -> Job:
         """Run the query and write its rows to a tag, a folder or a local file.
@@ -82,6 +83,8 @@ class DatasetActions:
             replace_where: A SQL condition. The write replaces only the rows that match it, and all
                 new rows must match it. With no new rows, it deletes the matching rows.
             evolve_schema: Whether the write may add columns and struct fields, and widen types.
+            allow_shrink: Whether a `replace_where` with `run_interval().contains` may replace the
+                rows of an earlier load with fewer rows. By default, such a write fails.
             options: The job options that all actions accept. See `Dataset`.
 
         Returns:
@@ -106,6 +109,7 @@ class DatasetActions:
             key,
             replace_where,
             evolve_schema,
+            allow_shrink,
         )
         return write(self._table, self._peer, request, options)
 

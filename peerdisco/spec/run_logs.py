@@ -31,6 +31,12 @@ APPEND = "run-append:"
 """Precedes an encoded `TableAppend` that the program is about to request."""
 REFUSED = "run-refused:"
 """Precedes the `operation` of a `TableAppend` that the cluster has refused."""
+READ = "run-read:"
+"""Precedes a table that the program has read within `peerdisco.once`."""
+SHRINK = "run-shrink:"
+"""Precedes a table whose write was refused, because it would remove rows of an earlier load."""
+LOADED = "run-loaded:"
+"""Precedes a sentence that reports how many rows a write of the interval has removed and added."""
 CLOSED = "run-closed:true"
 """The run has ended, so no attempt may add an entry."""
 INLINE = "run-data:"
@@ -52,7 +58,7 @@ class OutputChunk(Message, frozen=True, array_like=True):
 
 
 class TableAppend(Message, frozen=True, array_like=True):
-    """Records that a scheduled program intends to append to a table.
+    """Records that a scheduled program intends to append to a table, or to rewrite it.
 
     The append may or may not have taken effect.
 
@@ -61,6 +67,8 @@ class TableAppend(Message, frozen=True, array_like=True):
         job: The job that performs the append, unless the program changes a tag directly.
         operation: The operation ID of a direct change.
         is_repeatable: Whether the rows were computed from the table itself, as by an anti join.
+        is_rewrite: Whether the program replaces rows of a table that it has read, instead of
+            appending.
     """
 
     table: str
@@ -68,6 +76,7 @@ class TableAppend(Message, frozen=True, array_like=True):
     operation: str = ""
     is_database: bool = False
     is_repeatable: bool = False
+    is_rewrite: bool = False
 
     @property
     def marker(self) -> str:

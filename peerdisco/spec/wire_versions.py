@@ -93,6 +93,8 @@ class Feature(enum.Enum):
     SCAN_TEAMS = 7, "One task of a dataset may read the small sides of several joins."
     PARTIAL_VARIANCES = 7, "A dataset's tasks aggregate variances before the shuffle."
 
+    SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."
+
     def __init__(self, since: int, _description: str) -> None:
         self.since = since
 

@@ -67,7 +67,11 @@ class HoldView(msgspec.Struct, frozen=True, kw_only=True):
 
     The schedule waits until a person decides what to do about the run.
 
-    `tables` lists the first few tables to which the run has appended rows.
+    Attributes:
+        tables: The first few tables that the run has appended to or rewritten.
+        has_rewritten: Whether the run has replaced or upserted a table that it had read.
+        shrinking_table: The table whose write was refused, because it would have removed rows of
+            an earlier load.
     """
 
     name: str
@@ -75,6 +79,8 @@ class HoldView(msgspec.Struct, frozen=True, kw_only=True):
     time: Time
     is_backfill: bool
     tables: tuple[str, ...]
+    has_rewritten: bool = False
+    shrinking_table: str = ""
 
 
 class NewSchedule(
@@ -104,23 +110,30 @@ class NewSchedule(
     held_run: HoldView | None = None
 
 
-class Resolution(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Resolution(
+    msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
+):
     """The body of a request that decides what to do about a failed run that blocks a schedule.
 
     Attributes:
         run: If given, the request is refused unless this is the run that blocks the schedule.
+        allow_shrink: Whether the repeated run may remove rows of an earlier load.
     """
 
     decision: Decision
     run: str = ""
+    allow_shrink: bool = False
 
 
-class Backfill(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Backfill(
+    msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
+):
     """The body of a request to run a schedule for past intervals. See `Schedules.backfill`."""
 
     since: Time
     until: Time
     confirmed: bool = False
+    allow_shrink: bool = False
 
 
 class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
@@ -175,7 +188,7 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
         version: The program's version number, which grows whenever the program is replaced.
         previous_version: The version to which a rollback returns, or 0 if there is none.
         hold, repeat_failed, repeat_delay, keep_runs: See `Schedules.add`.
-        may_append: True if a recent run has appended rows to a table. It is also true if the node
+        may_append: True if a recent run has appended or rewritten rows. It is also true if the node
             does not know whether one has.
         options: The options of the program, for display. A list of schedules omits them.
     """
@@ -214,7 +227,7 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
     def describe_policy(self) -> str:
         """Return a phrase that says what happens after a run has failed."""
         after_append = "hold the schedule" if self.hold else "continue (--no-hold)"
-        policy = f"if the run has appended, {after_append}"
+        policy = f"if the run has appended or rewritten rows, {after_append}"
         if not self.repeat_failed:
             return policy
         repeats = f"{plural(self.repeat_failed, 'time')}, after {span(self.repeat_delay)}"

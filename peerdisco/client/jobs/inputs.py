@@ -26,10 +26,12 @@ from peerdisco.client.jobs.output import check_ended, is_external, only_committe
 from peerdisco.client.jobs.remote_files import remote_files
 from peerdisco.client.results import Replicas
 from peerdisco.client.runs.current import current_run, read_recorded
+from peerdisco.client.runs.rewrites import note_reads
 from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
 from peerdisco.client.storage.folders import local_table
 from peerdisco.client.storage.sources import FILES_AT_ONCE, is_plain, sources_of
 from peerdisco.client.storage.upload import upload
+from peerdisco.client.table_ids import table_id
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
@@ -148,6 +150,7 @@ def find_inputs(
         table_files: list[str] = []
         return _locate(cluster, group, schemes, protected, table_files.append), table_files
 
+    note_reads(_identify_tables(listed))  # A missing table counts too.
     # A run records its listings of external files, so that it sees the same files after a restart.
     locations: list[Location] = []
     for is_recorded, members in groupby(listed, is_external):
@@ -157,7 +160,16 @@ def find_inputs(
         locations += places
         for name in names:
             in_table(name)
+    note_reads(_identify_tables(locations))
     return locations
+
+
+def _identify_tables(inputs: Iterable[Input]) -> Iterator[str]:
+    """Yield the `table_id` of each input that a later write could replace."""
+    for entry in inputs:
+        name = str(entry[0] if isinstance(entry, list | tuple) and entry else entry)
+        if name.startswith((TAG, FILE)) or is_foreign(name) or not has_scheme(name):
+            yield table_id(name)
 
 
 def _locate(

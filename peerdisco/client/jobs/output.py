@@ -19,7 +19,7 @@ from urllib.parse import quote, unquote
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, TokenNeeded
-from peerdisco.client.runs.current import current_attempt, read_recorded
+from peerdisco.client.runs.current import current_attempt, peeking, read_recorded
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.folders import table_files
@@ -98,7 +98,8 @@ def check_output(cluster: Cluster, output: str) -> None:
 def check_target(cluster: Cluster, target: WriteTarget) -> None:
     """Raise BadJob if the client can already tell that a job could not write to the target."""
     if target.is_tag:
-        _check_tag(cluster, target)
+        with peeking():
+            _check_tag(cluster, target)
     elif target.location.startswith(FILE) and find_spec("fsspec"):
         from peerdisco.worker.loading import BadFunctions
         from peerdisco.worker.output.folder import Folder

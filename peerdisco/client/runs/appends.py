@@ -1,4 +1,4 @@
-"""Records a scheduled run's appends in its journal, before they can take effect.
+"""Records a scheduled run's appends and rewrites in its journal, before they can take effect.
 
 If the run fails, its schedule reads these markers to decide whether the next run would double rows.
 Next: `peerdisco/node/schedules/outcomes.py`.
@@ -12,7 +12,9 @@ from typing import TypeVar
 
 from peerdisco.client.errors import Refused
 from peerdisco.client.runs.current import INTERVAL_FILE, Steps, current_attempt
-from peerdisco.messages import JobSpec
+from peerdisco.client.runs.rewrites import is_rewrite
+from peerdisco.client.table_ids import is_within, table_id
+from peerdisco.messages import JobSpec, TableChange
 from peerdisco.spec import run_logs
 from peerdisco.spec.run_logs import TableAppend
 from peerdisco.spec.table_changes import APPEND
@@ -23,24 +25,37 @@ T = TypeVar("T")
 
 
 def announce_job(spec: JobSpec) -> None:
-    """Record in the run's journal that a job is about to append rows, if it does so."""
-    change = spec.output_change
-    if change is None or not (change.mode == APPEND or change.keeps_all_rows):
-        return
+    """Record in the run's journal that a job is about to append or rewrite rows, if it does so."""
+    change = spec.output_change or TableChange()
     if not (spec.output or change.database_table):  # The job only prepares the rows of a write.
+        return
+    is_append = change.mode == APPEND or change.keeps_all_rows
+    if not (is_append or is_rewrite(spec.output)):
         return
     append = TableAppend(
         table=change.database_table or shown(spec.output),
         job=spec.name,
         is_database=bool(change.database_table),
-        is_repeatable=change.is_repeatable,
+        is_repeatable=is_append and change.is_repeatable,
+        is_rewrite=not is_append,
     )
     _announce(append)
 
 
-def append_to_tag(tag: str, operation: str, send: Callable[[], T]) -> T:
-    """Record in the run's journal that the program will append to a tag, and then call `send`."""
-    _announce(TableAppend(tag_url(tag), operation=operation))
+def announce_file(path: str) -> None:
+    """Record in the run's journal that the program is about to rewrite a file, if it does so."""
+    attempt = current_attempt()
+    table = table_id(path)
+    # The run's own folder is discarded when the run ends.
+    if attempt and is_rewrite(path) and not is_within(table, attempt.folder):
+        _announce(TableAppend(table, is_rewrite=True))
+
+
+def change_tag(tag: str, operation: str, send: Callable[[], T], *, is_append: bool) -> T:
+    """Record in the run's journal any append to a tag or rewrite of a tag, and then call `send`."""
+    if not (is_append or is_rewrite(tag_url(tag))):
+        return send()
+    _announce(TableAppend(tag_url(tag), operation=operation, is_rewrite=not is_append))
     try:
         return send()
     except Refused:

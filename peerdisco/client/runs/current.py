@@ -39,7 +39,7 @@ class Attempt(msgspec.Struct, frozen=True):
         pack: The path of the run's job pack.
         folder: The temporary directory that contains the program.
         secrets: The names of the environment variables that contain secrets.
-        time, since, timezone, schedule: See `RunInfo`.
+        time, since, timezone, schedule, allow_shrink: See `RunInfo`.
         secret_names: The names under which the cluster stores the `secrets`.
         stop_file: The file that exists once the program has been asked to stop.
         is_check: Whether the program is being replayed for `--check-restart`.
@@ -59,6 +59,7 @@ class Attempt(msgspec.Struct, frozen=True):
     secret_names: tuple[str, ...] = ()
     stop_file: str = ""
     is_check: bool = False
+    allow_shrink: bool = False
 
 
 def current_attempt() -> Attempt | None:
@@ -73,6 +74,12 @@ def current_run() -> str:
     return attempt.run if attempt else ""
 
 
+def is_scheduled() -> bool:
+    """Return True if this process belongs to a run that a schedule has started."""
+    attempt = current_attempt()
+    return attempt is not None and bool(attempt.schedule)
+
+
 def has_interval() -> bool:
     """Return True if this process belongs to a run that covers a specific time interval."""
     attempt = current_attempt()
@@ -84,9 +91,10 @@ _is_peeking = ContextVar("is_peeking", default=False)
 
 @contextmanager
 def peeking() -> Iterator[None]:
-    """Mark the job status requests in a `with` block as internal.
+    """Mark the requests for job statuses and tags in a `with` block as internal.
 
-    The user's program does not see their results, so it has not learned how a job has ended.
+    The user's program does not see their results, so it has not learned how a job has ended, or
+    what a tag contains.
     """
     token = _is_peeking.set(True)
     try:
@@ -239,6 +247,13 @@ class Steps:
         """Return True if the journal of a scheduled run contains a marker."""
         del marker
         return False
+
+    def note_reads(self, tables: Iterable[str]) -> None:
+        """Remember tables that a scheduled run has read; see `rewrites.py`."""
+
+    def list_reads(self) -> Sequence[str]:
+        """Return the tables that were passed to `note_reads`."""
+        return ()
 
     def note_ended(self, job: str, *, is_visible: bool = True) -> None:
         """Record that a job has ended.

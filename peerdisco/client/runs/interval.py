@@ -25,7 +25,8 @@ class Interval(NamedTuple):
     def contains(self, column: str, *, zone: str | tzinfo | None = None) -> str:
         """Return a SQL condition that selects the rows whose timestamp is in this interval.
 
-        Pass the condition both to `filter` and as `replace_where`, and the load is safe to repeat.
+        Pass the condition both to `filter` and as `replace_where`, and the load is safe to repeat
+        while the source keeps its rows. The write refuses to replace earlier rows with fewer rows.
         If the interval has no start, that write refuses to remove rows, except those that an
         earlier try of the same schedule's first run has written.
 

@@ -88,6 +88,7 @@ class Journal(Steps):
         self._numbers = itertools.count(self._last_earlier_number + 1)
         self._position = 0
         self._markers = set(itertools.filterfalse(run_logs.is_record, self._log.earlier))
+        self._reads = set(run_logs.find_markers(self._markers, run_logs.READ))
         if self._is_scheduled:
             self.work = UnawaitedWork(self._markers, self.add_marker)
         self._thread = _ThreadState()
@@ -246,6 +247,15 @@ class Journal(Steps):
 
     def has_marker(self, marker: str) -> bool:
         return marker in self._markers
+
+    def note_reads(self, tables: Iterable[str]) -> None:
+        for table in tables if self._is_scheduled else ():
+            if self._thread.once:  # A restarted program repeats all other reads.
+                self.add_marker(run_logs.READ + table)
+            self._reads.add(table)
+
+    def list_reads(self) -> Sequence[str]:
+        return list(self._reads)
 
     def note_ended(self, job: str, *, is_visible: bool = True) -> None:
         if self._thread.step is None and is_visible:

@@ -149,6 +149,7 @@ def _describe_attempt(number: int) -> Attempt:
         schedule=spec.run.schedule,
         secret_names=tuple(name for _, name in spec.options.secrets),
         stop_file=f"{os.getcwd()}.stopped",
+        allow_shrink=spec.run.allow_shrink,
     )
 
 

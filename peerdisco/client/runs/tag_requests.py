@@ -13,11 +13,12 @@ import msgspec
 from peerdisco.client.runs import appends
 from peerdisco.client.runs.constants import PartsWithConstants
 from peerdisco.client.runs.current import Attempt, Parts, Steps
+from peerdisco.client.runs.rewrites import note_reads
 from peerdisco.client.runs.stopping import refuse_if_stopped
 from peerdisco.spec.masking import Mask
 from peerdisco.spec.run_logs import RUN_HEADER
 from peerdisco_common.rest.messages import OPERATION_HEADER, Append, TokenValue
-from peerdisco_common.urls import BLOB, INPUT_TAG, RUN_TAG
+from peerdisco_common.urls import BLOB, INPUT_TAG, RUN_TAG, TAG
 
 T = TypeVar("T")
 
@@ -65,11 +66,15 @@ def send_for_run(
 
     def change(operation: str) -> T:
         headers = {**fence, OPERATION_HEADER: operation} if operation else fence
-        if isinstance(value, Append) and value.urls and operation:
-            return appends.append_to_tag(tag, operation, lambda: send(value, headers))
+        if getattr(value, "urls", None) and operation:
+            is_append = isinstance(value, Append)
+            return appends.change_tag(
+                tag, operation, lambda: send(value, headers), is_append=is_append
+            )
         return send(value, headers)
 
     if method == "GET":
+        note_reads([TAG + tag])
         action = f"read the tag {tag}" if tag else "list tags"
         return Steps.current.read(action, describe, lambda: send(value, fence))
     verb = "change" if detail.startswith("/") else _VERBS[method]

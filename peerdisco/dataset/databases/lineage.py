@@ -35,7 +35,8 @@ def list_read_tables(address: Address, statement: str) -> list[Listing]:
     paths = set(map(_split_name, _TABLE.findall(text))) - common_tables
     # The server has run the statement, so it is unknown how each table was used.
     return [
-        Listing(_identify(address, path), frozenset(), has_filtered=True) for path in sorted(paths)
+        Listing(identify_table(address, path), frozenset(), has_filtered=True)
+        for path in sorted(paths)
     ]
 
 
@@ -44,7 +45,7 @@ def is_repeatable(rows: Node, target: Target) -> bool:
 
     Such a write can exclude the rows that the table already has.
     """
-    table = _identify(target.address, target.path)
+    table = identify_table(target.address, target.path)
     return is_filtered_by(rows, table)
 
 
@@ -54,5 +55,6 @@ def _split_name(name: str) -> tuple[str, ...]:
     return tuple(part[1:-1] if part.startswith('"') else part.lower() for part in parts)
 
 
-def _identify(address: Address, path: tuple[str, ...]) -> str:
+def identify_table(address: Address, path: tuple[str, ...]) -> str:
+    """Return the identifier of a database table in a `Listing`."""
     return "database:" + hashlib.sha256(ascii((address, path)).encode()).hexdigest()

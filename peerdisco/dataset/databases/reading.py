@@ -6,6 +6,7 @@ neither a retry nor a second use of the dataset reaches the database.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -17,6 +18,7 @@ import pyarrow as pa
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.progress import show_warnings
 from peerdisco.client.jobs.side_results import values_of_job
+from peerdisco.client.runs.current import is_scheduled
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataset.databases import dbapi
@@ -24,6 +26,7 @@ from peerdisco.dataset.databases.address import Address, check_address
 from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job, warn_of_passwords
 from peerdisco.dataset.databases.lineage import list_read_tables
 from peerdisco.dataset.databases.passwords import contains_password
+from peerdisco.dataset.databases.read_tables import note_statement, note_used_tables
 from peerdisco.dataset.databases.statement import Parameters, Statement
 from peerdisco.dataset.execution.finished import Result
 from peerdisco.dataset.sources import decoding
@@ -39,6 +42,7 @@ PART_FRACTION = 1 / 3
 PART_BYTES_MAX = 64 << 20
 """The size of the result is unknown, so each part is a fraction of all earlier parts together."""
 SCHEMA_KEY = "schema"
+TABLES_KEY = "tables"
 
 
 def database_source(
@@ -61,15 +65,19 @@ def database_source(
     }
     database = _check_connection(connection)
     warn_of_passwords(options)
+    note_statement(query)
     job = run_database_job(
         "read",
         query.strip(),
-        ReadTask(database, Statement(query, parameters, declared)),
+        ReadTask(database, Statement(query, parameters, declared), reports_tables=is_scheduled()),
         None if callable(database) else database,
         {**options, "name": options.get("name") or "read_sql"},
     )
     if not options.get("runner"):
         show_warnings(job.cluster.events(job.name))
+    if is_scheduled():
+        used, *_ = *values_of_job(job, TABLES_KEY), b"null"
+        note_used_tables(query, json.loads(used))
     (serialized,) = values_of_job(job, SCHEMA_KEY)
     schema = pa.ipc.read_schema(pa.py_buffer(serialized))
     source = Result(job, job.status(), job.results()[1], schema).source()
@@ -102,6 +110,7 @@ class ReadTask:
 
     database: Address | Callable[[], Any]
     statement: Statement
+    reports_tables: bool = False
 
     def __call__(self, interface: Any, _state: None, _label: int, _records: Any) -> None:
         parts = _Parts(interface)
@@ -110,10 +119,15 @@ class ReadTask:
         else:
             from peerdisco.dataset.databases.postgres.exporting import read_rows
 
-            schema = read_rows(self.database, self.statement, parts.add)
+            report = _report_tables if self.reports_tables else None
+            schema = read_rows(self.database, self.statement, parts.add, report)
         if parts.is_empty:
             parts.add(empty_table(schema))
         put(SCHEMA_KEY, schema.serialize().to_pybytes())
+
+
+def _report_tables(identities: list[str]) -> None:
+    put(TABLES_KEY, json.dumps(identities).encode())
 
 
 class _Parts:

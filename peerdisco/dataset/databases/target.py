@@ -55,6 +55,7 @@ class TableReport:
         similar_tables: If the table does not exist, the tables whose names differ only in case.
         numeric_columns: The names of the table's `numeric` columns.
         float_columns: The names of the table's `real` and `double precision` columns.
+        identity: If the table exists, its name in the form `database.schema.table`.
     """
 
     text_columns: tuple[str, ...] = ()
@@ -62,6 +63,7 @@ class TableReport:
     similar_tables: tuple[str, ...] = ()
     numeric_columns: tuple[str, ...] = ()
     float_columns: tuple[str, ...] = ()
+    identity: str = ""
 
 
 def build_target(

@@ -23,9 +23,11 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.side_results import values_of_job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.runs.current import current_run
+from peerdisco.client.runs.rewrites import classified_write
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.databases.jobs import run_database_job, warn_of_passwords
-from peerdisco.dataset.databases.lineage import is_repeatable
+from peerdisco.dataset.databases.lineage import identify_table, is_repeatable
+from peerdisco.dataset.databases.read_tables import was_target_read
 from peerdisco.dataset.databases.target import TableReport, Target
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
 from peerdisco.dataset.sources import decoding
@@ -38,6 +40,7 @@ from peerdisco.dataset.writes.json_documents import (
     keep_long_decimals,
     list_inferred_structs,
 )
+from peerdisco.dataset.writes.rewriting import is_distinct
 from peerdisco.functions.task import put
 
 REPEATED_KEY = "repeated"
@@ -89,32 +92,41 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
         select_inferred_columns(rows, schema.names),
         list_inferred_structs(rows, schema, report.json_columns),
     )
-    job = run_database_job(
-        "write",
-        description,
-        task,
-        target.address,
-        options,
-        staged.urls,
-        replace(
-            jobs.label,
-            earlier=earlier,
-            database_table=str(target),
-            is_repeatable=is_repeatable(rows, target),
-        ),
-        jobs.query_times,
+    change = replace(
+        jobs.label,
+        earlier=earlier,
+        database_table=str(target),
+        is_repeatable=is_repeatable(rows, target),
     )
+    table = identify_table(target.address, target.path)
+    is_rewrite = was_target_read(target, report) and not is_distinct(rows, table)
+    with classified_write(is_rewrite=is_rewrite):
+        job = run_database_job(
+            "write",
+            description,
+            task,
+            target.address,
+            options,
+            staged.urls,
+            change,
+            jobs.query_times,
+        )
     if jobs.earlier and values_of_job(job, REPEATED_KEY):
         warn(f"the resumed write to {target} had already been committed, so it was not repeated")
-    for name in values_of_job(job, MERGED_KEY) if task.inferred_structs else ():
+    if task.inferred_structs:
+        _warn_of_merged_keys(target, job)
+    jobs.discard_staged(staged)
+    return job
+
+
+def _warn_of_merged_keys(target: Target, job: Job) -> None:
+    for name in values_of_job(job, MERGED_KEY):
         warn(
             f"if dictionaries in the column {name.decode()!r} were merged into its struct type, "
             f"{target} has received null for each key that a dictionary lacked. To keep their own "
             "keys, convert the dictionaries with json.dumps where they are created. If the nulls "
             "are intended, convert the column with to_json"
         )
-    jobs.discard_staged(staged)
-    return job
 
 
 def _warn_of_similar_tables(target: Target, report: TableReport) -> None:

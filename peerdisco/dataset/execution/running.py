@@ -24,6 +24,7 @@ from peerdisco.client.names import unique_job_name
 from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.client.reused_answers import reused_answers
 from peerdisco.client.runs.current import current_run
+from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.execution.finished import Result, build_result
 from peerdisco.dataset.execution.folders import Layout
@@ -43,7 +44,7 @@ from peerdisco.dataset.plan.describing import Description
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import push_limit_before_calls
 from peerdisco.dataset.plan.query_times import find_times, restore_times
-from peerdisco.dataset.sources.listing import Lister, Listing, table_id
+from peerdisco.dataset.sources.listing import Lister, Listing
 from peerdisco.messages import JobSpec
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco_common.rest.jobs import JobView

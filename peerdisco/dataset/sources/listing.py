@@ -17,12 +17,13 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input, ProtectedEntry, find_inputs
 from peerdisco.client.jobs.output import committed_parts, parts_by_table
+from peerdisco.client.table_ids import table_id
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.dataset.sources.files import pin_files
 from peerdisco.spec.table_changes import parse_part_path
-from peerdisco.spec.written_output import is_tag, shown
+from peerdisco.spec.written_output import is_tag
 from peerdisco_common.rest.file_names import file_name
-from peerdisco_common.urls import FILE, TAG, file_path, is_foreign
+from peerdisco_common.urls import FILE, TAG, is_foreign
 
 Entries = Sequence[Sequence[str]]
 
@@ -69,22 +70,13 @@ class Listing:
         return replace(self, paths=self.known.paths) if self.known else self
 
 
-def table_id(location: str) -> str:
-    """Return a canonical identifier for a tag or folder, however its location is written."""
-    if is_tag(location):
-        return TAG + parse_tag(location).name
-    if is_foreign(location):
-        return shown(location).rstrip("/")
-    return os.path.realpath(file_path(location) if location.startswith(FILE) else location)
-
-
 def list_version(cluster: Cluster, tag: object, version: int) -> tuple[Entries, Listing]:
     """Return the job inputs and the file listing for an earlier version of a tag."""
     if isinstance(version, bool) or not isinstance(version, int):
         raise TypeError(
             f"version must be a number that `peerdisco ddfs history` lists; got {version!r}"
         )
-    tag = _as_url(tag)
+    tag = as_url(tag)
     if not (isinstance(tag, str) and is_tag(tag)):
         raise BadInput(
             f"version= needs one tag, as in read('tag://orders', version={version}). Folders and "
@@ -126,7 +118,7 @@ class Lister:
         if self._target and not is_tag(self._target):
             return inputs, listings
         visited: dict[str, None] = {}
-        expanded = list(self._expand(map(_as_url, inputs), visited, (), None))
+        expanded = list(self._expand(map(as_url, inputs), visited, (), None))
         tags = [
             Listing(TAG + name, _paths_in(self._tags[name]))
             for name in visited
@@ -186,7 +178,7 @@ class Lister:
             )
 
 
-def _as_url(location: object) -> Any:
+def as_url(location: object) -> Any:
     """Convert a bare tag name to a `tag://` URL, and return any other input unchanged."""
     is_name = (
         isinstance(location, str) and TAG_NAME.fullmatch(location) and not os.path.exists(location)

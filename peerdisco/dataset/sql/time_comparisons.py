@@ -118,6 +118,12 @@ def is_unbounded_interval(condition: Expression) -> bool:
     return any(marker == UNBOUNDED for _, marker in _interval_markers(condition))
 
 
+def find_interval_column(condition: Expression | None) -> str | None:
+    """Return the column that a condition compares with a run's interval, if there is one."""
+    markers = _interval_markers(condition) if condition else ()
+    return next((column for column, _ in markers), None)
+
+
 def _interval_markers(expression: Expression) -> Iterator[tuple[str, str]]:
     """Yield the column and the marker of each interval condition in an expression."""
     for node in walk_tree(parse_tree(expression.text)) if BOUNDED in expression.text else ():

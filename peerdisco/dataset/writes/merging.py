@@ -37,7 +37,7 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.sql.time_comparisons import is_unbounded_interval
+from peerdisco.dataset.sql.time_comparisons import find_interval_column, is_unbounded_interval
 from peerdisco.dataset.tables.evolution import fit_batches, missing_columns
 from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowercase_names
 from peerdisco.dataset.writes.committing import add_partition_step, build_snapshot, commit, conflict
@@ -45,6 +45,7 @@ from peerdisco.dataset.writes.first_load import check_history_is_kept, first_loa
 from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.dataset.writes.matching import Match, aggregate, match_condition, match_keys
 from peerdisco.dataset.writes.notices import warn_of_missing_columns
+from peerdisco.dataset.writes.reloading import check_earlier_load_is_kept, report_load
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery
@@ -146,6 +147,23 @@ class _Merge:
             matching = (table.parts[path] for path in rewritten)
             check_history_is_kept(self._jobs.cluster, self._request.target, matching)
             suffix = first_load_suffix()
+        column = find_interval_column(self._request.condition)
+        if column is None:
+            return self._commit(match, rewritten, rows, suffix)
+        removed = self._check_reload(match, rewritten, column) if rewritten else 0
+        job = self._commit(match, rewritten, rows, suffix)
+        report_load(self._request.target, job.name, removed, len(self._staged.rows()))
+        return job
+
+    def _check_reload(self, match: Match, paths: Sequence[str], column: str) -> int:
+        """Return how many rows the load of an interval removes, unless it must be refused."""
+        source = self._source(paths)
+        old_rows = match.matching(build_node(source.read, source=source))
+        compute = partial(self._jobs.compute, _CHECK)
+        return check_earlier_load_is_kept(self._request, column, old_rows, match.new_rows, compute)
+
+    def _commit(self, match: Match, rewritten: tuple[str, ...], rows: Node, suffix: str) -> Job:
+        table = self._table
         new_rows = len(self._staged.rows())
         tries = 1
         while True:

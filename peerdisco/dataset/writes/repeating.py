@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.runs.current import Steps, current_attempt
+from peerdisco.client.runs.current import Steps, current_attempt, is_scheduled
+from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.execution.running import pin_listings
 from peerdisco.dataset.plan.join_step import Join
@@ -14,7 +15,7 @@ from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Union
 from peerdisco.dataset.plan.sql_steps import Filter, Sort
-from peerdisco.dataset.sources.listing import Listing, table_id
+from peerdisco.dataset.sources.listing import Listing
 from peerdisco.spec import run_logs
 from peerdisco.spec.write_target import WriteTarget
 
@@ -24,7 +25,7 @@ def is_repeatable(rows: Node, cluster: Cluster, target: WriteTarget) -> bool:
 
     Such an append can be repeated without duplicating rows.
     """
-    if not _is_scheduled():  # Only a schedule needs the answer, which takes a listing.
+    if not is_scheduled():  # Only a schedule needs the answer, which takes a listing.
         return False
     return is_filtered_by(
         pin_listings(rows, cluster, target.location)[0], table_id(target.location)
@@ -51,7 +52,7 @@ def is_filtered_by(rows: Node, table: str) -> bool:
 
 def note_filters(rows: Node, listings: Sequence[Listing]) -> Sequence[Listing]:
     """Record which tables filter a query, before `persist` hides how its rows were computed."""
-    if not _is_scheduled():
+    if not is_scheduled():
         return listings
     return [
         replace(listing, has_filtered=is_filtered_by(rows, listing.table)) for listing in listings
@@ -65,7 +66,7 @@ def keeps_all_rows(rows: Node, target: WriteTarget) -> bool:
     """
     while isinstance(rows.step, Sort | Partition):
         rows = rows.inputs[0]
-    if not (_is_scheduled() and isinstance(rows.step, Union)):
+    if not (is_scheduled() and isinstance(rows.step, Union)):
         return False
     readers = [branch for branch in rows.inputs if _reads(branch, table_id(target.location))]
     return len(readers) == 1 and readers[0].source is not None
@@ -89,8 +90,3 @@ def warn_of_first_append(target: WriteTarget) -> None:
 def _reads(rows: Node, table: str) -> bool:
     listings = (listing for node in walk(rows) if node.source for listing in node.source.listings)
     return any(listing.table == table and listing.version is None for listing in listings)
-
-
-def _is_scheduled() -> bool:
-    attempt = current_attempt()
-    return attempt is not None and bool(attempt.schedule)

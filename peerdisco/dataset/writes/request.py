@@ -50,6 +50,7 @@ class Request:
     key: tuple[str, ...]
     condition: Expression | None
     evolve_schema: bool
+    allow_shrink: bool
     is_from_csv: bool = False
 
     @property
@@ -66,11 +67,14 @@ def build_request(
     key: str | Sequence[str] | None,
     replace_where: str | Sql | None,
     evolve_schema: object,
+    allow_shrink: object,
 ) -> Request:
     """Validate the arguments of `Dataset.write`, and return them as a `Request`."""
     _check_mode(mode, key, replace_where)
     if not isinstance(evolve_schema, bool):
         raise TypeError(f"evolve_schema must be True or False; got {evolve_schema!r:.100}")
+    if not isinstance(allow_shrink, bool):
+        raise TypeError(f"allow_shrink must be True or False; got {allow_shrink!r:.100}")
     request = Request(
         target=target,
         format=_choose_format(target, file_format),
@@ -80,6 +84,7 @@ def build_request(
         key=tuple(check_column_names("key", key)) if key else (),
         condition=None if replace_where is None else _parse_condition(replace_where),
         evolve_schema=evolve_schema,
+        allow_shrink=allow_shrink,
     )
     if not request.is_plain:
         _check_target(request)

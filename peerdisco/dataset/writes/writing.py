@@ -21,6 +21,9 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
+from peerdisco.client.runs.appends import announce_file
+from peerdisco.client.runs.rewrites import classified_write
+from peerdisco.client.table_ids import table_id
 from peerdisco.dataflow.columns.folders import decode_note
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run, pin_listings
@@ -37,6 +40,7 @@ from peerdisco.dataset.writes.committing import (
 from peerdisco.dataset.writes.csv_strings import keep_csv_strings
 from peerdisco.dataset.writes.merging import merge
 from peerdisco.dataset.writes.request import Request
+from peerdisco.dataset.writes.rewriting import is_rewrite, reads_only
 from peerdisco.dataset.writes.table import Table
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import APPEND, MERGES, REPLACE, kind_of
@@ -50,6 +54,11 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
 
     Raises BadJob or BadQuery for an invalid request, or any exception from `Job.result`.
     """
+    with classified_write(is_rewrite=is_rewrite(rows, request)):
+        return _write(rows, peer, request, options)
+
+
+def _write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) -> Job:
     run = Run(peer, options)
     if request.target.is_file:
         return _write_file(run, rows, request.target.location, request.format)
@@ -58,6 +67,9 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
     if request.mode != REPLACE and is_from_csv(rows):
         request = dataclasses.replace(request, is_from_csv=True)
         rows = keep_csv_strings(rows, Table(run.cluster, request.target))
+    if request.condition and reads_only(rows, table_id(request.target.location)):
+        # The program cleans up the table itself, so no source can have forgotten rows.
+        request = dataclasses.replace(request, allow_shrink=True)
     listings: Sequence[Listing] = ()
     if request.mode != APPEND:  # an append removes nothing, whatever it has read
         rows, listings = pin_listings(rows, run.cluster, request.target.location)
@@ -92,6 +104,7 @@ def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
     except OSError as error:
         raise BadJob(f"cannot create the folder of {target}: {error.strerror}") from None
     result = run.result(rows)
+    announce_file(target)
     result.rows().save(target, form)
     return result.job
 

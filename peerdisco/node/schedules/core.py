@@ -13,6 +13,9 @@ any rows that the failed run has appended, so such a run *holds* the schedule in
     Tuesday    failed   before any append; the position stays
     Wednesday  failed   covers Monday to Wednesday, and has appended; the schedule is held
     Thursday   no run, until a person undoes, accepts or repeats Wednesday's run (`requests.py`)
+
+A run holds the schedule in the same way if it has rewritten a table that it had read, or if its
+write was refused because it would have erased an earlier load.
 """
 
 from __future__ import annotations
@@ -79,6 +82,7 @@ class Outcome(NamedTuple):
         has_used_interval: Whether the program has called `run_interval`.
         appended_tables: The tables to which the run may have appended.
         doubled_tables: The tables that would contain duplicate rows if the run were repeated.
+        has_rewritten, shrinking_table: See `HoldView`.
     """
 
     state: RunState
@@ -88,6 +92,8 @@ class Outcome(NamedTuple):
     has_used_interval: bool = False
     appended_tables: tuple[str, ...] = ()
     doubled_tables: tuple[str, ...] = ()
+    has_rewritten: bool = False
+    shrinking_table: str = ""
 
 
 # Times.
@@ -180,7 +186,14 @@ def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Sc
     """
     if schedule.backfills and _is_turn_of_backfill(schedule, now):
         interval = schedule.backfills[0]
-        run = Run(name, Cause.TRIGGER, interval.since, interval.time, is_backfill=True)
+        run = Run(
+            name,
+            Cause.TRIGGER,
+            interval.since,
+            interval.time,
+            is_backfill=True,
+            allow_shrink=interval.allow_shrink,
+        )
         return _add_run(replace(schedule, backfills=schedule.backfills[1:]), run)
     is_repeat = _next_new_interval(schedule, now) > now.earliest
     cause, time = _plan_repeat(schedule, now) if is_repeat else _plan_new_interval(schedule, now)
@@ -192,8 +205,10 @@ def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Sc
         is_triggered=False,
         repeat_at=0.0,
         repeats=schedule.repeats + 1 if is_repeat else 0,
+        allow_shrink=False,
     )
-    return _add_run(covered, Run(name, cause, since, max(since, time)))
+    run = Run(name, cause, since, max(since, time), allow_shrink=schedule.allow_shrink)
+    return _add_run(covered, run)
 
 
 def _is_turn_of_backfill(schedule: Schedule, now: Now) -> bool:
@@ -312,7 +327,9 @@ def withdraw_run(schedule: Schedule) -> Schedule:
     if run.is_backfill:
         if schedule.paused and schedule.is_cancelled:
             return withdrawn
-        return replace(withdrawn, backfills=(Interval(run.since, run.time), *schedule.backfills))
+        interval = Interval(run.since, run.time, run.allow_shrink)
+        return replace(withdrawn, backfills=(interval, *schedule.backfills))
+    withdrawn = replace(withdrawn, allow_shrink=run.allow_shrink)
     if schedule.repeats:
         return replace(withdrawn, repeat_at=run.time, repeats=schedule.repeats - 1)
     is_triggered = run.cause is Cause.TRIGGER and not schedule.is_cancelled
@@ -346,9 +363,11 @@ def note_contents(schedule: Schedule, contents: Contents, authors: Authors, now:
 
 
 def must_hold(schedule: Schedule, outcome: Outcome) -> bool:
-    """Return True if a failed run must stop its schedule, because a retry would duplicate rows."""
+    """Return True if a failed run must stop its schedule, because a retry is not safe."""
     if outcome.state is RunState.DONE or not schedule.policy.hold:
         return False
+    if outcome.shrinking_table and not schedule.runs[0].is_backfill:
+        return True
     return outcome.has_used_interval and bool(outcome.doubled_tables)
 
 
@@ -362,6 +381,8 @@ def _build_hold(run: Run, outcome: Outcome) -> Hold:
         tables=tuple(table[:TABLE_CHARACTERS_MAX] for table in tables[:HELD_TABLES_MAX]),
         other_tables=len(tables[HELD_TABLES_MAX:]),
         began_at=outcome.began_at,
+        has_rewritten=outcome.has_rewritten,
+        shrinking_table=outcome.shrinking_table[:TABLE_CHARACTERS_MAX],
     )
 
 
@@ -401,11 +422,15 @@ def describe_hold(hold: Hold) -> str:
     if hold.other_tables:
         tables += f" and {hold.other_tables} more"
     kind = "backfill" if hold.is_backfill else "run"
+    change = "rewritten" if hold.has_rewritten else "appended to"
+    if hold.shrinking_table:
+        run = f"the {kind} {hold.run}" if hold.run else f"a {kind} before the backup"
+        refusal = f"{run} would have removed rows of an earlier load from {hold.shrinking_table}"
+        return f"{refusal}, and may have {change} {tables}" if hold.tables else refusal
     if not hold.run:
-        return (
-            f"the restored backup may contain rows that an unfinished {kind} appended to {tables}"
-        )
-    return f"the {kind} {hold.run} did not succeed, but may have appended to {tables}"
+        change = "wrote to" if hold.has_rewritten else "appended to"
+        return f"the restored backup may contain rows that an unfinished {kind} {change} {tables}"
+    return f"the {kind} {hold.run} did not succeed, but may have {change} {tables}"
 
 
 def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
@@ -472,4 +497,6 @@ def _describe_held_run(hold: Hold) -> HoldView:
         time=hold.time,
         is_backfill=hold.is_backfill,
         tables=hold.tables,
+        has_rewritten=hold.has_rewritten,
+        shrinking_table=hold.shrinking_table,
     )

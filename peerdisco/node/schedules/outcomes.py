@@ -43,6 +43,8 @@ async def find_outcome(
     appends = [
         append for append in run_logs.find_appends(entries) if append.operation not in refused
     ]
+    has_used_interval = run_logs.INTERVAL_USED in entries
+    appends = [append for append in appends if has_used_interval or not append.is_rewrite]
     if state is not RunState.DONE:
         records = JobRecords(ports.registers)
         appends = [append for append in appends if await _may_be_applied(records, jobs, append)]
@@ -52,9 +54,13 @@ async def find_outcome(
         error=error,
         began_at=run.submitted,
         duration_s=max(run.ended - run.submitted, 0.0) if run.submitted else 0.0,
-        has_used_interval=run_logs.INTERVAL_USED in entries,
-        appended_tables=tuple(dict.fromkeys(append.table for append in appends)),
+        has_used_interval=has_used_interval,
+        appended_tables=tuple(
+            dict.fromkeys(append.table for append in appends if not append.is_rewrite)
+        ),
         doubled_tables=tuple(dict.fromkeys(append.table for append in doubling)),
+        has_rewritten=any(append.is_rewrite for append in doubling),
+        shrinking_table="".join(run_logs.find_markers(entries, run_logs.SHRINK)[-1:]),
     )
     return outcome, doubling
 

@@ -136,8 +136,9 @@ def backfill(schedule: Schedule, interval: Interval, now: Now, *, is_confirmed: 
     precedes_first_run = not schedule.runs and interval.time > schedule.first_since
     if not is_confirmed and (precedes_first_run or core.may_append(schedule)):
         raise Conflict(
-            "this schedule's runs may append to a table, so a backfill would double any rows that "
-            "another run loads for the same interval. If you are sure, pass --yes (confirmed=True)"
+            "this schedule's runs may append to a table or rewrite it, so a backfill would double "
+            "any rows that another run loads for the same interval. If you are sure, pass --yes "
+            "(confirmed=True)"
         )
     return replace(schedule, backfills=(interval,), owed_at=now.earliest)
 
@@ -170,7 +171,9 @@ def begin_undo(schedule: Schedule, run: str) -> Schedule:
     return replace(schedule, hold=replace(require_hold(schedule, run), is_undoing=True))
 
 
-def resolve(schedule: Schedule, decision: Decision, run: str, now: Now) -> Schedule:
+def resolve(
+    schedule: Schedule, decision: Decision, run: str, now: Now, *, allow_shrink: bool = False
+) -> Schedule:
     """Restart a schedule that a failed run has stopped, as the operator's `decision` specifies.
 
     The run is either accepted or repeated. For `Decision.UNDO`, the caller must already have
@@ -181,9 +184,9 @@ def resolve(schedule: Schedule, decision: Decision, run: str, now: Now) -> Sched
     if decision is Decision.ACCEPT:
         return _accept(released, hold)
     if hold.is_backfill:
-        backfills = (Interval(hold.since, hold.time), *schedule.backfills)
+        backfills = (Interval(hold.since, hold.time, allow_shrink), *schedule.backfills)
         return replace(released, backfills=backfills, owed_at=now.earliest)
-    return replace(released, repeat_at=now.earliest)
+    return replace(released, repeat_at=now.earliest, allow_shrink=allow_shrink)
 
 
 def _accept(schedule: Schedule, hold: Hold) -> Schedule:

@@ -294,6 +294,7 @@ class Scheduler:
             since=run.since,
             timezone=timezone,
             schedule=name,
+            allow_shrink=run.allow_shrink,
         )
         spec = replace(
             pack.spec, name=run.name, submitted_at=0.0, temporary_tag="", parent_run="", run=info

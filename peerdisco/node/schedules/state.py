@@ -67,6 +67,7 @@ class Run(Message, frozen=True, array_like=True):
         appends: Whether repeating the run's appends would duplicate rows, or None if that is
             unknown.
         is_purged: Whether the run's job is deleted, or is listed in `Schedule.old_runs`.
+        allow_shrink: See `RunInfo`.
     """
 
     name: str
@@ -81,6 +82,7 @@ class Run(Message, frozen=True, array_like=True):
     duration_s: int = 0
     appends: bool | None = None
     is_purged: bool = False
+    allow_shrink: bool = False
 
 
 class Interval(Message, frozen=True, array_like=True):
@@ -88,17 +90,19 @@ class Interval(Message, frozen=True, array_like=True):
 
     since: float
     time: float
+    allow_shrink: bool = False
 
 
 class Hold(Message, frozen=True, array_like=True):
-    """Records why a schedule is stopped: a failed run appended rows that a retry would duplicate.
+    """Records why a schedule is stopped: a retry of a failed run would duplicate or erase rows.
 
     Attributes:
         run: The name of the run, or "" if the schedule was restored from a backup.
-        tables: The first few tables to which the run has appended.
+        tables: The first few tables that the run has appended to or rewritten.
         other_tables: The number of further tables.
         began_at: When the run was submitted.
         is_undoing: Whether an undo has begun, so that some of the run's rows may be gone.
+        has_rewritten, shrinking_table: See `HoldView`.
     """
 
     run: str
@@ -109,6 +113,8 @@ class Hold(Message, frozen=True, array_like=True):
     other_tables: int = 0
     began_at: float = 0.0
     is_undoing: bool = False
+    has_rewritten: bool = False
+    shrinking_table: str = ""
 
 
 class Schedule(Message, frozen=True, array_like=True):
@@ -138,6 +144,7 @@ class Schedule(Message, frozen=True, array_like=True):
         previous_tag, previous_version: The program to which a rollback returns, if any.
         request_id: The ID of the latest request for a backfill, a rollback or a decision about
             `hold`, by which its retries are recognized.
+        allow_shrink: Whether the next regular run may remove rows of an earlier load.
     """
 
     definition: Definition
@@ -168,6 +175,7 @@ class Schedule(Message, frozen=True, array_like=True):
     previous_tag: str = ""
     previous_version: int = 0
     request_id: str = ""
+    allow_shrink: bool = False
 
     @property
     def regular_runs(self) -> list[Run]:

@@ -3,6 +3,7 @@
 A tag's history names the job or the run behind each version. The entries that such a version has
 added are therefore the run's rows. They can be removed as long as the tag still lists all of them.
 Once an upsert or a compaction has rewritten one of those files, its rows are mixed with others.
+If the run itself has rewritten rows, the tag can only return to its earlier version as a whole.
 """
 
 from __future__ import annotations
@@ -55,6 +56,7 @@ class Undo:
         self._tags = tags
         self._hold = hold
         self._source = f"undo:{hold.run}"[:DETAIL_CHARACTERS_MAX]
+        self._directly_rewritten: set[str] = set()
 
     async def check(self) -> None:
         """Raise CannotUndo unless the failed run's rows can be removed from every table.
@@ -87,6 +89,8 @@ class Undo:
                 raise CannotUndo(f"{append.table} is in {place}, and only a tag keeps a history")
             author = (append.job or run)[:DETAIL_CHARACTERS_MAX]
             authors.setdefault(tag_name(append.table), set()).add(author)
+            if append.is_rewrite and not append.job:
+                self._directly_rewritten.add(tag_name(append.table))
         return authors
 
     async def _remove_from(self, tag: str, authors: Collection[str], caller: Caller) -> None:
@@ -122,7 +126,7 @@ class Undo:
         events = await self._read_history(tag)
         if any(event.detail == self._source for event in events):
             return None
-        own = [event for event in events if self._is_own_append(event, authors)]
+        own = [event for event in events if self._is_own_append(tag, event, authors)]
         oldest = events[-1]
         if oldest.at > self._hold.began_at and not (oldest.creates and own):
             raise CannotUndo(f"the history of the tag {tag} no longer reaches back to the run")
@@ -141,13 +145,14 @@ class Undo:
         )
         return _Removal(current.version, None if is_own_tag and not entries else entries)
 
-    def _is_own_append(self, event: Event, authors: Collection[str]) -> bool:
-        """Return True if an event in a tag's history is an append by the failed run.
+    def _is_own_append(self, tag: str, event: Event, authors: Collection[str]) -> bool:
+        """Return True if an event in a tag's history is an append or a rewrite by the failed run.
 
         A job may also append by replacing the whole tag.
         """
         is_by_job = event.detail != self._hold.run
-        return event.detail in authors and (is_by_job or event.what == "append")
+        is_rewrite = event.what == "replace" and tag in self._directly_rewritten
+        return event.detail in authors and (is_by_job or is_rewrite or event.what == "append")
 
     async def _read_history(self, tag: str) -> list[Event]:
         """Return a tag's changes, newest first, at least back to the start of the run."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import selectors
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import cache, partial
 
+import psycopg
 import pyarrow as pa
 from psycopg.pq.abc import PGconn
 from pyarrow import csv
@@ -24,18 +26,34 @@ from peerdisco.dataset.databases.statement import BATCH_BYTES, Statement
 
 _FIRST_LINE = b"skipped\n"
 """Precedes each batch, because Arrow would drop a byte order mark from the first value."""
+_LIST_LOCKED_TABLES = """
+    SELECT DISTINCT concat_ws('.', current_database(), nspname, relname)
+    FROM pg_catalog.pg_locks
+    JOIN pg_catalog.pg_class ON pg_class.oid IN (relation, pg_partition_root(relation))
+    JOIN pg_catalog.pg_namespace ON pg_namespace.oid = relnamespace
+    WHERE pid = pg_backend_pid() AND relkind IN ('r', 'p')
+"""
 
 
 def read_rows(
-    address: Address, statement: Statement, store: Callable[[pa.Table], None]
+    address: Address,
+    statement: Statement,
+    store: Callable[[pa.Table], None],
+    report_tables: Callable[[list[str]], None] | None = None,
 ) -> pa.Schema:
-    """Pass the statement's rows to `store` in batches, and return their final schema."""
+    """Pass the statement's rows to `store` in batches, and return their final schema.
+
+    `report_tables` receives the tables that the statement has used, if the server reveals them.
+    """
     with transaction(address, "run the statement", is_read_only=True) as connection:
         query = bind_parameters(connection, statement).encode()
         parsers = _describe(connection, query, statement)
         _lock_partitions(connection.pgconn, query)
         for data in _copy_out(connection.pgconn, query):
             store(_parse_batch(data, parsers))
+        if report_tables:
+            with suppress(psycopg.DatabaseError):  # Some servers hide their locks.
+                report_tables([name for (name,) in connection.execute(_LIST_LOCKED_TABLES)])
     return pa.schema({parser.name: parser.final_type for parser in parsers})
 
 
@@ -89,6 +107,7 @@ def _copy_out(connection: PGconn, query: bytes) -> Iterator[bytearray]:
             else:
                 break
     check_result(connection.get_result())  # The statement may have failed after some of its rows.
+    connection.get_result()  # libpq accepts another statement only after this empty result.
     if batch != _FIRST_LINE:
         yield batch
 

@@ -48,11 +48,13 @@ def check_write(target: Target, schema: pa.Schema) -> TableReport:
         key = _match_key(target, columns)
         privileges.check_privileges(connection, table, target.mode, columns, key)
         types = table.list_column_types().items()
+        ((database,),) = connection.execute("SELECT current_database()")
         return TableReport(
             text_columns=tuple(name for name, column in types if column.is_text),
             json_columns=tuple(name for name, column in types if column.arrow_type == JSON),
             numeric_columns=tuple(name for name, column in types if column.name == "numeric"),
             float_columns=tuple(name for name, column in types if column.name.startswith("float")),
+            identity=f"{database}.{table.schema}.{table.name}",
         )
 
 

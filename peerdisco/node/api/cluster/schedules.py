@@ -124,6 +124,8 @@ class SchedulesApi:
     async def _handle_backfill(self, request: web.Request) -> web.Response:
         body = await read_json(request, Backfill)
         self._require_upgrade("backfills")
+        if body.allow_shrink:
+            self._require_shrink_checks()
         if not body.since:
             raise BadRequest("the interval of a backfill must start after 1970-01-01T00:00Z")
         if body.since >= body.until:
@@ -132,13 +134,17 @@ class SchedulesApi:
         def add_backfill(old: Schedule, now: Now) -> Schedule:
             if body.until > now.latest + core.FUTURE_S_MAX:
                 raise BadRequest("the interval of a backfill must not end in the future")
-            interval = Interval(body.since, body.until)
+            interval = Interval(body.since, body.until, body.allow_shrink)
             return requests.backfill(old, interval, now, is_confirmed=body.confirmed)
 
         return await self._change_once(request, "backfilled", add_backfill)
 
     async def _handle_resolve(self, request: web.Request) -> web.Response:
         body = await read_json(request, Resolution)
+        if body.allow_shrink:
+            self._require_shrink_checks()
+            if body.decision is Decision.ACCEPT:
+                raise BadRequest("--accept writes nothing: use --allow-shrink with --repeat")
         run = body.run
         schedule = await self._read(_parse_name(request))
         if body.decision is Decision.UNDO and not _is_retry(request, schedule):
@@ -148,7 +154,9 @@ class SchedulesApi:
         return await self._change_once(
             request,
             f"resolved decision={body.decision}",
-            lambda old, now: requests.resolve(old, body.decision, run, now),
+            lambda old, now: requests.resolve(
+                old, body.decision, run, now, allow_shrink=body.allow_shrink
+            ),
         )
 
     async def _undo(self, name: str, hold: Hold, user: str) -> None:
@@ -156,6 +164,11 @@ class SchedulesApi:
 
         `hold` identifies the failed run, because of which the schedule is stopped.
         """
+        if hold.shrinking_table and not hold.tables:
+            raise Conflict(
+                "the run's write was refused, so there is nothing to undo. See the choices in "
+                f"`peerdisco schedule show {name}`"
+            )
         undo = Undo(self._ports.tags, hold)
         has_begun = hold.is_undoing
         try:
@@ -287,6 +300,10 @@ class SchedulesApi:
         if not supports(common_wire(self._ports.members.wires()), Feature.HOLDS):
             raise Conflict(f"{subject} need peerdisco 0.7.0 on all nodes. Finish the upgrade")
 
+    def _require_shrink_checks(self) -> None:
+        if not supports(common_wire(self._ports.members.wires()), Feature.SHRINK_CHECKS):
+            raise Conflict("--allow-shrink needs peerdisco 0.8.0 on all nodes. Finish the upgrade")
+
 
 def _shorten_command(spec: JobSpec) -> str:
     return spec.run.command[:COMMAND_CHARACTERS_MAX] if spec.run else ""
@@ -300,7 +317,15 @@ def _restore_hold(view: HoldView) -> Hold:
     The result does not name the run, because backups do not contain the details of runs.
     """
     tables = (table[: core.TABLE_CHARACTERS_MAX] for table in view.tables[: core.HELD_TABLES_MAX])
-    return Hold("", view.since, view.time, view.is_backfill, tuple(tables))
+    return Hold(
+        "",
+        view.since,
+        view.time,
+        view.is_backfill,
+        tuple(tables),
+        has_rewritten=view.has_rewritten,
+        shrinking_table=view.shrinking_table[: core.TABLE_CHARACTERS_MAX],
+    )
 
 
 def _complete_policy(body: NewSchedule, old: Schedule | None) -> Policy:

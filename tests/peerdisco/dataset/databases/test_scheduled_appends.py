@@ -44,6 +44,39 @@ def test_only_a_committed_plain_append_holds_its_schedule(nodes, database, tmp_p
         cluster.secrets.remove("SHOP")
 
 
+REWRITES = """
+import os, sys, peerdisco, psycopg
+SHOP = peerdisco.secret("SHOP")
+peerdisco.run_interval()
+rows = peerdisco.read_sql("select n + 1 as n from latest, staging.orders", SHOP)
+peerdisco.read_sql("select to_regclass('fresh')::text", SHOP)
+peerdisco.read_sql("table counts", lambda: psycopg.connect(os.environ["SHOP"]), secrets=["SHOP"])
+for table in ("public.totals", "orders", "fresh", "counts"):
+    rows.write_sql(table, SHOP, mode="replace")
+sys.exit("the mail server is down")
+"""
+
+
+@pytest.mark.slow
+def test_replacing_a_table_that_was_read_holds_the_schedule(nodes, database, tmp_path):
+    cluster = peerdisco.connect(nodes[0].address)
+    cluster.secrets.set("SHOP", database.url)
+    for table in ("totals", "orders", "counts"):
+        database.run(f"create table {table} as select 1 as n")
+    database.run("create view latest as table totals")
+    database.run("create schema staging create table orders (id int)")
+    (program := tmp_path / "load.py").write_text(REWRITES)
+    cluster.schedules.add("totals", program, cron="0 0 29 2 *")
+    try:
+        with pytest.raises(PeerdiscoError, match="mail server"):
+            cluster.schedules.trigger("totals", wait=True)
+        tables = cluster.schedules.show("totals").held_run.tables
+        assert tables == ("public.totals", "fresh", "counts")
+    finally:
+        cluster.schedules.remove("totals")
+        cluster.secrets.remove("SHOP")
+
+
 @pytest.mark.quick
 @pytest.mark.parametrize(
     ("statement", "reads_orders"),

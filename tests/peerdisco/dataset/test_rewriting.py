@@ -1,0 +1,77 @@
+"""Few writes are safe to repeat after their target was read, and a reload must not lose rows."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+import pyarrow as pa
+
+from peerdisco import BadQuery, from_items, query, read
+from peerdisco.client.runs.interval import Interval
+from peerdisco.dataset import actions
+from peerdisco.dataset.writes import rewriting
+
+JANUARY = Interval(*(datetime(2026, month, 1, tzinfo=UTC) for month in (1, 2))).contains("created")
+OLD = "tag://old"
+
+
+def days(*numbers, kind=None):
+    created = [datetime(2026, 1, number, 0, 0, 0, 5, tzinfo=UTC) for number in numbers]
+    kind = kind or pa.timestamp("us")
+    return from_items(pa.table({"created": pa.array(created, kind), "n": pa.array(numbers, "i8")}))
+
+
+@pytest.fixture(autouse=True)
+def _cluster(nodes, monkeypatch):
+    monkeypatch.setenv("PEERDISCO", nodes[0].address)
+
+
+def test_only_the_listed_writes_are_exempt(monkeypatch):
+    new = days(2)
+    new.write(OLD)
+    new.write("tag://other")
+    old = read(OLD)
+    totals = old.union(new).group_by("created").agg(n="sum(n)")
+    monkeypatch.setattr(rewriting, "was_read", lambda table: table == OLD)
+    # From here on, `write` only returns whether it would be a rewrite.
+    monkeypatch.setattr(actions, "write", lambda rows, _, how, __: rewriting.is_rewrite(rows, how))
+
+    assert not totals.write("tag://other")
+    assert not old.sort("n").write(OLD)
+    assert not read("old").repartition(2).write(OLD)
+    assert not query("select * from old order by n", old=old).write(OLD)
+    assert not old.filter("n > 1").write(OLD, mode="replace_partitions", partition_by="n")
+    assert not old.select("created", "n").union(new).distinct().sort("n").write(OLD)
+    assert not query("select * from old union select * from new", old=old, new=new).write(OLD)
+    assert not new.write(OLD, replace_where=f"{JANUARY} and n > 0")
+
+    assert new.write(OLD)
+    assert new.write(OLD, replace_where="n = 2")
+    assert totals.write(OLD, mode="upsert", key="created")
+    assert totals.distinct().write(OLD)
+    assert totals.persist().write(OLD)
+    assert old.union(new).distinct("created").write(OLD)
+    assert old.union(new).write(OLD, replace_where=JANUARY)
+    assert old.with_columns(n="n + 1").write(OLD)
+    assert read([OLD, "tag://other"]).write(OLD)
+
+
+@pytest.mark.parametrize(
+    ("kind", "partition_by"),
+    [(pa.timestamp("us"), None), (pa.timestamp("ns", "Asia/Tokyo"), "created")],
+    ids=["plain", "partitioned"],
+)
+def test_a_reload_needs_as_many_rows_for_the_period_that_was_loaded(kind, partition_by):
+    def load(rows, **options):
+        rows.write(OLD, replace_where=JANUARY, partition_by=partition_by, **options)
+        return sorted(read(OLD).select("n").collect()["n"])
+
+    load(days(1, 2, kind=kind))
+    for forgetful in (days(2, 3, 4, kind=kind), days(kind=kind), from_items([])):
+        with pytest.raises(BadQuery, match=r"has 2 rows.*Nothing was written.*allow_shrink=True"):
+            load(forgetful)
+    assert load(days(1, 2, 3, 3, kind=kind)) == [1, 2, 3, 3]
+    assert load(read(OLD).distinct()) == [1, 2, 3]
+    assert load(days(9, kind=kind), allow_shrink=True) == [9]

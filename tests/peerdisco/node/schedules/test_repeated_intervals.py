@@ -1,0 +1,182 @@
+"""Repeating an interval neither counts its rows twice nor erases an earlier load."""
+
+import re
+import shlex
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from click.testing import CliRunner
+
+import peerdisco
+from peerdisco.cli.schedule import schedule as schedule_commands
+from peerdisco.client.errors import PeerdiscoError, Refused
+from tests.peerdisco.end_to_end.conftest import wait_until
+from tests.peerdisco.node.schedules.conftest import fetch
+
+pytest.importorskip("duckdb")
+
+START = """
+from peerdisco import from_items, read
+night = peerdisco.run_interval().contains("created")
+folder = sys.argv[1]
+sale = from_items([{"id": 1, "amount": 30}], tasks=1)
+"""
+MAIL = """
+if not os.path.exists(f"{folder}/mail"):
+    sys.exit("the mail server is down")
+"""
+REWRITES = {
+    "query": """
+read("tag://totals").union(sale).group_by("id").agg(amount="sum(amount)").write("tag://totals")
+""",
+    "python": """
+total = read("totals").take(1)[0]["amount"] + 30
+from_items([{"id": 1, "amount": total}]).write("tag://totals", mode="upsert", key="id")
+""",
+    "swap": """
+read("tag://totals").with_columns(amount="amount + 30").write("tag://next")
+peerdisco.DDFS().put("totals", peerdisco.DDFS().blobs("next"))
+""",
+}
+EXPORT = 'read(f"file://{folder}/export.csv").filter(night)'
+LOAD = f'{START}{EXPORT}.write("tag://orders", replace_where=night){MAIL}'
+
+
+def fail(cluster):
+    with pytest.raises(PeerdiscoError, match="did not succeed"):
+        cluster.schedules.trigger("load", wait=True)
+    return cluster.schedules.show("load")
+
+
+def wait_for_success(cluster):
+    wait_until(lambda: cluster.schedules.show("load").runs[0].state == "done", "a successful run")
+
+
+def column(cluster, table, name):
+    return sorted(peerdisco.read(f"tag://{table}", peer=cluster).collect()[name])
+
+
+def export(folder, *ids, created=None):
+    created = created or datetime.now(UTC)
+    rows = "".join(f"{number},{created}\n" for number in ids)
+    (folder / "export.csv").write_text(f"id,created\n{rows}")
+
+
+@pytest.fixture
+def command(nodes):
+    def run(line):
+        variables = {"PEERDISCO": nodes[0].address}
+        result = CliRunner().invoke(schedule_commands, shlex.split(line), env=variables)
+        assert result.exit_code == 0, (result.output, result.exception)
+        return result.output
+
+    return run
+
+
+@pytest.mark.parametrize("kind", REWRITES)
+def test_a_running_total_holds_its_schedule_and_can_be_undone(cluster, add, tmp_path, kind):
+    peerdisco.from_items([{"id": 1, "amount": 100}], peer=cluster).write("tag://totals")
+    add(START + REWRITES[kind] + MAIL, tmp_path, repeat_failed=3, repeat_delay=0)
+    assert fail(cluster).held.endswith("may have rewritten tag://totals")
+    (tmp_path / "mail").touch()
+    cluster.schedules.resolve("load", "undo")
+    wait_for_success(cluster)
+    assert column(cluster, "totals", "amount") == [130]
+
+
+def test_reads_of_missing_tables_of_folders_and_by_jobs_count_too(cluster, add, tmp_path):
+    program = """
+if not peerdisco.DDFS().exists("first"):
+    sale.write("tag://first")
+for target in (f"file://{folder}/parts/", f"{folder}/one.csv", "scratch.csv"):
+    sale.write(target)
+    read(target).with_columns(amount="amount + 1").write(target)
+for source, target in [("raw://a", "tag://lines"), ("tag://lines", "tag://lines")]:
+    job = peerdisco.Job().run(
+        input=[source], map=lambda line, _: [("a", 1)], output=target, output_format="text"
+    )
+    job.wait()
+"""
+    add(START + program + MAIL, tmp_path)
+    view = fail(cluster)
+    assert "mail server" in view.error
+    expected = ["tag://first", f"file://{tmp_path}/parts/", f"{tmp_path}/one.csv", "tag://lines"]
+    assert [table[:100] for table in expected] == list(view.held_run.tables)
+
+
+def test_writes_that_are_safe_to_repeat_cause_no_hold(cluster, add, tmp_path):
+    program = f"""
+for _ in range(2):
+    sale.write("tag://totals", mode="upsert", key="id")
+read("tag://totals").sort("id").write("tag://totals", mode="replace")
+read("tag://totals").union(sale).distinct().write("tag://totals", mode="replace")
+peerdisco.DDFS().exists("orders")
+{EXPORT}.write("tag://orders", replace_where=night)
+peerdisco.Job().run(
+    input=["raw://a"], map=lambda line, _: [(line, 1)], output="tag://lines", output_format="text"
+).wait()
+"""
+    export(tmp_path, 1)
+    add(START + program + MAIL, tmp_path)
+    view = fail(cluster)
+    assert (view.state, "mail server" in view.error) == ("failed", True)
+
+
+def test_a_rewrite_causes_no_hold_without_an_interval_or_with_no_hold(cluster, add, tmp_path):
+    program = "peerdisco.DDFS().exists('log')\npeerdisco.DDFS().put('log', [['raw://a']])\n1 / 0"
+    add(program)
+    view = fail(cluster)
+    assert (view.state, view.may_append) == ("failed", False)
+    add(f"peerdisco.run_interval()\n{program}", replace=True, hold=False)
+    view = fail(cluster)
+    assert (view.state, view.may_append) == ("failed", True)
+
+
+@pytest.fixture
+def refused(cluster, add, tmp_path):
+    """A night has failed after its write, and the larger export of the next night was refused."""
+    add(LOAD, tmp_path, since=datetime.now(UTC) - timedelta(hours=1))
+    export(tmp_path, 1, 2)
+    assert fail(cluster).state == "failed"
+    (tmp_path / "mail").touch()
+    export(tmp_path, 3, 4, 5)
+    return fail(cluster)
+
+
+def test_the_printed_commands_keep_both_nights(cluster, refused, command, nodes):
+    assert refused.held.endswith("would have removed rows of an earlier load from tag://orders")
+    assert re.search(r"has 2 rows.* only 0 .*--allow-shrink", refused.error)
+    assert column(cluster, "orders", "id") == [1, 2]
+    assert "Allow fewer rows" in fetch(nodes[0], "/schedules/load")
+    with pytest.raises(Refused, match="nothing to undo"):
+        cluster.schedules.resolve("load", "undo")
+    accept, backfill = re.findall(r"schedule (.*--accept|backfill .*)", command("show load"))
+    command(accept)
+    assert "removed 0 rows and added 3 rows in tag://orders" in command(backfill)
+    assert column(cluster, "orders", "id") == [1, 2, 3, 4, 5]
+
+
+def test_a_person_can_allow_one_run_to_remove_rows(cluster, refused, command, tmp_path):
+    command("resolve load --repeat --allow-shrink")
+    wait_for_success(cluster)
+    assert column(cluster, "orders", "id") == [3, 4, 5]
+    run = peerdisco.Run(cluster.schedules.show("load").runs[0].name, cluster)
+    assert b"removed 2 rows and added 3 rows" in b"".join(data for _, data in run.printed())
+    early = peerdisco.from_items([{"id": 6, "created": datetime.now(UTC)}], peer=cluster)
+    early.write("tag://orders", mode="append")
+    assert fail(cluster).held
+
+
+def test_a_backfill_from_a_forgetful_source_fails_without_a_hold(cluster, add, command, tmp_path):
+    since, created, until = (datetime(2020, 1, day, tzinfo=UTC) for day in (1, 2, 3))
+    (tmp_path / "mail").touch()
+    export(tmp_path, 1, 2, 3, created=created)
+    add(LOAD, tmp_path)
+    cluster.schedules.trigger("load", wait=True)
+    export(tmp_path, 3, created=created)
+    with pytest.raises(PeerdiscoError, match=r"has 3 rows.* only 1 "):
+        cluster.schedules.backfill("load", since, until, wait=True)
+    assert cluster.schedules.show("load").state == "waiting"
+    printed = command("backfill load --since 2020-01-01 --until 2020-01-03 --allow-shrink --wait")
+    assert "removed 3 rows and added 1 row in" in printed
+    assert column(cluster, "orders", "id") == [3]
