@@ -1,7 +1,7 @@
 """What all tests share: tests that need something of their own are skipped by name, or demanded.
 
 `@pytest.mark.needs_extra("chromium")` skips a test where the program is missing; other tests skip
-themselves with a reason that begins with "needs". The judgement on a clean checkout sets
+themselves with a reason that begins with "needs". CI and the release check set
 PEERDISCO_EXTRAS=required: there each of these skips is a failure. Only what "this machine" can
 never do (the reason says so) may be left out.
 """
@@ -22,14 +22,24 @@ from types import FunctionType, ModuleType, SimpleNamespace
 
 import hypothesis
 import pytest
+from hypothesis.internal.conjecture import providers
 
 from peerdisco.host import free_ports
 from peerdisco.program import modules
 
-# A noisy machine must not fail a property: how long an example takes is nobody's promise. Each run
-# draws others, so that few at a time are enough.
-hypothesis.settings.register_profile("peerdisco", deadline=None, max_examples=20)
-hypothesis.settings.load_profile("peerdisco")
+# Every run draws the same examples, however slow the machine is. The release check draws new
+# examples with `--hypothesis-profile=fresh`.
+hypothesis.settings.register_profile(
+    "seeded",
+    derandomize=True,
+    database=None,
+    max_examples=20,
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+    print_blob=True,
+)
+hypothesis.settings.load_profile("seeded")
+hypothesis.settings.register_profile("fresh", derandomize=False)
 
 os.environ["PEERDISCO_CONFIG"] = ""  # else the settings of whoever runs the tests would count
 os.environ["UV_PYTHON_DOWNLOADS"] = "never"  # also for nodes, which any job may ask for a Python
@@ -57,8 +67,6 @@ if _worker := os.environ.get("PYTEST_XDIST_WORKER"):
 free_ports._recent_ports = deque()  # never twice: clients remember which cluster was at an address
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
-SLOW_TESTS_UNTIL = float(os.environ.get("SLOW_TESTS_UNTIL", "inf"))
-"""No slow test starts after this Unix time. CI sets it, so that a slow machine ends in time."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -224,14 +232,15 @@ def puts(monkeypatch):
 
 
 def pytest_collection_finish():
+    if hypothesis.settings.default.derandomize:
+        # Hypothesis also draws constants from all loaded modules, which depend on earlier tests.
+        providers._get_local_constants = lambda: providers._local_constants
     if simulated := sys.modules.get("tests.simulated"):
         simulated.note_library_generators()
 
 
 def pytest_runtest_setup(item):
     _running.module = item.module
-    if item.get_closest_marker("slow") and time.time() > SLOW_TESTS_UNTIL:
-        pytest.skip("the time for slow tests has run out")
     for marker in item.iter_markers("needs_extra"):
         for program in marker.args:
             if shutil.which(program) is None:

@@ -24,7 +24,7 @@ def failing_tests(checkout, *arguments):
     shutil.rmtree(checkout / ".pytest_cache", ignore_errors=True)
     search_path = os.pathsep.join(str(checkout / folder) for folder in SOURCE_FOLDERS)
     subprocess.run(
-        [sys.executable, "-m", "pytest", "-x", "-m", "quick and not slow", *arguments],
+        [sys.executable, "-m", "pytest", "-x", "--tier=quick", *arguments],
         cwd=checkout,
         env={**os.environ, "PYTHONPATH": search_path},
         capture_output=True,

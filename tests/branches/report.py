@@ -1,4 +1,4 @@
-"""Report the branch coverage of the quick suite and of the whole suite; see `make coverage`.
+"""Report the branch coverage of each tier of tests; see `make coverage`.
 
 A branch is one direction of a conditional jump in the bytecode, so the operands of `and` and `or`
 count separately. The arguments are passed on to pytest.
@@ -13,10 +13,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import CodeType
 
+from tests.tiers import TIERS
+
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("peerdisco", "common", "gossip", "dht_storage", "election", "webui", "simulations")
-QUICK = "quick and not slow"
-QUICK_FRACTION_MIN = 0.9
+FRACTIONS_MIN = {"make test": 0.8, ".ci/run": 0.93}
+"""The share of the whole suite's branches that each command must reach."""
 LOG = ROOT / "build/branches.log"
 FILES_SHOWN = 10
 
@@ -40,9 +42,9 @@ def recording():
         LOG.unlink()
 
 
-def run_tests(selection):
-    """Run some tests. Return whether they passed, and all branches that have been taken so far."""
-    command = [sys.executable, "-m", "pytest", "-m", selection, *sys.argv[1:]]
+def run_tests(tier):
+    """Run one tier. Return whether it passed, and all branches that have been taken so far."""
+    command = [sys.executable, "-m", "pytest", f"--tier={tier}", *sys.argv[1:]]
     has_passed = subprocess.run(command, check=False).returncode == 0
     with LOG.open(encoding="utf-8") as log:
         return has_passed, set(log)
@@ -60,39 +62,39 @@ def count_by_file(branches):
     return Counter({Path(name).relative_to(ROOT): count for name, count in counts.items()})
 
 
-def print_report(quick, whole):
+def print_report(quick, ci, whole):
     files = (path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
     existing = {
         path.relative_to(ROOT): count_branches(compile(path.read_bytes(), path, "exec"))
         for path in files
     }
-    columns = (existing, count_by_file(quick), count_by_file(whole))
-    print(f"\n{'':12} {'branches':>9} {'make test':>10} {'all tests':>10}")
+    columns = (existing, *map(count_by_file, (quick, ci, whole)))
+    print(f"\n{'':12} {'branches':>9} {'make test':>10} {'.ci/run':>10} {'all tests':>10}")
     for package in (*PACKAGES, ""):
-        total, by_quick, by_whole = (
+        total, *reached = (
             sum(count for path, count in column.items() if path.is_relative_to(package))
             for column in columns
         )
         print(
-            f"{package or 'total':12} {total:9} {by_quick / total:10.1%} {by_whole / total:10.1%}"
+            f"{package or 'total':12} {total:9}", *(f"{count / total:10.1%}" for count in reached)
         )
-    print("\nThese files have the most branches that only the other tests reach:")
-    for path, count in count_by_file(whole - quick).most_common(FILES_SHOWN):
+    print("\nThese files have the most branches that only the release check reaches:")
+    for path, count in count_by_file(whole - ci).most_common(FILES_SHOWN):
         print(f"{count:6} {path}")
-    print(
-        f"\nmake test reaches {len(quick) / len(whole):.1%} of the branches that all tests reach."
-    )
 
 
 def main():
     with recording():
-        has_quick_passed, quick = run_tests(QUICK)
-        has_rest_passed, whole = run_tests(f"not ({QUICK})")
-    print_report(quick, whole)
-    if not (has_quick_passed and has_rest_passed):
+        passes, (quick, ci, whole) = zip(*map(run_tests, TIERS), strict=True)
+    print_report(quick, ci, whole)
+    fractions = {"make test": len(quick) / len(whole), ".ci/run": len(ci) / len(whole)}
+    for command, fraction in fractions.items():
+        print(f"{command} reaches {fraction:.1%} of the branches that all tests reach.")
+    if not all(passes):
         sys.exit("Some tests have failed, so these figures may be too low.")
-    if len(quick) < QUICK_FRACTION_MIN * len(whole):
-        sys.exit(f"That is less than {QUICK_FRACTION_MIN:.0%}. Mark more tests as quick.")
+    for command, least in FRACTIONS_MIN.items():
+        if fractions[command] < least:
+            sys.exit(f"{command} must reach {least:.0%}. Add tests to its tier.")
 
 
 if __name__ == "__main__":

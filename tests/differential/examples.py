@@ -1,7 +1,7 @@
 """How many examples a property gets, and which.
 
-Usually a few, and always the same ones. With FUZZ_MINUTES=N the properties share about N minutes
-and draw new ones; FUZZ_SEED repeats such a run.
+A property usually gets a few examples, which the Hypothesis profile selects. With FUZZ_MINUTES=N,
+the properties share about N minutes and draw new examples; FUZZ_SEED repeats such a run.
 """
 
 import os
@@ -40,7 +40,7 @@ def differential(examples, **strategies):
 
             chosen = settings(
                 max_examples=number,
-                derandomize=round_seed is None,
+                derandomize=round_seed is None and settings.default.derandomize,
                 database=None,
                 phases=[Phase.explicit, Phase.generate],  # shrinking would run jobs for minutes
                 report_multiple_bugs=False,

@@ -1,4 +1,4 @@
-"""The simulator finds what is planted: one bug here, all of them in `.ci/run`."""
+"""The simulator finds what is planted: one bug here, all of them in the release check."""
 
 import json
 import os

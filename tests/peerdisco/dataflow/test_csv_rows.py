@@ -212,3 +212,7 @@ def test_reader_options_can_be_bound_with_partial():
 )
 def test_a_header_is_detected_from_the_rows_below_it(header, rows):
     assert header.encode() == header_of((header + rows).encode())[0]
+
+
+def test_a_quoted_field_keeps_its_carriage_return():
+    assert rows(b'id,text\r\n1,"a\r\nb"\r\n') == [{"id": "1", "text": "a\r\nb"}]

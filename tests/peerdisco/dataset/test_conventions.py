@@ -229,3 +229,9 @@ def test_representations_run_no_job_and_keep_names_as_text(monkeypatch):
 def test_function_names_from_other_libraries_get_a_hint(name, hint):
     with pytest.raises(AttributeError, match=hint):
         getattr(peerdisco, name)
+
+
+def test_a_numpy_batch_keeps_the_time_zone_of_a_column():
+    table = pa.table({"at": pa.array([0, None], pa.timestamp("us", "Asia/Tokyo"))})
+    copied = from_items(table).map_batches(lambda batch: batch, format="numpy")
+    assert copied.collect(**HERE).to_arrow() == table

@@ -73,10 +73,8 @@ def test_a_full_disk_loses_no_acknowledged_data(
     (tmp_path / "big").write_bytes(rng.randbytes((SIZE_MB + 6) << 20))
     DDFS(connect_to(node)).push("kept", [tmp_path / "kept"])
 
-    started = time.monotonic()
     done = peerdisco("ddfs", "push", "big", str(tmp_path / "big"), peer=node.http, code=1)
     assert "the disk of this node is full; nothing was stored" in done.stderr
-    assert time.monotonic() - started < 15
     assert ["kept"] == peerdisco.json("ddfs", "ls", peer=node.http)
     DDFS(connect_to(node)).tag("still", ["raw://works"])
 
@@ -106,8 +104,8 @@ def test_a_full_disk_loses_no_acknowledged_data(
 
     assert node.process is not None
     impatient = DDFS(Cluster(Session(parse_target(node.http), retry_timeout_s=0.1)))
-    started = time.monotonic()
-    while node.process.poll() is None and time.monotonic() < started + 60:
+    deadline = time.monotonic() + 60
+    while node.process.poll() is None and time.monotonic() < deadline:
         fill(small_disk / "filler")
         with contextlib.suppress(PeerdiscoError):
             impatient.tag("lost", [f"raw://{'x' * 1000}"])

@@ -104,8 +104,10 @@ def play(nodes, tmp_path, until):
             time.sleep(AWAY_S)
         _, *others = next_fault()
         with stopped([process for node in others for process in node.host.processes()]):
-            time.sleep(AWAY_S)
-            assert time.monotonic() - server.calls[-1][0] > 1, "it calls without its cluster"
+            time.sleep(AWAY_S - 1)
+            calls = len(server.calls)
+            time.sleep(1)
+            assert len(server.calls) == calls, "it calls without its cluster"
         with stopped(next_fault()[0].host.processes()):
             time.sleep(AWAY_S)
         next_fault()[0].kill()

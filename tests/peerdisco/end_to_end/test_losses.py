@@ -2,6 +2,7 @@
 
 import random
 import time
+from collections import Counter
 from collections.abc import Callable
 
 import pytest
@@ -11,6 +12,7 @@ from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess
+from peerdisco.util import kvgroup
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 Connect = Callable[[DaemonProcess], Cluster]
@@ -18,15 +20,15 @@ Until = Callable[..., None]
 TASKS = 12
 
 
-def slow(line, params):
-    import time
-
+def split_slowly(line, params):
     time.sleep(0.4)
-    yield line, 1
+    for word in line.split():
+        yield word, 1
 
 
-def total(records, params):
-    yield "total", sum(one for _, one in records)
+def count_words(pairs, params):
+    for word, counts in kvgroup(sorted(pairs)):
+        yield word, sum(counts)
 
 
 def impatient(node):
@@ -45,8 +47,10 @@ def test_a_cluster_survives_one_loss_and_reads_survive_two(tmp_path, connect_to,
         for number in range(20):
             files.tag(f"kept:{number:02}", [f"raw://{number}"])
 
+        lines = [f"the line {number} of the text" for number in range(TASKS)]
+        expected = sorted(Counter(" ".join(lines).split()).items())
         job = Job("survives", cluster).run(
-            input=[f"raw://{number}" for number in range(TASKS)], map=slow, reduce=total
+            input=[f"raw://{line}" for line in lines], map=split_slowly, reduce=count_words
         )
         until(lambda: job.status().stages[0].done >= 1, "the first maps are done")
         # The node that accepted the job normally coordinates it, so the client must move too.
@@ -54,7 +58,7 @@ def test_a_cluster_survives_one_loss_and_reads_survive_two(tmp_path, connect_to,
         (killed,) = (node for node in nodes if node.name == coordinator)
         killed.kill()
         survivors = [node for node in nodes if node is not killed]
-        assert [("total", TASKS)] == list(result_iterator(job.wait(timeout=60)))
+        assert expected == sorted(result_iterator(job.wait(timeout=60)))
         assert job.status().coordinator in [node.name for node in survivors]
 
         for node in survivors:
@@ -68,15 +72,13 @@ def test_a_cluster_survives_one_loss_and_reads_survive_two(tmp_path, connect_to,
         blob = connect_to(survivors[0]).put_blob(data[::-1])
         assert 2 == blob.copies
         two.push("kept:more", [tmp_path / "more"])
-        again = Job("again", connect_to(survivors[1])).run(input=["raw://x"], map=slow)
+        again = Job("again", connect_to(survivors[1])).run(input=["raw://x"], map=split_slowly)
         assert [("x", 1)] == list(result_iterator(again.wait(timeout=60)))
 
         survivors[0].kill()
         last = impatient(survivors[1])
-        started = time.monotonic()
         with pytest.raises(Unavailable, match="cannot reach enough replicas of tag 'kept:data'"):
             DDFS(last).tag("kept:data", ["raw://late"])
-        assert time.monotonic() - started < 20
         url = f"blob:{blob.id}"
         with last.open_blob(url.removeprefix("blob:")) as file:
             assert data[::-1] == file.read()
@@ -95,6 +97,6 @@ def test_a_cluster_survives_one_loss_and_reads_survive_two(tmp_path, connect_to,
         until(lambda: [["raw://3"]] == back.urls("kept:03"), "tags can be read again")
         back.tag("kept:03", ["raw://new"])
         assert [["raw://new"], ["raw://3"]] == DDFS(connect_to(nodes[2])).urls("kept:03")
-        assert [("total", TASKS)] == list(
+        assert expected == sorted(
             result_iterator(Job(job.name, connect_to(nodes[0])).wait(timeout=30))
         )

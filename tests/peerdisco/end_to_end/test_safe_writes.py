@@ -12,7 +12,18 @@ pytest.importorskip("duckdb")
 
 import pyarrow as pa
 
-from peerdisco import DDFS, BadJob, BadQuery, NotFound, Refused, WriteConflict, from_items, read
+from peerdisco import (
+    DDFS,
+    BadJob,
+    BadQuery,
+    Job,
+    JobError,
+    NotFound,
+    Refused,
+    WriteConflict,
+    from_items,
+    read,
+)
 from tests.peerdisco.end_to_end.tables import before_commit
 
 BY_DAY = {"partition_by": "day"}
@@ -373,3 +384,10 @@ def test_dropping_the_versions_of_a_deleted_tag_does_not_pretend_to_erase_it(tag
     DDFS(cluster).delete(tag.name)
     with pytest.raises(Refused, match="rm --now"):
         DDFS(cluster).drop_versions(tag.name)
+
+
+def test_a_rerun_does_not_repeat_a_write_that_has_read_its_target(tag):
+    job = tag.read().with_columns(amount="amount + 1").write(tag.target, mode="replace", **BY_DAY)
+    with pytest.raises(JobError, match="was removed"):
+        Job(tag.cluster.rerun(job.name), tag.cluster).wait()
+    assert tag.rows() == [(1, 1, 11), (2, 2, 21)]

@@ -247,7 +247,6 @@ SETTINGS = settings(
     max_examples=HISTORIES,
     stateful_step_count=8,
     deadline=None,
-    derandomize=True,
     phases=[Phase.generate],
     suppress_health_check=list(HealthCheck),
 )

@@ -69,7 +69,6 @@ def test_every_type_survives_every_route(database, tmp_path, route):
     # The failure names each changed value, so slow shrinking would add nothing.
     @settings(
         max_examples=3,
-        derandomize=True,
         suppress_health_check=list(HealthCheck),
         phases=[Phase.explicit, Phase.generate],
     )

@@ -1,9 +1,9 @@
 """Disco's REST of jobs and nodes, as its clients use it."""
 
+import asyncio
 import json
 import re
 import sys
-import time
 
 import aiohttp
 import pytest
@@ -412,11 +412,12 @@ async def test_results_wait_for_the_active_one_among_many_jobs(disco):
     """A client that polls the same jobs in a loop relies on this wait to pace itself."""
     pack = disco_pack({**MAPREDUCE, "input": ["raw://a"]}, "#!/bin/sh\nexec sleep 20\n")
     _, name = await post(disco, "/disco/job/new", pack)
-    names, began = [*(f"no{number}" for number in range(150)), name], time.monotonic()
+    names = [*(f"no{number}" for number in range(150)), name]
+    waiting = asyncio.create_task(post(disco, "/disco/ctrl/get_results", [60_000, names]))
     told = await post(disco, "/disco/ctrl/get_results", [1000, names])
-    assert time.monotonic() - began > 0.9
     assert (names, ["active", []]) == ([each for each, _ in told], told[-1][1])
     await post(disco, "/disco/ctrl/kill_job", name)
+    assert (await waiting)[-1] == [name, ["dead", []]]
 
 
 async def test_tags_are_found_by_the_nodes_that_store_them():

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.node.coordination import JobPhase, JobUnreachable, NoSuchJob
+from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco.node.coordination.scheduling.commit_batcher import AHEAD_MAX
 from peerdisco.spec.task_messages import Finished, Output, SideResults
 from tests.peerdisco.node.coordination.world import RAFT, STORAGE
@@ -150,6 +151,24 @@ async def test_a_job_whose_results_cannot_be_stored_can_be_killed(world, pack, w
     status = await jobs.status("job@1")
     assert (status.status, status.results) == (JobPhase.KILLED, ())
     assert not any("READY" in event.message for event in status.events)
+    assert await world.tag_names() == ["disco:job:job@1"]
+
+
+async def test_a_kill_removes_a_results_tag_whose_write_was_not_confirmed(world, pack, monkeypatch):
+    save_results = Archive.save_results
+
+    async def save_and_lose_response(archive, job):
+        await save_results(archive, job)
+        raise TimeoutError
+
+    monkeypatch.setattr(Archive, "save_results", save_and_lose_response)
+    await world.start_storage()
+    await world.start(*NODES)
+    await world.nodes["n0"].jobs.submit(pack(save_results=True))
+    await asyncio.sleep(1.0)
+    assert await world.tag("disco:results:job@1")
+    await world.nodes["n1"].jobs.kill("job@1")
+    await world.until(lambda: not world.stored["n1"])
     assert await world.tag_names() == ["disco:job:job@1"]
 
 
