@@ -188,7 +188,8 @@ def resolve_schedule(
     """Decide what happens to a held schedule.
 
     A schedule is held if a run has failed, and repeating its interval could double or erase rows.
-    If --undo is impossible for any table, nothing is changed.
+    Use --undo only if the source still has the rows. If --undo is impossible for any table,
+    nothing is changed.
     """
     decisions: list[Any] = [decision for decision, is_given in flags.items() if is_given]
     if len(decisions) != 1:
@@ -320,10 +321,10 @@ def _describe_choices(view: ScheduleView) -> list[str]:
             *lines,
             "If you have restored the source's rows, or have changed the program to an upsert:",
             f"{command} --repeat",
-            "To keep the loaded rows, and load only the rest of the interval:",
+            "If the source has dropped the loaded rows, keep them, and load only the later rows:",
             f"{command} --accept",
             f"  peerdisco schedule backfill {view.name} {_describe_rest(view, hold)} --wait",
-            "To remove the rows that the source no longer has:",
+            "If those rows were deleted on purpose, or now have later timestamps, replace them:",
             f"{command} --repeat --allow-shrink",
         ]
     lines += [
@@ -331,6 +332,7 @@ def _describe_choices(view: ScheduleView) -> list[str]:
         f"{command} --undo      # Revert the run's changes, and load the interval again.",
         f"{command} --accept    # Keep the rows, and count the interval as done.",
         f"{command} --repeat    # Keep the rows, and load the interval again anyway.",
+        "Use --undo only if the source still has all rows of the interval.",
     ]
     if hold.shrinking_table:
         lines.append("To remove the rows that the source no longer has, add --allow-shrink.")
@@ -338,13 +340,16 @@ def _describe_choices(view: ScheduleView) -> list[str]:
 
 
 def _describe_rest(view: ScheduleView, hold: HoldView) -> str:
-    """Return the options of a backfill for the part of a held interval after its first try."""
-    ends = [
-        run.time
+    """Return the options of a backfill for the part of a held interval that is not loaded yet."""
+    tries = [
+        run
         for run in view.runs
         if run.since == hold.since and run.time < hold.time and not run.is_backfill
     ]
-    since = datetime.fromtimestamp(min(ends), UTC).isoformat() if ends else "TIME"
+    # Without a recorded load, the oldest try is safe: a backfill that starts too early is refused.
+    loaded = [run for run in tries if run.loads] or tries[-1:]
+    last = max(loaded, key=lambda run: (run.loads, run.time), default=None)
+    since = datetime.fromtimestamp(last.time, UTC).isoformat() if last else "TIME"
     return f"--since {since} --until {datetime.fromtimestamp(hold.time, UTC).isoformat()}"
 
 

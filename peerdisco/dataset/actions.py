@@ -83,8 +83,8 @@ class DatasetActions:
             replace_where: A SQL condition. The write replaces only the rows that match it, and all
                 new rows must match it. With no new rows, it deletes the matching rows.
             evolve_schema: Whether the write may add columns and struct fields, and widen types.
-            allow_shrink: Whether a `replace_where` with `run_interval().contains` may replace the
-                rows of an earlier load with fewer rows. By default, such a write fails.
+            allow_shrink: Whether the load of a run's interval may replace the rows of an earlier
+                load with fewer rows. By default, such a write fails.
             options: The job options that all actions accept. See `Dataset`.
 
         Returns:

@@ -148,6 +148,7 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
         is_accepted: Whether a person has accepted the failed run's interval as done.
         version: The version of the scheduled program. Nodes of peerdisco 0.6.0 record 0.
         duration: The seconds from the run's submission to its end, or 0 if they are unknown.
+        loads: The number of completed writes that have replaced the rows of the interval.
     """
 
     name: str
@@ -160,6 +161,7 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
     is_accepted: bool = False
     version: int = 0
     duration: int = 0
+    loads: int = 0
 
     def describe_state(self) -> str:
         """Return the run's state, and mention a person's decision to accept a failed run."""

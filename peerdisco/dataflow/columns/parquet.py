@@ -20,7 +20,7 @@ from peerdisco.dataflow.columns.footers import footer_of, is_local, metadata_of,
 from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.columns.parquet_file import ParquetFile
 from peerdisco.dataflow.columns.range_index import range_index, with_index
-from peerdisco.dataflow.columns.statistics import has_misordered_decimals
+from peerdisco.dataflow.columns.statistics import has_misordered_bounds
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.spec.warning_texts import COLUMN_LEFT_OUT
 
@@ -86,7 +86,7 @@ def read_parquet(
             stored = [column for column in stored if column not in unknown]
     first, groups = row_groups(file.metadata, *split)
     has_index = index and (stored is None or index.name in stored)
-    if is_needed is not None and not has_misordered_decimals(file.metadata):
+    if is_needed is not None and not has_misordered_bounds(file.metadata):
         needed = [group for group in groups if is_needed(file.metadata.row_group(group))]
         groups = groups if has_index and needed else needed  # an index counts the rows in between
     if is_compact and groups:

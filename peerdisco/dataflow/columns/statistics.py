@@ -59,11 +59,14 @@ def _excludes_all(least: Any, most: Any, keys: Any) -> bool:
     return position == len(keys) or bool(most < keys[position])
 
 
-def has_misordered_decimals(metadata: Any) -> bool:
-    """Return True if a file has decimals whose minimum and maximum may be wrong.
+def has_misordered_bounds(metadata: Any) -> bool:
+    """Return True if a file has columns whose minimum and maximum may be wrong.
 
-    Before version 1.10, parquet-mr compared the bytes of decimals as signed numbers.
+    Before version 1.10, parquet-mr compared the bytes of decimals as signed numbers. fastparquet
+    stores the first and the last category of a categorical column, whatever their values are.
     """
+    if (metadata.created_by or "").startswith("fastparquet"):
+        return b'"categorical"' in (metadata.metadata or {}).get(b"pandas", b"")
     if not re.match(r"parquet-mr($| \(| version 1\.\d\.)", metadata.created_by or ""):
         return False
     decimals = (column for column in metadata.schema if column.logical_type.type == "DECIMAL")

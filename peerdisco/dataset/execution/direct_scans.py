@@ -20,7 +20,7 @@ from pyarrow import types
 
 from peerdisco.dataflow.columns.footers import footer_of, parse_footer
 from peerdisco.dataflow.columns.parquet import row_groups
-from peerdisco.dataflow.columns.statistics import has_misordered_decimals, may_hold
+from peerdisco.dataflow.columns.statistics import has_misordered_bounds, may_hold
 from peerdisco.dataflow.columns.value_ranges import has_trusted_bounds
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.plan.python_steps import Read
@@ -107,7 +107,7 @@ def _scan(
     needed_files = []
     for (local, file), footer in zip(opened, footers, strict=True):
         metadata = parse_footer(footer)
-        if not metadata.schema.equals(layout) or has_misordered_decimals(metadata):
+        if not metadata.schema.equals(layout) or has_misordered_bounds(metadata):
             return None
         number, count = (local.split.number, local.split.count) if local.split else (0, 1)
         first, indexes = row_groups(metadata, number, count)

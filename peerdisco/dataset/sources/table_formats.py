@@ -50,9 +50,14 @@ def explain_refusal(given: Sequence[Input]) -> Iterator[None]:
     try:
         yield
     except BadInput:
-        if problem := _describe_table(f"{name.rstrip('/')}/" for name in list_locations(given)):
+        folders = filter(_selects_many_files, list_locations(given))
+        if problem := _describe_table(f"{name.rstrip('/')}/" for name in folders):
             raise BadInput(problem) from None
         raise
+
+
+def _selects_many_files(name: str) -> bool:
+    return name.endswith(("/", "*")) or os.path.isdir(name)
 
 
 def _describe_table(names: Iterable[str]) -> str:

@@ -45,11 +45,15 @@ from peerdisco.dataset.writes.first_load import check_history_is_kept, first_loa
 from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.dataset.writes.matching import Match, aggregate, match_condition, match_keys
 from peerdisco.dataset.writes.notices import warn_of_missing_columns
-from peerdisco.dataset.writes.reloading import check_earlier_load_is_kept, report_load
+from peerdisco.dataset.writes.reloading import (
+    Load,
+    check_earlier_load_is_kept,
+    find_load,
+    report_load,
+)
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery
-from peerdisco.functions.readers import parquet_reader
 from peerdisco.messages import TableSnapshot
 from peerdisco.spec.table_changes import in_partitions, parse_part_path
 
@@ -84,9 +88,15 @@ def merge(
             warn(f"{request.target} does not exist, so no rows were removed. Check its name")
         return staged.job  # there are no rows to add or remove, and no columns to create
     order = rows.step if isinstance(rows.step, Sort) else None
-    job = _Merge(jobs, request, table, staged, order).run(read)
+    job = _Merge(jobs, request, table, staged, order).run(read, rows)
     jobs.discard_staged(staged)
     return job
+
+
+def read_staged(staged: Result, schema: pa.Schema, layout: Layout) -> Node:
+    """Return a query for the stored new rows, converted to the table's new schema."""
+    read = Read(partial(fit_batches, schema, layout.evolution), False, schema)
+    return build_node(read, source=replace(staged.source(), read=read, schema=schema))
 
 
 def _new_schema(request: Request, layout: Layout, rows: pa.Schema) -> pa.Schema:
@@ -131,10 +141,10 @@ class _Merge:
         self._replaced_rows: int | None = None
         """The number of rows that match, for the history of a tag."""
 
-    def run(self, read: TableSnapshot | None) -> Job:
+    def run(self, read: TableSnapshot | None, query: Node) -> Job:
         """Commit the merge, retrying after conflicts with unrelated writes.
 
-        `read` lists the target's files that the query for the new rows has read, if any.
+        `read` lists the target's files that `query`, the query for the new rows, has read, if any.
         """
         table = self._table
         match = self._check_new_rows()
@@ -147,20 +157,27 @@ class _Merge:
             matching = (table.parts[path] for path in rewritten)
             check_history_is_kept(self._jobs.cluster, self._request.target, matching)
             suffix = first_load_suffix()
-        column = find_interval_column(self._request.condition)
-        if column is None:
+        load = self._find_load(query)
+        if load is None:
             return self._commit(match, rewritten, rows, suffix)
-        removed = self._check_reload(match, rewritten, column) if rewritten else 0
+        removed = self._check_reload(match, rewritten, load) if rewritten else 0
         job = self._commit(match, rewritten, rows, suffix)
-        report_load(self._request.target, job.name, removed, len(self._staged.rows()))
+        report_load(self._request, job.name, removed, len(self._staged.rows()))
         return job
 
-    def _check_reload(self, match: Match, paths: Sequence[str], column: str) -> int:
+    def _find_load(self, query: Node) -> Load | None:
+        condition = self._request.condition
+        is_delete = UNKNOWN in self._staged.schema.names and not find_interval_column(condition)
+        if condition is None or is_delete:
+            return None
+        return find_load(self._request, query, self._schema)
+
+    def _check_reload(self, match: Match, paths: Sequence[str], load: Load) -> int:
         """Return how many rows the load of an interval removes, unless it must be refused."""
         source = self._source(paths)
         old_rows = match.matching(build_node(source.read, source=source))
         compute = partial(self._jobs.compute, _CHECK)
-        return check_earlier_load_is_kept(self._request, column, old_rows, match.new_rows, compute)
+        return check_earlier_load_is_kept(self._request, load, old_rows, match.new_rows, compute)
 
     def _commit(self, match: Match, rewritten: tuple[str, ...], rows: Node, suffix: str) -> Job:
         table = self._table
@@ -189,10 +206,7 @@ class _Merge:
     def _check_new_rows(self) -> Match:
         request = self._request
         warn_of_missing_columns(request.target, self._layout, self._staged.schema)
-        read = Read(partial(fit_batches, self._schema, self._layout.evolution), False, self._schema)
-        new_rows = build_node(
-            read, source=replace(self._staged.source(), read=read, schema=self._schema)
-        )
+        new_rows = read_staged(self._staged, self._schema, self._layout)
         compute = partial(self._jobs.compute, _CHECK)
         if request.condition is None:
             return match_keys(new_rows, request.key, compute)
@@ -251,17 +265,7 @@ class _Merge:
 
     def _source(self, paths: Sequence[str]) -> Source:
         """Return a source that reads the given part files with the table's new schema."""
-        partition_by = self._table.partition_by
-        return Source(
-            self._request.target.location,
-            [self._table.files[path].job_input for path in paths],
-            Read(decoding.tables, False, self._schema),
-            partial(parquet_reader, text_partitions=partition_by, allow_missing_columns=True),
-            self._schema,
-            stored=pa.schema(field for field in self._schema if field.name not in partition_by),
-            selects=True,
-            is_stored=True,
-        )
+        return self._table.source(paths, self._schema)
 
     def _check_unrelated(self, match: Match, table: Table, changed: set[str]) -> None:
         """Raise WriteConflict if a concurrent write may have changed the rows to replace.

@@ -1,6 +1,6 @@
 """Keeps the load of an interval from erasing an earlier load, and reports what it has changed.
 
-`replace_where` assumes that the source still has all rows of the interval. If the source has
+Replacing an interval's rows assumes that the source still has all of them. If the source has
 forgotten some, the new rows are fewer than the rows that they replace. A later part of the interval
 could hide that loss, so the rows are counted only up to the newest row that is replaced.
 """
@@ -8,49 +8,115 @@ could hide that loss, so the rows are counted only up to the newest row that is 
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import pyarrow as pa
 
 from peerdisco.client.runs.current import Steps, current_attempt, current_run
-from peerdisco.dataset.plan.nodes import Node
+from peerdisco.client.runs.interval import run_interval
+from peerdisco.client.runs.rewrites import was_read
+from peerdisco.client.table_ids import table_id
+from peerdisco.client.warnings import warn
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.sql_steps import Filter
 from peerdisco.dataset.sql.engine import literal, quoted
+from peerdisco.dataset.sql.time_comparisons import find_interval_column
 from peerdisco.dataset.writes.matching import Compute, aggregate
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
 from peerdisco.spec import run_logs
-from peerdisco.spec.write_target import WriteTarget
 from peerdisco_common.plural import plural
 
 
-def check_earlier_load_is_kept(
-    request: Request, column: str, old_rows: Node, new_rows: Node, compute: Compute
-) -> int:
-    """Return the number of `old_rows`, or raise BadQuery if too few new rows replace them.
+class Load(NamedTuple):
+    """Describes a write that loads a run's interval.
 
-    `column` contains the timestamps that the write's condition compares with the interval.
+    Attributes:
+        column: The column of timestamps or dates that assigns rows to intervals.
+        counted: The SQL condition for the replaced rows that must not be lost.
     """
-    totals = {"rows": "count(*)", "newest": f"max({quoted(column)})::VARCHAR"}
+
+    column: str
+    counted: str = "true"
+
+
+def find_load(request: Request, rows: Node, schema: pa.Schema) -> Load | None:
+    """Return None unless a `replace_where` or `replace_partitions` loads a run's interval."""
+    if column := find_interval_column(request.condition):
+        return Load(column)
+    if request.condition:
+        return _infer_load(_find_time_field(request.condition.columns, schema))
+    filters = (node.step.condition for node in walk(rows) if isinstance(node.step, Filter))
+    filtered = list(filter(None, map(find_interval_column, filters)))
+    field = _find_time_field([*filtered, *request.partition_by], schema)
+    return Load(field.name) if field is not None and filtered else _infer_load(field)
+
+
+def _infer_load(field: pa.Field | None) -> Load | None:
+    """Describe the load of a program that uses its interval without `contains`.
+
+    Rows before the interval are not counted, because the write may be meant to expire them.
+    """
+    if field is None or not Steps.current.has_marker(run_logs.INTERVAL_USED):
+        return None
+    start = run_interval().start
+    if start is None:
+        return None
+    if getattr(field.type, "tz", None):
+        return Load(field.name, f"{quoted(field.name)} >= TIMESTAMPTZ '{start}'")
+    return Load(field.name, f"{quoted(field.name)} >= TIMESTAMP '{start.replace(tzinfo=None)}'")
+
+
+def _find_time_field(names: Iterable[str], schema: pa.Schema) -> pa.Field | None:
+    times = {
+        field.name.lower(): field
+        for field in schema
+        if pa.types.is_timestamp(field.type) or pa.types.is_date(field.type)
+    }
+    return next((times[name] for name in map(str.lower, names) if name in times), None)
+
+
+def check_earlier_load_is_kept(
+    request: Request, load: Load, old_rows: Node, new_rows: Node, compute: Compute
+) -> int:
+    """Return the number of `old_rows`, or raise BadQuery if too few new rows replace them."""
+    column = quoted(load.column)
+    totals = {
+        "all": "count(*)",
+        "rows": f"count(if({load.counted}, {column}, NULL))",
+        "newest": f"max({column})::VARCHAR",
+    }
     (old,) = compute(aggregate(old_rows, (), totals)).to_pylist()
-    removed: int = old["rows"]
     attempt = current_attempt()
-    if old["newest"] is None or request.allow_shrink or (attempt and attempt.allow_shrink):
-        return removed
-    is_later = f"{quoted(column)} > {literal(old['newest'])}"
-    totals = {"rows": f"count(if({is_later}, NULL, 1))"}
-    (new,) = compute(aggregate(new_rows, (), totals)).to_pylist()
-    if new["rows"] >= removed:
-        return removed
+    if not old["rows"] or request.allow_shrink or (attempt and attempt.allow_shrink):
+        return int(old["all"])
+    is_compared = f"{load.counted} AND {column} <= {literal(old['newest'])}"
+    (new,) = compute(
+        aggregate(new_rows, (), {"rows": f"count(if({is_compared}, 1, NULL))"})
+    ).to_pylist()
+    if new["rows"] >= old["rows"]:
+        return int(old["all"])
     Steps.current.add_marker(f"{run_logs.SHRINK}{request.target}")
     option = "--allow-shrink" if attempt and attempt.schedule else "allow_shrink=True"
     raise BadQuery(
-        f"{request.target} has {plural(removed, 'row')} of this interval up to {old['newest']}, "
-        f"but the write brings only {new['rows']:,} for that period. Nothing was written. If the "
-        f"source drops old rows, use mode='upsert'. To remove the rows, pass {option}"
+        f"{request.target} has {plural(old['rows'], 'row')} to replace up to {old['newest']}, "
+        f"but the write brings only {new['rows']:,} for that period. Nothing was written. To keep "
+        f"those rows, use mode='upsert'. To erase them, pass {option}"
     )
 
 
-def report_load(target: WriteTarget, job: str, removed: int, added: int) -> None:
+def report_load(request: Request, job: str, removed: int, added: int) -> None:
     """Print the effect of an interval's write in the output of its run, and record it."""
-    if current_run():
-        counts = f"removed {plural(removed, 'row')} and added {plural(added, 'row')}"
-        report = f"The job {job} {counts} in {target}."
-        print(report, file=sys.stderr)
-        Steps.current.add_marker(run_logs.LOADED + report)
+    if not current_run():
+        return
+    counts = f"removed {plural(removed, 'row')} and added {plural(added, 'row')}"
+    report = f"The job {job} {counts} in {request.target}."
+    print(report, file=sys.stderr)
+    Steps.current.add_marker(run_logs.LOADED + report)
+    if removed and not request.allow_shrink and was_read(table_id(request.target.location)):
+        warn(
+            f"this run has read {request.target}, which already had rows of its interval. A "
+            "balance that builds on those rows has counted them twice. Compute it only from the "
+            "rows before the interval's start"
+        )

@@ -12,7 +12,16 @@ from peerdisco.client.table_ids import is_within, table_id
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Read, Settle, Tabulate, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
-from peerdisco.dataset.plan.sql_steps import EVERY, Arrange, Distinct, Filter, Project, Sort, Step
+from peerdisco.dataset.plan.sql_steps import (
+    EVERY,
+    Aggregate,
+    Arrange,
+    Distinct,
+    Filter,
+    Project,
+    Sort,
+    Step,
+)
 from peerdisco.dataset.sources.listing import as_url
 from peerdisco.dataset.sql.time_comparisons import find_interval_column
 from peerdisco.dataset.writes.request import Request
@@ -40,7 +49,11 @@ def is_distinct(rows: Node, table: str) -> bool:
         rows = rows.inputs[0]
     if not (isinstance(rows.step, Distinct) and rows.step.keys == EVERY):
         return False
+    if any(isinstance(node.step, Aggregate) for node in walk(rows)):
+        return False  # The next run covers a longer interval, so its totals are no duplicates.
     copies = _find_copies(rows, table)
+    if not copies:  # The program may have computed its items from the table.
+        return all(node.source.is_files for node in walk(rows) if node.source)
     return all(node in copies for node in walk(rows) if copies.intersection(node.inputs))
 
 

@@ -4,23 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
+from peerdisco.client.jobs.inputs import TableFile
 from peerdisco.client.jobs.output import parts_in
 from peerdisco.dataflow.columns.folders import NOTE, decode_note, note_of
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.value_ranges import columns_with_large_values, empty_columns
 from peerdisco.dataset.execution.folders import Layout
+from peerdisco.dataset.plan.python_steps import Read
+from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.files import File, inspect_files
+from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.evolution import PLACEHOLDER_TYPES, Evolution, has_untyped_values
 from peerdisco.dataset.tables.schemas import unify_schemas
 from peerdisco.dataset.tables.uniting import unite_files
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
+from peerdisco.functions.readers import parquet_reader
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import kind_of, parse_part_path
 from peerdisco.spec.write_target import WriteTarget
@@ -44,7 +50,7 @@ class Table:
     def __init__(self, cluster: Cluster, target: WriteTarget) -> None:
         self._cluster = cluster
         self._target = target
-        places = parts_in(cluster, target)
+        places = self._places = parts_in(cluster, target)
         self.parts = {path: part for path in places if (part := parse_part_path(path))}
         self.files = {path: File(places[path], path, places[path]) for path in self.parts}
         other = next((path for path in self.parts if not path.endswith(PARQUET)), None)
@@ -85,6 +91,20 @@ class Table:
                 )
             yield from footers
             start += len(batch)
+
+    def source(self, paths: Sequence[str], schema: pa.Schema) -> Source:
+        """Return a source that reads some part files with the given schema."""
+        places = [self._places[path] for path in paths]
+        return Source(
+            self._target.location,
+            places if self._target.is_tag else [TableFile(urls[0]) for urls in places],
+            Read(decoding.tables, False, schema),
+            partial(parquet_reader, text_partitions=self.partition_by, allow_missing_columns=True),
+            schema,
+            stored=pa.schema(field for field in schema if field.name not in self.partition_by),
+            selects=True,
+            is_stored=True,
+        )
 
     def check_partitioning(self, partition_by: Sequence[str]) -> None:
         current = self.partition_by

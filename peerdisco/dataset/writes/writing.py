@@ -10,6 +10,7 @@ import dataclasses
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
 from peerdisco.client.runs.appends import announce_file
+from peerdisco.client.runs.current import has_interval
 from peerdisco.client.runs.rewrites import classified_write
 from peerdisco.client.table_ids import table_id
 from peerdisco.dataflow.columns.folders import decode_note
@@ -39,11 +41,19 @@ from peerdisco.dataset.writes.committing import (
 )
 from peerdisco.dataset.writes.csv_strings import keep_csv_strings
 from peerdisco.dataset.writes.merging import merge
+from peerdisco.dataset.writes.partition_loads import load_partitions
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.rewriting import is_rewrite, reads_only
 from peerdisco.dataset.writes.table import Table
 from peerdisco.messages import TableChange
-from peerdisco.spec.table_changes import APPEND, MERGES, REPLACE, kind_of
+from peerdisco.spec.table_changes import (
+    APPEND,
+    MERGES,
+    REPLACE,
+    REPLACE_PARTITIONS,
+    REPLACE_WHERE,
+    kind_of,
+)
 from peerdisco.spec.write_target import WriteTarget
 from peerdisco.spec.written_output import PARQUET
 from peerdisco_common.local_paths import with_slashes
@@ -67,8 +77,9 @@ def _write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any])
     if request.mode != REPLACE and is_from_csv(rows):
         request = dataclasses.replace(request, is_from_csv=True)
         rows = keep_csv_strings(rows, Table(run.cluster, request.target))
-    if request.condition and reads_only(rows, table_id(request.target.location)):
-        # The program cleans up the table itself, so no source can have forgotten rows.
+    is_partial = request.mode in (REPLACE_WHERE, REPLACE_PARTITIONS)
+    is_cleanup = is_partial and reads_only(rows, table_id(request.target.location))
+    if is_cleanup:  # There is no source that could have forgotten rows.
         request = dataclasses.replace(request, allow_shrink=True)
     listings: Sequence[Listing] = ()
     if request.mode != APPEND:  # an append removes nothing, whatever it has read
@@ -76,6 +87,13 @@ def _write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any])
         listings = [listing.after_own_writes() for listing in listings]
     if request.mode in MERGES:
         return merge(rows, peer, request, options, listings)
+    write_parts = partial(_write_parts, request=request, listings=listings)
+    if request.mode == REPLACE_PARTITIONS and has_interval() and not is_cleanup:
+        return load_partitions(rows, peer, request, options, write_parts)
+    return write_parts(run, rows)
+
+
+def _write_parts(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
     rows = add_partition_step(rows, request.partition_by)
     notices.warn_if_later_parts_stay(run.cluster, request, listings)
     if request.mode == REPLACE:

@@ -83,6 +83,7 @@ class Outcome(NamedTuple):
         appended_tables: The tables to which the run may have appended.
         doubled_tables: The tables that would contain duplicate rows if the run were repeated.
         has_rewritten, shrinking_table: See `HoldView`.
+        loads: See `ScheduledRunView`.
     """
 
     state: RunState
@@ -94,6 +95,7 @@ class Outcome(NamedTuple):
     doubled_tables: tuple[str, ...] = ()
     has_rewritten: bool = False
     shrinking_table: str = ""
+    loads: int = 0
 
 
 # Times.
@@ -284,6 +286,7 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
         error=error,
         duration_s=math.ceil(outcome.duration_s),
         appends=bool(outcome.doubled_tables),
+        loads=outcome.loads,
     )
     # The register has room for the error of only one run.
     earlier = [replace(other, error="") if error else other for other in schedule.runs[1:]]
@@ -364,11 +367,11 @@ def note_contents(schedule: Schedule, contents: Contents, authors: Authors, now:
 
 def must_hold(schedule: Schedule, outcome: Outcome) -> bool:
     """Return True if a failed run must stop its schedule, because a retry is not safe."""
-    if outcome.state is RunState.DONE or not schedule.policy.hold:
+    if outcome.state is RunState.DONE:
         return False
     if outcome.shrinking_table and not schedule.runs[0].is_backfill:
-        return True
-    return outcome.has_used_interval and bool(outcome.doubled_tables)
+        return True  # Even without a hold, every later run would be refused too.
+    return schedule.policy.hold and outcome.has_used_interval and bool(outcome.doubled_tables)
 
 
 def _build_hold(run: Run, outcome: Outcome) -> Hold:
@@ -487,6 +490,7 @@ def _describe_run(run: Run) -> ScheduledRunView:
         is_accepted=run.is_accepted,
         version=run.version,
         duration=run.duration_s,
+        loads=run.loads,
     )
 
 

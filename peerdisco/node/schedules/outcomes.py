@@ -61,6 +61,7 @@ async def find_outcome(
         doubled_tables=tuple(dict.fromkeys(append.table for append in doubling)),
         has_rewritten=any(append.is_rewrite for append in doubling),
         shrinking_table="".join(run_logs.find_markers(entries, run_logs.SHRINK)[-1:]),
+        loads=len(run_logs.find_markers(entries, run_logs.LOADED)),
     )
     return outcome, doubling
 

@@ -83,6 +83,7 @@ class Run(Message, frozen=True, array_like=True):
     appends: bool | None = None
     is_purged: bool = False
     allow_shrink: bool = False
+    loads: int = 0
 
 
 class Interval(Message, frozen=True, array_like=True):

@@ -147,6 +147,9 @@ def test_every_writer_gives_the_same_values(tmp_path, name):
         (3012345, '"00"General', "003012345"),
         (5, "0 ??/??", "5"),
         (5, "00.00", "5"),
+        (612345678, "00.00.00.00.00", "0612345678"),
+        (46035, r"yyyy-mm-dd\ 00:00:00", "2026-01-13"),
+        (0.5, "hh:mm:00", "12:00:00"),
         (5, '#,##0"000"', "5"),
         (46035, '[=0]"";yyyy-mm-dd', "2026-01-13"),
         (2958467, "yyyy-mm-dd", "2958467"),
@@ -188,6 +191,11 @@ def test_escaped_characters_and_their_lookalikes_keep_their_values(tmp_path, is_
     member = "xl/worksheets/sheet1.xml" if is_inline else "xl/sharedStrings.xml"
     edit(tmp_path / "book.xlsx", member, b"smile", b"_xD83D__xDE00_")
     assert {"text": [*strings, "\U0001f600"]} == columns(read(tmp_path / "book.xlsx", header=True))
+
+
+def test_a_name_that_openpyxl_has_left_unescaped_is_kept(save):
+    path = save(["file", "n"], ["tile_x1024_y2048.png", 1])
+    assert ["tile_x1024_y2048.png"] == columns(read(path))["file"]
 
 
 def test_a_regional_date_format_is_a_date(save):

@@ -128,6 +128,16 @@ def test_parquet_bounds_without_a_sort_order_are_ignored(tmp_path, monkeypatch):
     assert read(path).filter("priority = 'mmm'").count(runner="inline") == 1
 
 
+@pytest.mark.parametrize("rows_min", [1, 100])
+def test_the_bounds_of_fastparquet_categories_are_ignored(tmp_path, monkeypatch, rows_min):
+    pandas = pytest.importorskip("pandas")
+    fastparquet = pytest.importorskip("fastparquet")
+    monkeypatch.setattr(direct_scans, "ROWS_MIN", rows_min)
+    sizes = pandas.Categorical([9, 1, 5], categories=[1, 9, 5], ordered=True)
+    fastparquet.write(tmp_path / "a.parquet", pandas.DataFrame({"size": sizes}), stats=True)
+    assert read(tmp_path / "a.parquet").filter("size = 9").count(runner="inline") == 1
+
+
 @pytest.mark.parametrize("scheme", ["", "local://"])
 @pytest.mark.parametrize(
     ("table_format", "marker"),

@@ -51,6 +51,8 @@ def test_only_the_listed_writes_are_exempt(monkeypatch):
     assert new.write(OLD, replace_where="n = 2")
     assert totals.write(OLD, mode="upsert", key="created")
     assert totals.distinct().write(OLD)
+    assert new.distinct().write(OLD)
+    assert old.union(new.agg(created="max(created)", n="sum(n)")).distinct().write(OLD)
     assert totals.persist().write(OLD)
     assert old.union(new).distinct("created").write(OLD)
     assert old.union(new).write(OLD, replace_where=JANUARY)

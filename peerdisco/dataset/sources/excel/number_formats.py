@@ -31,7 +31,9 @@ _DECORATION = re.compile(r'"([^"]*)"|\\(.)|[_*].|\[(?!(?:h+|m+|s+)\])[^\]]*\]')
 _PREFIX = re.compile(rf"(?:{_DECORATION.pattern}|[ (+-])*")
 _LITERAL_ZEROS = re.compile(r"[ (]*0[\d ()/-]*")
 _DIGIT_PLACE = re.compile(r"[#?]|(?<![.,0])0")
-_QUANTITY = re.compile(r"[.,%]|e[+-]|^[#0 ]*(?:\?+| #+|(?<![#0])0)/[#?\d]+$")
+_DATE_PART = re.compile(r"yy|dd|h\]?:|:mm|^g+e")
+"""Matches codes that prove a date or a time, even beside literal zeros as in `hh:00`."""
+_QUANTITY = re.compile(r"^[^.]*\.[^.]*$|[,%]|e[+-]|^[#0 ]*(?:\?+| #+|(?<![#0])0)/[#?\d]+$")
 """Matches a decimal point, a thousands separator, a percentage, an exponent or a fraction."""
 
 
@@ -81,9 +83,9 @@ def _parse(number_format: str) -> list[_Section]:
 
 def _classify(section: str) -> Display:
     codes = _GENERAL.sub("#", _DECORATION.sub("", section)).strip()
-    if not _DIGIT_PLACE.search(codes):
+    if _DATE_PART.search(codes) or not _DIGIT_PLACE.search(codes):
         has_time = "h" in codes or "s" in codes
-        has_date = "y" in codes or "d" in codes or ("m" in codes and not has_time)
+        has_date = bool(re.search("[yd]|^g+e", codes)) or ("m" in codes and not has_time)
         return Display(has_date, has_time, is_duration="[" in codes)
     if _QUANTITY.search(codes):
         return Display()

@@ -28,10 +28,13 @@ from peerdisco.dataset.sources.formats import EXCEL, OLE, ZIP, describe_content
 
 LOADED_BYTES_MAX = 512 << 20
 """The maximum size of what is loaded: an `.xls` file, or all but the sheets of an `.xlsx`."""
+PROPERTIES_BYTES_MAX = 1 << 16
 
 _MAIN = "{http://schemas.openxmlformats.org/spreadsheetml/2006/main}"
 _ESCAPE = re.compile("_x([0-9A-Fa-f]{4})_")
 """Matches an escaped UTF-16 code unit, such as a carriage return or the `_` of a literal escape."""
+_NECESSARY_ESCAPE = re.compile("_x(00[01][0-9A-Fa-f]|005[Ff])_")
+"""The escapes in workbooks from openpyxl, which stores names such as `a_x1024_b` unescaped."""
 _ASKS_FOR_CALCULATION = re.compile(rb'fullCalcOnLoad="(1|true)"')
 
 
@@ -129,10 +132,18 @@ def _read_shared_strings(reader: Any) -> None:
                 element.clear()
 
 
-def _unescape(text: str) -> str:
+def _is_from_openpyxl(archive: zipfile.ZipFile) -> bool:
+    for name in {"docProps/app.xml", "docProps/core.xml"}.intersection(archive.namelist()):
+        with archive.open(name) as properties:
+            if b"openpyxl" in properties.read(PROPERTIES_BYTES_MAX).lower():
+                return True
+    return False
+
+
+def _unescape(text: str, escapes: re.Pattern[str]) -> str:
     if "_x" not in text:
         return text
-    units = _ESCAPE.sub(lambda escape: chr(int(escape[1], 16)), text)
+    units = escapes.sub(lambda escape: chr(int(escape[1], 16)), text)
     return units.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
@@ -154,6 +165,7 @@ class _Xlsx:
         with zipfile.ZipFile(file) as archive:
             main = next(part for part in archive.namelist() if f"/{part}".endswith("/workbook.xml"))
             description = archive.read(main)
+            is_from_openpyxl = _is_from_openpyxl(archive)
             self.has_data_model = any(part.startswith("xl/model/") for part in archive.namelist())
         self.names = [sheet.title for sheet in self._book.worksheets]
         # openpyxl omits sheets that it cannot find, and all sheets of a strict workbook.
@@ -162,6 +174,7 @@ class _Xlsx:
                 f"{name} has sheets that cannot be read. Save it again as an ordinary .xlsx "
                 "workbook, and not as Strict Open XML"
             )
+        self._escapes = _NECESSARY_ESCAPE if is_from_openpyxl else _ESCAPE
         self._is_1904 = self._book.epoch.year == 1904
         self._is_uncalculated = _ASKS_FOR_CALCULATION.search(description) is not None
         self._formats: dict[int, str] = {}
@@ -205,7 +218,7 @@ class _Xlsx:
             return Cell(Kind.BOOLEAN, str(value).lower())
         if kind == "d":
             return Cell(Kind.DATE, str(value))
-        return Cell(Kind.ERROR if kind == "e" else Kind.TEXT, _unescape(value))
+        return Cell(Kind.ERROR if kind == "e" else Kind.TEXT, _unescape(value, self._escapes))
 
     def _find_format(self, worksheet: Any, style: int) -> str:
         if style not in self._formats:

@@ -135,7 +135,8 @@ def test_a_rewrite_causes_no_hold_without_an_interval_or_with_no_hold(cluster, a
 @pytest.fixture
 def refused(cluster, add, tmp_path):
     """A night has failed after its write, and the larger export of the next night was refused."""
-    add(LOAD, tmp_path, since=datetime.now(UTC) - timedelta(hours=1))
+    add(LOAD, tmp_path, since=datetime.now(UTC) - timedelta(hours=1), hold=False)
+    fail(cluster)  # There is no export yet, so this night writes nothing.
     export(tmp_path, 1, 2)
     assert fail(cluster).state == "failed"
     (tmp_path / "mail").touch()
@@ -180,3 +181,34 @@ def test_a_backfill_from_a_forgetful_source_fails_without_a_hold(cluster, add, c
     printed = command("backfill load --since 2020-01-01 --until 2020-01-03 --allow-shrink --wait")
     assert "removed 3 rows and added 1 row in" in printed
     assert column(cluster, "orders", "id") == [3]
+
+
+OTHER_LOADS = """
+import datetime as dt
+start, end = peerdisco.run_interval()
+BY_DAY = {"mode": "replace_partitions", "partition_by": "day"}
+def rows(*days):
+    created = [dt.datetime(2020, 1, day, 12) for day in days]
+    return from_items([{"created": time, "day": time.date()} for time in created], tasks=1)
+def load(new):
+    if sys.argv[2] == "dates":
+        new.write(target, replace_where=f"day >= '{start.date()}'")
+    else:
+        (new if sys.argv[2] == "folder" else new.filter(night)).write(target, **BY_DAY)
+target = f"file://{folder}/days/" if sys.argv[2] == "folder" else "tag://days"
+load(rows(2, 2))
+load(rows(2, 2, 3))
+load(rows(2, 3, 4, 4, 4))
+"""
+
+
+@pytest.mark.parametrize("kind", ["dates", "partitions", "folder"])
+def test_other_ways_to_replace_an_interval_are_checked_too(cluster, add, tmp_path, kind):
+    add(START + OTHER_LOADS, tmp_path, kind, since=datetime(2020, 1, 1, tzinfo=UTC))
+    view = fail(cluster)
+    assert re.search(r"has 3 rows.* only 2 ", view.error)
+    assert view.held
+    printed = peerdisco.Run(view.runs[0].name, cluster).printed()
+    assert b"removed 2 rows and added 3 rows" in b"".join(data for _, data in printed)
+    target = f"file://{tmp_path}/days/" if kind == "folder" else "tag://days"
+    assert peerdisco.read(target, peer=cluster).count() == 3
