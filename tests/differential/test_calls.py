@@ -259,16 +259,7 @@ def computed(space, loops, way, peer):
     return [one for some in results for one in some]
 
 
-@pytest.mark.parametrize(
-    "entrance",
-    [
-        "map",
-        "map of lists",
-        "Executor.map",
-        pytest.param("submit", marks=pytest.mark.quick),
-        "joblib",
-    ],
-)
+@pytest.mark.parametrize("entrance", ["map", "map of lists", "Executor.map", "submit", "joblib"])
 @differential(4, size=st.sampled_from(SIZES), loops=st.lists(loops(), min_size=1, max_size=3))
 @example(
     size=1_100_000,

@@ -107,16 +107,9 @@ KEPT = {work.kind for run in corpus_runs() for work in run.schedule.workloads}
 """The workloads that `simulate corpus` runs, with faults."""
 ELSEWHERE = {"appends", "holds", "notifications", "schedules", "upgrade"}
 """Those that `test_scenarios` and `test_churn` run under all checkers."""
-QUICK = {"limited", "reuse", "scans"}
 
 
-@pytest.mark.parametrize(
-    "kind",
-    [
-        pytest.param(kind, marks=[pytest.mark.quick] if kind in QUICK else [])
-        for kind in sorted(WORKLOADS.keys() - KEPT - ELSEWHERE | {"tags"})
-    ],
-)
+@pytest.mark.parametrize("kind", sorted(WORKLOADS.keys() - KEPT - ELSEWHERE | {"tags"}))
 def test_no_checker_complains_about_a_healthy_cluster(kind):
     duration_s = {"churn": 12.0, "tags": 4.0}.get(kind, 2.0)
     schedule = Schedule(seed=3, nodes=3, duration_s=duration_s, workloads=(WorkloadSpec(kind),))

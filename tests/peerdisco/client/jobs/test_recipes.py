@@ -315,13 +315,7 @@ def moved_down(text):
     return comment + dedent(text).replace(".py\n", ".py\n" + comment)
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        pytest.param(name, marks=[pytest.mark.quick] if name == "closure" else [])
-        for name in MAP_CHANGES
-    ],
-)
+@pytest.mark.parametrize("name", MAP_CHANGES)
 def test_changed_map_code_changes_the_cache_key_but_moved_code_does_not(run, name):
     first, second = both(run, MAP_CHANGES[name])
     assert all(changed(first, second))

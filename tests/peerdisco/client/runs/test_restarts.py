@@ -24,9 +24,7 @@ def test_a_restarted_program_appends_once_and_sees_what_it_saw_before(start, fin
         ("submit({'day': day, 'key': 'se' + 'same'.upper()})", "params['day']\n    before: 1"),
         ("submit(map=lambda line, _: [(line, day)])", "global day\n    before: 1\n    now:    2"),
         ("open('a', 'w').write(str(day)); submit(input=['a'])", "input\n    before: a file with"),
-        pytest.param(
-            "peerdisco.map(abs, [0, day])", "items\n    before: 2 items", marks=pytest.mark.quick
-        ),
+        ("peerdisco.map(abs, [0, day])", "items\n    before: 2 items"),
         ("peerdisco.map(len, ['', __file__])", "items[1]\n    before: '"),
         ("ddfs.push('t', [io.BytesIO(bytes(day))])", "append to the tag t with these differences"),
         ("ddfs.delete(f't{day}')", "delete the tag t2, but it used to delete the tag t1"),
