@@ -26,6 +26,7 @@ from hypothesis.internal.conjecture import providers
 
 from peerdisco.host import free_ports
 from peerdisco.program import modules
+from peerdisco.spec.running_task import RUNNING
 
 # Every run draws the same examples, however slow the machine is. The release check draws new
 # examples with `--hypothesis-profile=fresh`.
@@ -165,6 +166,7 @@ def pytest_runtest_teardown(item, nextitem):
     if (backend := sys.modules.get("peerdisco.joblib")) and backend._spare:
         backend._spare.pop()[0].shutdown()  # the executor for the next loop, while it has nodes
     result = yield
+    RUNNING.enter(None)  # A simulated task stays current, and later clients would act as its job.
     if nextitem is None or nextitem.path.parent != item.path.parent:
         _nodes.clear()
         _shared.close()

@@ -36,11 +36,12 @@ AFTER_A_CHECK = {
 }
 
 WITHOUT_POSIX = """
-import asyncio, importlib, os, pathlib, pkgutil, signal, subprocess, sys
+import asyncio, importlib, os, pathlib, pkgutil, shutil, signal, subprocess, sys
 
 for name in sys.argv[1:]:
     sys.modules[name] = None
 del os.pread, os.pwrite, os.register_at_fork, os.fstatvfs, os.O_CLOEXEC, os.O_NONBLOCK, os.killpg
+shutil._rmtree_impl = shutil._rmtree_unsafe  # as on Windows, from Python 3.13 on
 for name in set(signal.Signals.__members__) - {"SIGABRT", "SIGINT", "SIGSEGV", "SIGTERM"}:
     delattr(signal, name)
 

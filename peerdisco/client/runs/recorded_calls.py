@@ -99,9 +99,9 @@ class RecordedCall:
             raise self._error
         value = pickle.loads(outcome.data)  # noqa: S301 - see `Journal._complete`
         if outcome.is_error:
-            value.add_note(
-                f"An earlier attempt of this run has recorded this error of {self.name}."
-            )
+            note = f"An earlier attempt of this run has recorded this error of {self.name}."
+            # `add_note` fails for a restored HTTPError, which looks up attributes in its lost file.
+            vars(value).setdefault("__notes__", []).append(note)
             raise value
         return value
 

@@ -1,6 +1,5 @@
 """Nothing that a query returns or reports depends on where its row functions are called."""
 
-import itertools
 import json
 import logging
 import os
@@ -302,12 +301,12 @@ STATEFUL = {
     "a large list": lambda: partial(count_in, [0] * 100),
     "an attribute": Numbering,
     "a method": lambda: Numbering().__call__,
-    "an iterator": lambda: lambda _, numbers=itertools.count(): next(numbers),  # noqa: B008
+    "an iterator": lambda: lambda _, numbers=iter(range(10**6)): next(numbers),  # noqa: B008
     "a generator": lambda: lambda _, generator=random.Random(1): generator.random(),  # noqa: B008
 }
 
 
-@pytest.mark.filterwarnings("ignore:.*(generator|itertools)")
+@pytest.mark.filterwarnings("ignore:.*generator", "ignore:unclosed database")
 @pytest.mark.parametrize("name", STATEFUL)
 def test_a_function_with_state_stays_in_its_task(numbers, name):
     expected = list(numbers.map(STATEFUL[name]()).collect(**INLINE))
