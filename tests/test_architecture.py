@@ -19,7 +19,7 @@ import pytest
 
 from tests.repository import PACKAGES, ROOT
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 COMMON = "peerdisco_common"

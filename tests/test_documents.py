@@ -19,7 +19,7 @@ from peerdisco.spec.resources import THREAD_VARIABLES
 from peerdisco.worker.process.subprocesses import INHERITED
 from tests.repository import PACKAGES, ROOT
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 COMPUTED = {
     "peerdisco.cli.run": [],

@@ -3,7 +3,11 @@
 import subprocess
 import sys
 
+import pytest
+
 from peerdisco.program.modules import OURS
+
+pytestmark = pytest.mark.ci
 
 PROGRAM = """
 import importlib, pkgutil, sys

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 ROOT = Path(__file__).parents[1]
 CLIENT_FOLDERS = (

@@ -8,6 +8,8 @@ import pytest
 
 from peerdisco_common.background import background, both, each, outliving
 
+pytestmark = pytest.mark.ci
+
 
 async def test_the_first_error_ends_the_other_items():
     async def work(item):

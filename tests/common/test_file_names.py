@@ -20,6 +20,8 @@ from peerdisco_common.rest.file_names import (
     stored_files,
 )
 
+pytestmark = pytest.mark.ci
+
 BLOB = "b3-" + "a" * 64
 NAMES = [
     "log",
@@ -73,6 +75,7 @@ def test_a_name_cannot_overwrite_a_message():
     assert str(FileName("юни é.csv", Part("lines", 3, 5))) == "lines 3 to 5 of юни é.csv"
 
 
+@pytest.mark.quick
 def test_disco_programs_see_safe_names():
     """So do nodes and programs of earlier releases."""
     for name in NAMES:
@@ -82,6 +85,7 @@ def test_disco_programs_see_safe_names():
     assert file_url(BLOB, "log", 1.0) == f"disco://localhost/ddfs/vol0/blob/{BLOB}/log$0-1-0"
 
 
+@pytest.mark.quick
 def test_a_sanitized_file_name_from_an_earlier_release_is_marked_as_inexact():
     assert file_name([disco_blob_url("h", BLOB, "a_b$1-2-3")]) == FileName("a_b", is_exact=False)
     assert file_name([disco_blob_url("h", BLOB, "a:b-c$1-2-3")]) == FileName("a:b-c")

@@ -13,32 +13,37 @@ from peerdisco.client.errors import JobError
 from peerdisco.host.logs import RATE_LIMIT_S, HostLog, RateLimit
 from peerdisco_common.terminal import EscapingStream, escape_line, escape_text, unguarded_terminal
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 TITLE = "\x1b]0;TITLE\x07"
 
 
+@pytest.mark.quick
 def test_a_text_keeps_its_lines_and_letters():
     text = "first\tcolumn\r\nJosé 北京 👩‍🚀\n"
     assert escape_text(text) == text
     assert escape_text(f"{TITLE}\x9b2J\rover") == r"\x1b]0;TITLE\x07\x9b2J\rover"
 
 
+@pytest.mark.quick
 def test_a_cell_is_one_line():
     assert escape_line("me\nforged\tready") == r"me\nforged\tready"
 
 
+@pytest.mark.quick
 def test_right_to_left_marks_cannot_reverse_a_name():
     assert escape_line("\u202egpj.exe") == r"\u202egpj.exe"
     assert escape_line("שלום") == "שלום"
 
 
+@pytest.mark.quick
 def test_an_error_keeps_its_original_message():
     error = JobError("job", f"ValueError: {TITLE}")
     assert "\x1b" not in str(error)
     assert error.message.endswith(TITLE)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("text", ["two\nlines", TITLE])
 def test_a_log_event_is_one_line(text):
     record = logging.LogRecord("peerdisco", logging.INFO, "", 0, "peer=%s", (text,), None)
@@ -46,6 +51,7 @@ def test_a_log_event_is_one_line(text):
     assert line.isprintable()
 
 
+@pytest.mark.quick
 def test_a_traceback_in_the_log_keeps_its_lines():
     try:
         raise ValueError(TITLE)
@@ -56,6 +62,7 @@ def test_a_traceback_in_the_log_keeps_its_lines():
     assert trace[-1] == r"ValueError: \x1b]0;TITLE\x07"
 
 
+@pytest.mark.quick
 def test_a_repeated_event_is_logged_once_a_minute():
     seldom, told = RateLimit("no descriptor"), []
     for second in range(int(2 * RATE_LIMIT_S)):
@@ -66,6 +73,7 @@ def test_a_repeated_event_is_logged_once_a_minute():
     assert seldom.filter(logging.LogRecord("asyncio", 40, "", 0, "another", (), None))
 
 
+@pytest.mark.quick
 def test_programs_may_use_colours(monkeypatch):
     terminal = io.StringIO()
     monkeypatch.setattr(sys, "stdout", EscapingStream(terminal))
@@ -76,6 +84,7 @@ def test_programs_may_use_colours(monkeypatch):
     assert terminal.getvalue() == "\\x1b[1mtheirs\n\x1b[1mours\n\\x1b[1mtheirs\n"
 
 
+@pytest.mark.quick
 def test_control_bytes_are_escaped_even_when_written_one_at_a_time():
     terminal = io.StringIO()
     buffer = EscapingStream(terminal).buffer

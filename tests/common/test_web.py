@@ -8,6 +8,8 @@ import pytest
 
 from peerdisco_common.web import open_web
 
+pytestmark = pytest.mark.ci
+
 TLS_HANDSHAKE = b"\x16\x03"
 
 

@@ -69,7 +69,7 @@ def network(tmp_path):
         made.close()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(("name", "join_file"), [("first", None), ("joining", JOIN_FILE)])
 def test_the_units_are_those_that_deploy_installs(name, join_file):
     text = (DEPLOY / f"systemd/{name}-node.service").read_text()
@@ -93,11 +93,12 @@ def test_systemd_accepts_the_units_and_reads_odd_words_as_they_were_given(unit, 
     assert [sys.executable, *words] == shlex.split(re.findall("Command Line: (.*)", dump)[0])
 
 
+@pytest.mark.ci
 def test_a_service_may_write_to_its_data_wherever_that_is():
     assert "\nReadWritePaths=/usr/local/data\n" in system_unit(EXECUTABLE, "/usr/local/data")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "wrong", [{"data": "data"}, {"options": ["a\nUser=root"]}, {"user": "a b"}, {"join_file": "j"}]
 )
@@ -106,6 +107,7 @@ def test_invalid_values_for_a_systemd_unit_are_refused(wrong):
         system_unit(EXECUTABLE, **wrong)
 
 
+@pytest.mark.ci
 @pytest.mark.needs_extra("shellcheck")
 def test_shellcheck_accepts_the_slurm_script():
     judge("shellcheck", SBATCH)
@@ -160,6 +162,7 @@ def test_services_report_when_they_are_ready_and_slurm_lends_them_a_machine(netw
     assert [] == list(lent.path("/scratch").iterdir())
 
 
+@pytest.mark.ci
 @on_a_network
 def test_the_services_of_compose_become_one_healthy_cluster(network):
     secret, machines = secrets.token_hex(32), []

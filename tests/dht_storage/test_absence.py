@@ -91,7 +91,7 @@ async def test_tags_continue_after_most_of_their_replicas_are_lost_for_good(clus
     assert not cluster[0].storage.find_blocking_nodes()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_returning_removed_node_cannot_make_a_read_return_a_stale_value(cluster):
     """During the handover the node belongs to older replica sets, with high ballots."""
@@ -135,6 +135,7 @@ async def test_a_returning_removed_node_cannot_make_a_read_return_a_stale_value(
     assert again.value == b"new"
 
 
+@pytest.mark.ci
 @in_cluster(5)
 async def test_only_the_majority_side_of_a_partition_changes_a_tag(cluster):
     acked: list[str] = []

@@ -13,7 +13,7 @@ from peerdisco_dht.context import Background
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.registers.batching import ITEMS_MAX, WAITING_MAX, Batcher
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 class Peer:

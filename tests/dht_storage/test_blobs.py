@@ -27,6 +27,7 @@ async def stream(data, step=300_001):
         yield data[start : start + step]
 
 
+@pytest.mark.quick("0-1", "0-5", "1-1")
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
 @pytest.mark.parametrize("size", [0, 1, 64 << 10, (64 << 10) + 1, MIB, 3 * MIB + 17])
 def test_stored_blob_is_readable_from_every_node(world, nodes, size):
@@ -52,7 +53,7 @@ def test_stored_blob_is_readable_from_every_node(world, nodes, size):
     world(story, nodes)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("size", [1, 64 << 10, 3 * MIB + 17])
 @in_cluster()
 async def test_a_file_of_the_node_becomes_a_blob_without_being_written_again(cluster, size):
@@ -76,6 +77,7 @@ async def test_a_file_of_the_node_becomes_a_blob_without_being_written_again(clu
         await again.storage.blobs.adopt("short", size)
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_reader_that_stopped_taking_pieces_does_not_slow_repair_down(cluster):
     """A laptop that sleeps amid a download keeps its connection for a quarter of an hour."""
@@ -110,6 +112,7 @@ async def test_slow_clients_do_not_block_other_puts(cluster):
         assert put.result().id == chunk_list_of(content(2 * MIB, number) + b"the end").id
 
 
+@pytest.mark.ci
 @in_cluster(5)
 async def test_ranges_are_cut_exactly(cluster):
     data = content(3 * MIB + 5)
@@ -125,6 +128,7 @@ async def test_ranges_are_cut_exactly(cluster):
             assert b"".join(parts) == data[offset:end]
 
 
+@pytest.mark.quick
 @in_cluster(4)
 async def test_a_missing_blob_is_distinguished_from_an_unreachable_one(cluster):
     blob = chunk_list_of(b"never put").id
@@ -166,6 +170,7 @@ async def test_read_fails_over_when_a_replica_dies_in_mid_stream(cluster):
     assert bytes(got) == data
 
 
+@pytest.mark.ci
 @in_cluster(6)
 async def test_a_chunk_that_was_changed_on_the_way_is_read_again_elsewhere(cluster):
     data = content(4 * MIB)
@@ -182,7 +187,7 @@ async def test_a_chunk_that_was_changed_on_the_way_is_read_again_elsewhere(clust
     assert await reader.storage.blobs.read(info.id, limit_bytes=5 * MIB) == data
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_corrupt_copy_is_set_aside_and_replaced(cluster):
     data = content(2 * MIB)
@@ -195,6 +200,7 @@ async def test_a_corrupt_copy_is_set_aside_and_replaced(cluster):
     assert bytes(victim.disk.files[file_path(info.id)]) == data
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_small_corrupt_copy_is_not_returned_either(cluster):
     """Its chunk list is made from its bytes, whatever these are."""
@@ -234,6 +240,7 @@ async def test_a_put_is_not_acknowledged_without_two_copies(cluster):
     await cluster.eventually(lambda: len(cluster.replicas(info.id)) == 2)
 
 
+@pytest.mark.quick
 @in_cluster(6)
 async def test_a_put_uses_other_nodes_while_replicas_are_down_and_repair_restores_them(cluster):
     data = content(MIB)
@@ -256,6 +263,7 @@ async def test_a_put_uses_other_nodes_while_replicas_are_down_and_repair_restore
     assert roles
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_the_replica_that_should_send_a_copy_is_notified(cluster):
     """Regression: all nodes waited for the first replica to send, but it was never told."""
@@ -270,6 +278,7 @@ async def test_the_replica_that_should_send_a_copy_is_notified(cluster):
     assert first.id in cluster.replicas(info.id)
 
 
+@pytest.mark.quick
 @in_cluster(4)
 async def test_a_writer_outside_the_replica_set_repairs_a_replica_that_it_did_not_reach(cluster):
     """Regression: repair ignored the writer's copy, because that was only a cache."""
@@ -285,6 +294,7 @@ async def test_a_writer_outside_the_replica_set_repairs_a_replica_that_it_did_no
     await cluster.eventually(lambda: replica_set[-1] in cluster.replicas(info.id), 30.0)
 
 
+@pytest.mark.quick
 @in_cluster(6, zone=lambda number: "left" if number < 4 else "right")
 async def test_two_copies_lie_in_two_zones(cluster):
     for number in range(40):
@@ -334,6 +344,7 @@ async def test_a_crash_before_the_sync_loses_nothing_that_was_acknowledged(clust
         assert await cluster[4].storage.blobs.read(blob, limit_bytes=2 * MIB) == data
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_node_that_has_an_offered_blob_does_not_store_it_again(cluster):
     data, network = content(MIB), cluster.network
@@ -347,6 +358,7 @@ async def test_node_that_has_an_offered_blob_does_not_store_it_again(cluster):
     assert len(cluster.replicas(first.id)) == 3, "the second owner needs it"
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_one_owner_deleting_leaves_the_same_content_of_another(cluster):
     blobs = cluster[0].storage.blobs
@@ -365,6 +377,7 @@ async def test_one_owner_deleting_leaves_the_same_content_of_another(cluster):
         assert await blobs.read(one.id, limit_bytes=MIB) == data
 
 
+@pytest.mark.ci
 @in_cluster(5)
 async def test_disown_keeps_only_blobs_that_other_owners_pinned(cluster):
     blobs = cluster[0].storage.blobs
@@ -411,6 +424,7 @@ async def test_tagging_a_blob_with_one_replica_waits_for_a_second(cluster):
     assert await cluster[1].storage.blobs.read(info.id, limit_bytes=MIB) == b"collected elsewhere"
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_replica_that_missed_a_delete_learns_of_it(cluster):
     info = await cluster[0].storage.blobs.put_bytes(b"short lived", durability=Durability.ALL)
@@ -422,6 +436,7 @@ async def test_a_replica_that_missed_a_delete_learns_of_it(cluster):
     await cluster.eventually(lambda: not cluster.replicas(info.id))
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_small_and_large_blobs_have_a_local_path(cluster):
     for data in (b"small", content(MIB)):
@@ -496,6 +511,7 @@ async def test_new_nodes_get_their_copies_and_lost_ones_are_replaced(cluster):
         assert await cluster[4].storage.blobs.read(blob, limit_bytes=MIB) == data
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_blob_with_local_durability_can_be_tagged_at_once(cluster):
     for number in (1, 2):

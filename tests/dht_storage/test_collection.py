@@ -145,6 +145,7 @@ async def test_shared_blob_is_collected_when_all_possible_owners_have_ended(
     assert not cluster.replicas(blob), "those who live came later"
 
 
+@pytest.mark.quick
 @in_cluster(3, config=COLLECTED)
 async def test_a_dry_run_says_what_would_happen_and_changes_nothing(cluster):
     with_calendar(cluster)
@@ -176,6 +177,7 @@ async def test_an_operator_can_hold_collections(cluster):
     assert "on hold" in (await collector.progress()).failed
 
 
+@pytest.mark.ci
 @in_cluster(5, config=COLLECTED)
 async def test_without_a_majority_of_some_partition_nothing_is_trashed(cluster):
     with_calendar(cluster)
@@ -233,6 +235,7 @@ async def test_trashed_blobs_are_deleted_although_their_partition_moves(cluster)
     assert not [blob for blob in blobs if cluster.replicas(blob)]
 
 
+@pytest.mark.ci
 @in_cluster(5, config=COLLECTED)
 async def test_a_collection_without_anything_to_read_asks_each_node_once(cluster):
     await collect(cluster)
@@ -245,6 +248,7 @@ async def test_a_collection_without_anything_to_read_asks_each_node_once(cluster
     assert set(calls.values()) == {5}, calls
 
 
+@pytest.mark.ci
 @in_cluster(4, config=COLLECTED)
 async def test_a_node_that_answers_nonsense_counts_as_silent(cluster):
     async def nonsense(peer, body):
@@ -276,6 +280,7 @@ async def test_tagging_restores_a_trashed_blob_and_rejects_a_deleted_one(cluster
     assert (await tags.get("late")).urls == ((f"blob:{named}",),)
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_last_copy_is_verified_before_it_is_tagged(cluster):
     """The other copies were garbage and are deleted; this one missed that, and is corrupt (seed
@@ -289,6 +294,7 @@ async def test_last_copy_is_verified_before_it_is_tagged(cluster):
         await cluster[1].storage.tags.append("t", [[f"blob:{blob}"]])
 
 
+@pytest.mark.quick
 @in_cluster(3, config=COLLECTED)
 async def test_no_corrupt_copy_is_taken_out_of_the_trash(cluster):
     """Regression: a tag could reference a blob that had no intact copy (seed 10537)."""
@@ -325,6 +331,7 @@ async def test_record_accepts_missing_blobs_while_a_node_is_down(cluster):
     assert (await tags.get("record")).urls == ((f"blob:{gone}",),)
 
 
+@pytest.mark.ci
 @in_cluster(3, config=COLLECTED)
 async def test_a_tag_keeps_what_a_job_made_when_the_job_is_purged(cluster):
     blobs, tags = cluster[0].storage.blobs, cluster[1].storage.tags
@@ -338,6 +345,7 @@ async def test_a_tag_keeps_what_a_job_made_when_the_job_is_purged(cluster):
     assert await blobs.read(shared, limit_bytes=99) == b"shared"
 
 
+@pytest.mark.ci
 @in_cluster(5, config=COLLECTED)
 async def test_expired_caches_and_orphan_files_are_deleted(cluster):
     with_calendar(cluster)
@@ -356,7 +364,7 @@ async def test_expired_caches_and_orphan_files_are_deleted(cluster):
     assert orphan not in cluster[2].disk.files
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(1, config=COLLECTED)
 async def test_orphan_scan_yields_to_the_event_loop(cluster):
     disk, loop = cluster[0].disk, asyncio.get_running_loop()
@@ -398,6 +406,7 @@ async def test_garbage_does_not_come_back_from_a_node_that_keeps_no_data(cluster
     assert not cluster.replicas(large)
 
 
+@pytest.mark.quick
 @in_cluster(4, config=COLLECTED)
 async def test_cache_is_kept_if_it_is_the_last_copy_of_a_tagged_blob(cluster):
     """The replicas have lost theirs, and are too full to receive others."""
@@ -467,6 +476,7 @@ async def test_collections_start_by_themselves_when_they_are_due(cluster):
     assert not state.last.failed
 
 
+@pytest.mark.ci
 @in_cluster(3, config=replace(COLLECTED, collection_interval_s=300.0))
 async def test_collections_go_on_after_a_clock_was_ahead(cluster):
     loop, ahead_s = asyncio.get_running_loop(), 1e7
@@ -589,6 +599,7 @@ async def test_the_bytes_of_a_blob_with_a_corrupt_row_are_kept(cluster):
     assert cluster[0].disk.files[file_path(blobs[1])] == large
 
 
+@pytest.mark.quick
 def test_corrupt_index_key_does_not_abort_a_collection(world, monkeypatch):
     monkeypatch.setattr(participant, "PAGE_ROWS", 5)
 

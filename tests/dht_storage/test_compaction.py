@@ -13,7 +13,7 @@ from peerdisco_dht.tags.compaction import find_segments_to_merge
 from peerdisco_dht.tags.head import Entry, Item, Segment, TagHead
 from tests.dht_storage.conftest import in_cluster
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 ENTRIES = 300
 """Enough for a segment of their own."""
@@ -75,6 +75,7 @@ async def test_a_tag_of_few_long_entries_can_still_be_appended_to(cluster):
     assert max(map(len, cluster[2].log.rows.values())) < 1 << 20
 
 
+@pytest.mark.quick
 def test_segments_with_long_urls_are_left_alone(world, monkeypatch):
     """Each is looked at once, not with every append."""
     monkeypatch.setattr(compaction, "SEGMENT_CHARACTERS_MAX", 3 * 21 * ENTRIES)

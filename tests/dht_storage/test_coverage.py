@@ -7,7 +7,7 @@ from peerdisco_dht.repair import coverage as coverage_module
 from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.coverage import Coverage
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 A, B, C = (chunk_list_of(bytes([number])).id for number in range(3))
 

@@ -15,6 +15,8 @@ from peerdisco_dht.keys import key_of_node, node_of_key
 from peerdisco_dht.layout.layout import SetRegisterReplicas
 from tests.dht_storage.conftest import Bus, in_cluster
 
+pytestmark = pytest.mark.ci
+
 NODES = 14
 DATA = b"displaced"
 BLOB = chunk_list_of(DATA).id
@@ -59,6 +61,7 @@ async def test_every_node_finds_a_displaced_blob_without_asking_all_nodes(cluste
     assert HAS.name not in cluster.network.calls
 
 
+@pytest.mark.quick
 @in_cluster(0)
 async def test_the_lookup_survives_the_loss_of_the_nearest_node_and_of_a_holder(cluster):
     readers = await displace(cluster)
@@ -102,7 +105,6 @@ async def test_a_blob_on_its_replica_set_is_neither_announced_nor_looked_up(clus
     assert cluster.bus.sent == sent
 
 
-@pytest.mark.quick
 def test_announcements_go_to_the_nearest_nodes_and_fit_into_a_datagram():
     nodes = [node_of_key(bytes([first]) + bytes(19)) for first in (0x00, 0x10, 0x7F, 0x80, 0xF0)]
     key = b"\x81" + bytes(19)
@@ -111,7 +113,6 @@ def test_announcements_go_to_the_nearest_nodes_and_fit_into_a_datagram():
     assert len(encode(Store(keys))) <= NODES_BYTES_MAX
 
 
-@pytest.mark.quick
 def test_only_the_most_recent_holders_are_remembered():
     locations = Locations()
     for holder in "abcadb":

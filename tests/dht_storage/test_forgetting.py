@@ -57,6 +57,7 @@ async def bury(cluster, tag, at=0):
     return version
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_second_round_removes_only_tombstones(cluster):
     tags = cluster[0].storage.tags
@@ -74,6 +75,7 @@ async def test_second_round_removes_only_tombstones(cluster):
     assert epoch == cluster.layout.epoch, "without tombstones the layout is left alone"
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_a_new_tag_of_a_forgotten_name_has_no_earlier_version(cluster):
     tags = cluster[1].storage.tags
@@ -87,6 +89,7 @@ async def test_a_new_tag_of_a_forgotten_name_has_no_earlier_version(cluster):
     await tags.replace("again", [], if_version=new.version)
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_a_tag_that_is_created_between_the_rounds_stays(cluster):
     await bury(cluster, "again")
@@ -96,6 +99,7 @@ async def test_a_tag_that_is_created_between_the_rounds_stays(cluster):
     assert 1 == (await cluster[0].storage.tags.get("again")).entries
 
 
+@pytest.mark.quick
 @in_cluster()
 async def test_nothing_is_forgotten_without_a_replica_or_before_it_has_the_tombstone(cluster):
     await cluster[0].storage.tags.append("missed", ENTRY)
@@ -109,6 +113,7 @@ async def test_nothing_is_forgotten_without_a_replica_or_before_it_has_the_tombs
     assert [] == holders(cluster, "missed")
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_a_collection_hold_blocks_tombstone_removal(cluster):
     await bury(cluster, "dead")
@@ -179,6 +184,7 @@ async def test_tags_survive_when_replicas_are_restored_from_old_disk_snapshots(c
     assert all([await cluster[1].storage.tags.exists(name) for name in names])
 
 
+@pytest.mark.quick
 @in_cluster()
 async def test_a_proposer_of_an_earlier_release_creates_a_tag_of_unique_entries(
     cluster, monkeypatch
@@ -189,6 +195,7 @@ async def test_a_proposer_of_an_earlier_release_creates_a_tag_of_unique_entries(
     assert 1 == (await cluster[0].storage.tags.append("new", ENTRY, unique=True)).version
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_unique_entries_are_appended_over_a_tombstone_below_the_first_version(cluster):
     for _ in range(3):
@@ -200,6 +207,7 @@ async def test_unique_entries_are_appended_over_a_tombstone_below_the_first_vers
     assert (await cluster[0].storage.tags.append("low", ENTRY, unique=True)).version > old
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("failing_call", [1, 2], ids=["clearing", "removing"])
 @pytest.mark.parametrize("is_created_again", [False, True])
 @in_cluster()
@@ -224,6 +232,7 @@ async def test_a_round_may_end_halfway(cluster, failing_call, is_created_again):
     assert is_created_again == await tags.exists("again") == bool(holders(cluster, "again"))
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_versions_keep_increasing_after_an_earlier_release_strips_layout_fields(cluster):
     old = await bury(cluster, "again")
@@ -397,7 +406,6 @@ def storm(world, seed):
     return story
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_random_faults_neither_lose_nor_revive_a_value(world, seed):
     story = storm(world, seed)
@@ -441,6 +449,7 @@ FOUND_BY = {
 """The seed to try first. The others follow, since a change of the product changes the storms."""
 
 
+@pytest.mark.ci("keeps_its_rows_on_return")
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("plant", FOUND_BY, ids=lambda plant: plant.__name__)

@@ -13,7 +13,7 @@ from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.registers.handover import DONE, Handover
 from peerdisco_dht.registers.messages import PartitionsPage
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 FIRST, SECOND = 7, 8
 NEW = ("me", "x", "y")

@@ -150,6 +150,7 @@ def test_a_full_bucket_keeps_the_old_contact_until_it_is_lost():
     assert len(table) == before
 
 
+@pytest.mark.quick
 def test_lookup_hedges_around_a_silent_contact_and_omits_it():
     silent, living = Contact(b"\x01" * 20, "a", 1), Contact(b"\x02" * 20, "b", 2)
     crawl = Crawl(b"\xff" * 20, bytes(20), [silent, living])
@@ -165,6 +166,7 @@ def test_lookup_hedges_around_a_silent_contact_and_omits_it():
     assert crawl.result(9) == [silent, living]
 
 
+@pytest.mark.quick
 def test_an_unexpected_answer_is_ignored():
     crawl = Crawl(b"\xff" * 20, bytes(20), [])
     assert crawl.done
@@ -232,6 +234,7 @@ async def test_a_node_that_knows_one_address_finds_the_replica_set_of_a_key(clus
             task.cancel()
 
 
+@pytest.mark.quick
 @in_cluster(0)
 async def test_a_small_network_is_found_by_looking_oneself_up(cluster, store):
     """Nodes that know all others must not continue with random keys."""
@@ -281,6 +284,7 @@ class Introduced(Alone):
         return ("10.0.0.1", self.names.index(node))
 
 
+@pytest.mark.quick
 @in_cluster(0)
 async def test_small_cluster_fills_its_tables_with_pings_only(cluster, store):
     bus, rng = Bus(), random.Random(3)
@@ -310,6 +314,7 @@ class Known(Alone):
         return ("10.0.0.7", 8990) if node == "b" * 32 else None
 
 
+@pytest.mark.quick
 @in_cluster(0)
 async def test_replayed_datagram_does_not_change_a_members_address(cluster, store):
     """Regression: lookups were sent to the address from which a datagram was replayed."""

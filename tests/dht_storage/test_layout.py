@@ -28,8 +28,6 @@ from peerdisco_dht.layout.cache import remaining_of
 from peerdisco_dht.layout.layout import PREVIOUS_MAX, change
 from peerdisco_dht.registers.quorum import is_reached, list_acceptors
 
-pytestmark = pytest.mark.quick
-
 CONFIG = PlannerConfig(join_after_s=30.0, dead_after_s=600.0, voters=3)
 
 
@@ -50,12 +48,14 @@ def member(name, since, *, alive=True, zone=""):
     return MemberView(StorageNode(name, zone), alive, since)
 
 
+@pytest.mark.quick
 def test_the_first_nodes_need_no_handover():
     layout = grown(add("b", "a"))
     assert (layout.epoch, layout.since, layout.previous) == (1, 1, ())
     assert [node.id for node in layout.nodes] == ["a", "b"]
 
 
+@pytest.mark.quick
 def test_every_older_placement_is_kept_until_the_handover_is_finished():
     layout = grown(add("a"), add("b"), SetVoters(("a",)), RemoveNodes(("a",)))
     assert [p.since for p in layout.previous] == [1, 2]
@@ -64,6 +64,7 @@ def test_every_older_placement_is_kept_until_the_handover_is_finished():
     assert (done.epoch, done.since, done.previous, done.voters) == (5, 4, (), ("a",))
 
 
+@pytest.mark.quick
 def test_a_change_that_moves_nothing_needs_no_handover():
     layout = grown(add("a"), SetState("a", NodeState.UP))
     assert layout.epoch == 1
@@ -75,6 +76,7 @@ def grown_from(layout, command):
     return change(layout, command).layout
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "command",
     [
@@ -92,12 +94,14 @@ def test_impossible_commands_are_refused_and_change_nothing(command):
     assert result.layout == layout
 
 
+@pytest.mark.quick
 def test_resume_restores_a_layout_but_never_replaces_a_newer_one():
     layout = grown(add("a"), add("b"))
     assert grown(Resume(layout)) == layout
     assert grown_from(layout, Resume(grown(add("c")))) == layout
 
 
+@pytest.mark.quick
 def test_replicas_that_are_given_up_are_not_waited_for():
     layout = grown(add("a", "b", "c"), RemoveNodes(("b",)), GiveUp(("b",)))
     assert layout.lost == ("b",)
@@ -109,12 +113,14 @@ def test_replicas_that_are_given_up_are_not_waited_for():
     assert plan(done, [member("b", 0.0), member("a", 0.0)], 1000.0, CONFIG) is None
 
 
+@pytest.mark.quick
 def test_giving_up_nodes_ignores_the_limit_on_pending_handovers():
     names = [f"n{number}" for number in range(2 * PREVIOUS_MAX)]
     layout = grown(add(*names), *(GiveUp((name,)) for name in names[:-1]))
     assert [node.id for node in layout.nodes] == names[-1:]
 
 
+@pytest.mark.quick
 def test_all_survivors_of_a_lost_majority_are_needed_for_a_quorum():
     replica_set = ("a", "b", "c", "d", "e")
     assert remaining_of(replica_set, ("c", "d")) == (("a", "b", "", "", "e"),)
@@ -125,11 +131,13 @@ def test_all_survivors_of_a_lost_majority_are_needed_for_a_quorum():
     assert remaining_of(replica_set, replica_set) == ()
 
 
+@pytest.mark.quick
 def test_unfinished_handovers_are_limited():
     layout = grown(*(add(f"n{number}") for number in range(PREVIOUS_MAX + 1)))
     assert "still in progress" in change(layout, add("one more")).refused
 
 
+@pytest.mark.quick
 def test_layout_machine_reports_each_change_once_and_restores_snapshots():
     seen: list[int] = []
     machine = LayoutMachine(lambda layout: seen.append(layout.epoch))
@@ -144,6 +152,7 @@ def test_layout_machine_reports_each_change_once_and_restores_snapshots():
     assert seen == [1, 2, 2]
 
 
+@pytest.mark.quick
 def test_nodes_that_wait_are_added_together_when_one_has_waited_long_enough():
     layout = grown(add("a"))
     members = [member("a", 0.0), member("b", 10.0), member("c", 39.0)]
@@ -152,6 +161,7 @@ def test_nodes_that_wait_are_added_together_when_one_has_waited_long_enough():
     assert plan(layout, [member("a", 0.0), member("b", 10.0, alive=False)], 99.0, CONFIG) is None
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("others", "before", "after"),
     [
@@ -174,12 +184,14 @@ def test_node_without_a_zone_gets_its_previous_or_the_common_zone(others, before
     assert command == (None if before == after else AddNodes((StorageNode("x", after),)))
 
 
+@pytest.mark.quick
 def test_a_node_that_an_operator_sent_away_is_not_added_again():
     layout = grown(add("a", "b", "c", "d"), SetState("d", NodeState.GONE))
     members = [member(name, 0.0) for name in "abcd"]
     assert plan(layout, members, 1e6, CONFIG) is None
 
 
+@pytest.mark.quick
 def test_a_silent_node_is_dropped_after_its_time_when_others_can_take_its_data():
     names = "abcd"
     members = [member(name, 0.0, alive=name != "b") for name in names]
@@ -188,6 +200,7 @@ def test_a_silent_node_is_dropped_after_its_time_when_others_can_take_its_data()
     assert plan(grown(add("a", "b", "c")), members[:3], 9999.0, CONFIG) is None
 
 
+@pytest.mark.quick
 def test_at_most_a_fifth_is_dropped_at_once_the_longest_silent_first():
     names = [f"{number:02}" for number in range(10)]
     members = [member(name, float(-i), alive=i < 5) for i, name in enumerate(names)]
@@ -225,6 +238,7 @@ def test_no_more_than_a_fifth_is_removed_until_their_copies_can_be_rebuilt():
     assert later == [(600, 4), (4201, 3), (7802, 2)]
 
 
+@pytest.mark.quick
 def test_one_whole_zone_is_removed_where_two_others_remain():
     layout, members = zoned("xyz", 4, "y0 y1 y2 y3")
     assert removed(layout, members, 2000) == [(600, ("y0", "y1", "y2", "y3"))]
@@ -232,6 +246,7 @@ def test_one_whole_zone_is_removed_where_two_others_remain():
     assert removed(layout, members, 2000) == [(600, ("y0", "y1"))]
 
 
+@pytest.mark.quick
 def test_a_node_that_came_back_no_longer_counts_as_lost():
     names = [f"{number}" for number in range(9)]
     layout, lost = grown(add(*names)), LostNodes()
@@ -245,6 +260,7 @@ def test_a_node_that_came_back_no_longer_counts_as_lost():
     assert plan(layout, members, 700.0, CONFIG, lost=recent) == RemoveNodes(("1",))
 
 
+@pytest.mark.quick
 def test_a_finished_handover_comes_before_everything_else():
     layout = grown(add("a"), add("b"))
     members = [member(name, 0.0) for name in "abc"]
@@ -252,6 +268,7 @@ def test_a_finished_handover_comes_before_everything_else():
     assert plan(layout, members, 99.0, CONFIG, handed_over=False) == add("c")
 
 
+@pytest.mark.quick
 def test_voters_are_kept_while_they_live_and_replaced_by_other_zones_then_by_age():
     members = [
         member("a", 1.0, zone="x"),
@@ -270,6 +287,7 @@ def test_voters_are_kept_while_they_live_and_replaced_by_other_zones_then_by_age
     assert len(choose_voters((), [*members, member("e", 0.0)], 10.0, five)) == 5
 
 
+@pytest.mark.quick
 def test_the_group_does_not_shrink_for_a_voter_that_may_only_be_restarting():
     members = [member("a", 1.0), member("b", 100.0, alive=False), member("c", 3.0)]
     assert choose_voters(("a", "b", "c"), members, 101.0, CONFIG) == ("a", "b", "c")
@@ -279,6 +297,7 @@ def test_the_group_does_not_shrink_for_a_voter_that_may_only_be_restarting():
     assert choose_voters("abcde", five, 700.0, CONFIG) == ("a", "c", "d")
 
 
+@pytest.mark.quick
 def test_the_group_does_not_shrink_to_one_for_a_silent_voter_until_it_is_forgotten():
     members = [member("a", 1.0), member("b", 100.0, alive=False), member("c", 3.0)]
     assert choose_voters(("a", "b", "c"), members, 1e6, CONFIG) == ("a", "b", "c")

@@ -13,7 +13,7 @@ from peerdisco_dht.repair.missing import CHECK
 from tests.dht_storage.conftest import CONFIG, in_cluster
 from tests.dht_storage.corruption import corrupt, scrubbed
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 UNWALKED = replace(CONFIG, repair_interval_s=36_000.0)
 SIZES = (300, 100_000)
@@ -47,6 +47,7 @@ async def test_a_writers_cache_restores_replicas_that_are_all_corrupt(cluster, s
     await cluster.eventually(lambda: is_in_place(blob, replicas), 30.0)
 
 
+@pytest.mark.quick
 @in_cluster(6, config=UNWALKED)
 async def test_a_corrupt_copy_is_replaced_although_its_reader_was_cancelled(cluster):
     blob, _, replicas = await put_with_a_cache(cluster, SIZES[1])
@@ -147,6 +148,7 @@ async def test_many_missing_copies_share_requests_which_end_when_no_node_has_one
     assert cluster.network.calls[CHECK.name] == asked
 
 
+@pytest.mark.quick
 @in_cluster(3, config=UNWALKED)
 async def test_lost_copy_is_reported_as_scarce_until_it_is_replaced(cluster):
     """Regression: the last holder went on reporting three copies until its next scan."""

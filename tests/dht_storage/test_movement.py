@@ -9,6 +9,8 @@ from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.layout.movement import between
 from tests.dht_storage.conftest import in_cluster
 
+pytestmark = pytest.mark.ci
+
 
 def test_a_movement_counts_what_new_replicas_receive():
     before = [("a", "b")] * PARTITIONS
@@ -69,7 +71,6 @@ async def test_a_node_that_has_not_heard_of_its_drain_is_not_taken_for_empty(clu
     assert inventory.holdings[leaver.id].leaving == (1, 4)
 
 
-@pytest.mark.quick
 @in_cluster(4)
 async def test_an_impossible_change_says_why(cluster):
     plan = await cluster[0].storage.movement(SetState("nobody", NodeState.GONE))

@@ -68,7 +68,7 @@ async def test_movers_may_die_or_hang_anywhere(cluster):
     assert halfway
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(5)
 async def test_a_corrupt_source_is_set_aside_and_the_rest_comes_from_another(cluster):
     reader = await put(cluster)
@@ -78,6 +78,7 @@ async def test_a_corrupt_source_is_set_aside_and_the_rest_comes_from_another(clu
     assert await first.disk.list(SET_ASIDE) == [BLOB]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("size", [2 * MIB, 2 * MIB + 17])
 def test_blob_file_with_extra_bytes_is_not_given_to_a_task(world, size):
     async def scenario(cluster):
@@ -95,6 +96,7 @@ async def test_bytes_that_change_on_the_way_never_become_a_replica(cluster):
     assert all(copy_on(node) == DATA for node in cluster.nodes.values())
 
 
+@pytest.mark.ci
 @in_cluster(5)
 async def test_a_mover_brings_only_whole_chunks_of_a_range(cluster):
     async with (await put(cluster)).storage.blobs.open(BLOB) as reader:

@@ -12,8 +12,6 @@ from hypothesis import strategies as st
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.layout.placement import Candidate, fair_shares, place
 
-pytestmark = pytest.mark.quick
-
 
 def node(number):
     digest = hashlib.sha256(str(number).encode()).digest()
@@ -47,12 +45,14 @@ def test_replicas_are_distinct_and_spread_and_depend_on_the_nodes_only(nodes, re
     assert place(shuffled, replicas) == table
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("count", [10, 23, 50, 200])
 def test_the_fullest_node_holds_little_more_than_the_mean(count):
     loads = load(place(equals(count), 3))
     assert max(loads.values()) <= 1.07 * PARTITIONS * 3 / count
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("count", [10, 50, 200])
 def test_a_join_moves_little_more_than_it_must(count):
     before, after = place(equals(count), 3), place(equals(count + 1), 3)
@@ -60,6 +60,7 @@ def test_a_join_moves_little_more_than_it_must(count):
     assert moved <= 2.5 * PARTITIONS * 3 / (count + 1)
 
 
+@pytest.mark.quick
 def test_many_peers_rebuild_a_lost_node():
     table = place(equals(50), 3)
     peers = {
@@ -68,6 +69,7 @@ def test_many_peers_rebuild_a_lost_node():
     assert len(peers) >= 30
 
 
+@pytest.mark.quick
 def test_capacity_decides_how_much_a_node_holds():
     candidates = [Candidate(node(i), "", 1 if i < 25 else 4) for i in range(50)]
     loads = load(place(candidates, 3))
@@ -77,6 +79,7 @@ def test_capacity_decides_how_much_a_node_holds():
         assert loads[candidate.id] >= 0.7 * share
 
 
+@pytest.mark.quick
 def test_three_zones_are_used_where_there_is_room():
     candidates = [Candidate(node(i), "abc"[i % 3], 1) for i in range(30)]
     zone = {candidate.id: candidate.zone for candidate in candidates}
@@ -85,11 +88,13 @@ def test_three_zones_are_used_where_there_is_room():
     assert spread >= 0.95 * PARTITIONS
 
 
+@pytest.mark.quick
 def test_a_fair_share_is_capped_at_the_number_of_partitions():
     assert fair_shares([1, 1], [0, 1], 2) == [PARTITIONS, PARTITIONS]
     assert fair_shares([100, 1, 1, 1], [0, 1, 2, 3], 3) == [PARTITIONS, *[PARTITIONS * 2 / 3] * 3]
 
 
+@pytest.mark.quick
 def test_a_small_zone_holds_one_copy_of_everything_and_shares_it_fairly():
     assert fair_shares([1] * 10, [0, 0, *[1] * 8], 3) == [PARTITIONS / 2] * 2 + [PARTITIONS / 4] * 8
     candidates = [Candidate(node(i), "ab"[i > 1], 1) for i in range(10)]
@@ -97,6 +102,7 @@ def test_a_small_zone_holds_one_copy_of_everything_and_shares_it_fairly():
     assert max(loads.values()) <= 1.1 * PARTITIONS / 2
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("count", "zones", "capacities", "replicas", "expected"),
     [
@@ -117,5 +123,6 @@ def test_all_releases_compute_the_same_replica_sets(count, zones, capacities, re
     assert hashlib.sha256(text.encode()).hexdigest()[:16] == expected
 
 
+@pytest.mark.quick
 def test_without_nodes_there_are_no_replicas():
     assert place([], 3) == ((),) * PARTITIONS

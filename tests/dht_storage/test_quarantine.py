@@ -41,6 +41,7 @@ def deleted(head, version=3):
     return verdict.content
 
 
+@pytest.mark.quick
 def test_deleted_tag_is_visible_only_to_undelete():
     old = TagHead((Entry(("x",)),), {"a": "v"}, 1.0, "ann")
     gone = deleted(old)
@@ -80,6 +81,7 @@ def test_ending_a_quarantine_takes_requests_from_two_collection_generations():
     assert isinstance(KIND.apply(TagHead(), 4, encode(EndQuarantine(4, 8))), Refuse)
 
 
+@pytest.mark.quick
 def test_older_releases_see_a_quarantined_tag_as_missing():
     """Regression: older releases read only `data`, and took a deleted tag for a live one."""
     opened = DecodedValue(4, deleted(TagHead(attributes={"a": "v"})), ())
@@ -121,6 +123,7 @@ async def test_a_deleted_tag_comes_back_with_all_that_it_had(cluster):
     assert (await tags.list(deleted=True)).names == ()
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_a_new_tag_takes_the_place_of_the_deleted_one(cluster):
     tags = cluster[0].storage.tags
@@ -183,7 +186,7 @@ async def test_the_blobs_of_a_deleted_tag_stay_for_its_quarantine_and_go_after_i
         await tags.undelete("lost")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3, config=COLLECTED)
 async def test_dry_runs_between_the_collections_do_not_keep_a_deleted_tag_for_ever(cluster):
     with_calendar(cluster)

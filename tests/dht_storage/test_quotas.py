@@ -10,7 +10,7 @@ from peerdisco_dht.capacity import quotas, usage
 from peerdisco_dht.capacity.quotas import COUNT_AGE_S, REGISTER, TABLE_AGE_S, QuotaTable
 from tests.dht_storage.conftest import in_cluster
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 PREFIX = Quota(QuotaKind.PREFIX, "logs:", bytes_max=1000, tags_max=2)
 OWNER = Quota(QuotaKind.OWNER, "ann", bytes_max=5000)

@@ -25,7 +25,7 @@ from peerdisco_dht.layout.planner import (
     spread_voters,
 )
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def layout_of(zones, **fields):
@@ -62,6 +62,7 @@ def test_register_replicas_depend_on_size_zones_and_request(nodes, present, requ
     assert wanted == register_replicas_wanted(layout)
 
 
+@pytest.mark.quick
 def test_nothing_is_resized_while_a_node_is_down_or_its_release_unknown():
     assert SetRegisterReplicas(5) == planned(layout_of(7))
     assert planned(layout_of(7), unknown="3") is None
@@ -69,6 +70,7 @@ def test_nothing_is_resized_while_a_node_is_down_or_its_release_unknown():
     assert planned(layout_of(5, register_replicas=5), dead="12") is None
 
 
+@pytest.mark.quick
 def test_a_node_of_an_earlier_release_joins_only_after_registers_have_moved_back():
     layout = layout_of(7, register_replicas=5, requested=5)
     old = {"more": [StorageNode("9")], "unknown": "9", "is_mixed": True}
@@ -84,11 +86,13 @@ def test_a_node_of_an_earlier_release_joins_only_after_registers_have_moved_back
     assert SetRegisterReplicas(5) == planned(back)
 
 
+@pytest.mark.quick
 def test_two_dead_nodes_are_removed_at_once_with_five_register_replicas():
     layout = layout_of(7, register_replicas=5)
     assert RemoveNodes(("1", "2")) == planned(layout, dead="123", now=600.0)
 
 
+@pytest.mark.quick
 def test_an_invalid_request_is_refused():
     assert "use 3, 5 or auto" in change(layout_of(7), RequestRegisterReplicas(4)).refused
 
@@ -114,6 +118,7 @@ def test_survives_zone_matches_the_replica_sets_of_all_partitions(zones, replica
     assert replace(placement, register_replicas=0).blob_table() == placement.blob_table()
 
 
+@pytest.mark.quick
 def test_voters_are_moved_only_if_that_ends_the_majority_of_one_zone():
     zones = {node: node[0] for node in ("a1", "a2", "a3", "b1", "b2", "b3", "c1")}
     voters = ["a1", "a2", "a3", "b1", "b2"]

@@ -204,7 +204,7 @@ def test_changes_of_the_layout_under_load_lose_nothing(world, seed):
     world(story, 3, seed=seed, config=IMPATIENT)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_layout_spreads_with_the_calls_that_need_it(cluster):
     await cluster[0].storage.tags.append("a", [["1"]])
@@ -228,6 +228,7 @@ async def test_a_layout_survives_a_restart(cluster):
     assert cluster.start("n0").storage.layout == cluster.layout != Layout()
 
 
+@pytest.mark.ci
 @in_cluster(5)
 async def test_of_many_creators_one_wins_and_all_agree(cluster):
     values: list[bytes] = []
@@ -243,6 +244,7 @@ async def test_of_many_creators_one_wins_and_all_agree(cluster):
     assert (found.version, found.value) == (1, values[0])
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_compare_and_set_takes_the_expected_version_only(cluster):
     registers = cluster[0].storage.registers
@@ -281,6 +283,7 @@ def test_a_minority_refuses_writes_and_offers_stale_reads(world, nodes):
     world(story, nodes)
 
 
+@pytest.mark.ci
 @in_cluster(3, config=StorageConfig())
 async def test_a_read_without_a_majority_fails_long_before_a_write_does(cluster):
     await cluster[0].storage.tags.append("a", [["1"]])
@@ -291,6 +294,7 @@ async def test_a_read_without_a_majority_fails_long_before_a_write_does(cluster)
             await cluster[0].storage.tags.get("a")
 
 
+@pytest.mark.quick
 @in_cluster(0)
 async def test_without_a_layout_requests_fail_at_once(cluster):
     tags = cluster.start("n0").storage.tags
@@ -299,6 +303,7 @@ async def test_without_a_layout_requests_fail_at_once(cluster):
             await tags.get("a", stale_ok=stale_ok)
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_one_of_three_nodes_may_be_lost(cluster):
     await cluster[0].storage.tags.append("a", [["1"]])
@@ -310,6 +315,7 @@ async def test_one_of_three_nodes_may_be_lost(cluster):
     assert await items(cluster, 1, "a") == ["2", "1"]
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_many_appends_at_once_share_rounds(cluster):
     async def append(number):
@@ -322,6 +328,7 @@ async def test_many_appends_at_once_share_rounds(cluster):
     assert cluster.network.calls["dht/register/accept"] - before < 60
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_an_operation_in_steady_state_takes_one_round(cluster):
     tags = cluster[0].storage.tags
@@ -346,6 +353,7 @@ async def test_a_new_register_takes_one_round_too(cluster):
         assert (tag.version, tag.urls) == (1, (("1",),))
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_new_register_does_not_wait_for_a_replica_that_is_known_to_be_down(cluster):
     loop = asyncio.get_running_loop()
@@ -355,6 +363,7 @@ async def test_a_new_register_does_not_wait_for_a_replica_that_is_known_to_be_do
     assert loop.time() - began < cluster.config.hedge_s
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_register_is_created_while_a_replica_is_down_which_then_learns_of_it(cluster):
     """A node without the register proposes in round 0, is refused, and then reads the register."""
@@ -371,6 +380,7 @@ async def test_a_register_is_created_while_a_replica_is_down_which_then_learns_o
         assert tag.urls == (("second",), ("first",))
 
 
+@pytest.mark.ci
 @in_cluster(3, config=StorageConfig(call_timeout_s=2.0, operation_timeout_s=8.0))
 async def test_a_silent_replica_does_not_delay_the_retry_after_a_refusal(cluster):
     """A node that was away proposes too low a ballot while another acceptor is down."""
@@ -391,6 +401,7 @@ async def test_a_silent_replica_does_not_delay_the_retry_after_a_refusal(cluster
     assert len(await items(cluster, 0, "a")) == 10
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_of_many_concurrent_creators_of_a_register_none_is_lost(cluster, monkeypatch):
     # Each node believes that it alone lives, and so coordinates by itself, beginning in round 0.
@@ -505,6 +516,7 @@ async def test_a_handover_asks_each_old_replica_once_for_all_its_registers(clust
     assert 0 < cluster.network.calls[PARTITIONS.name] <= old * new
 
 
+@pytest.mark.ci
 @in_cluster(1)
 async def test_registers_of_some_partitions_are_listed_page_by_page(cluster):
     """Also when there are others between them, and more than a page of each."""
@@ -522,6 +534,7 @@ async def test_registers_of_some_partitions_are_listed_page_by_page(cluster):
         assert pages <= 1 + len(told) // PAGE_ROWS
 
 
+@pytest.mark.quick
 @in_cluster(1)
 async def test_listing_registers_yields_to_the_event_loop(cluster, monkeypatch):
     store, at_once = cluster[0].log, [0]
@@ -564,6 +577,7 @@ async def test_a_corrupt_value_on_one_disk_changes_nothing_and_is_replaced(
     assert b"agreed" in decode_row(key, rows[key]).value
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("corrupt", range(3))
 @in_cluster(3)
 async def test_corrupt_promise_disables_only_that_register_on_that_node(cluster, corrupt):
@@ -581,6 +595,7 @@ async def test_corrupt_promise_disables_only_that_register_on_that_node(cluster,
             assert await node.storage.registers.compare_and_set(name, 1 + number, b"next")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("corrupt", range(3))
 @in_cluster(3)
 async def test_a_tag_is_listed_although_one_node_cannot_read_its_entry(cluster, corrupt):
@@ -590,6 +605,7 @@ async def test_a_tag_is_listed_although_one_node_cannot_read_its_entry(cluster, 
     assert (await cluster[0].storage.tags.list()).names == ("tag",)
 
 
+@pytest.mark.ci
 @in_cluster(1)
 async def test_every_flipped_bit_in_a_row_is_detected(cluster):
     await cluster[0].storage.registers.create("x", b"first")
@@ -626,6 +642,7 @@ async def test_one_good_value_outranks_two_corrupt_ones(cluster):
     assert await cluster[1].storage.registers.compare_and_set("x", 2, b"third")
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_corrupt_value_is_replaced_by_the_next_one(cluster):
     registers = cluster[0].storage.registers
@@ -661,6 +678,7 @@ async def test_a_corrupt_row_is_not_returned_and_hides_no_other(cluster):
         await cluster[0].storage.registers._router.read_stale("r/x")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("flip", [0x80, 0x01])
 @in_cluster(3)
 async def test_corrupt_name_does_not_abort_listings_or_handovers(cluster, flip):

@@ -29,6 +29,7 @@ MIB = 1 << 20
 # -- the backlog, pure
 
 
+@pytest.mark.ci
 def test_the_fewest_copies_go_first_and_then_the_smallest():
     backlog = Backlog()
     transfers = [Transfer(2, 1, "a", "n"), Transfer(1, 9, "b", "n"), Transfer(1, 3, "c", "n")]
@@ -38,6 +39,7 @@ def test_the_fewest_copies_go_first_and_then_the_smallest():
     assert [each and each.blob for each in taken] == ["c", "b", "a", None]
 
 
+@pytest.mark.ci
 def test_a_copy_that_is_known_already_is_not_sent_twice():
     backlog = Backlog()
     transfer = Transfer(1, 10, "a", "n")
@@ -53,6 +55,7 @@ def test_a_copy_that_is_known_already_is_not_sent_twice():
     assert backlog.take() == transfer
 
 
+@pytest.mark.ci
 def test_a_node_that_has_received_a_copy_meanwhile_is_not_sent_it_again():
     backlog = Backlog()
     backlog.add(Transfer(1, 10, "a", "n", asked=1.0), 1.1)
@@ -65,6 +68,7 @@ def test_a_node_that_has_received_a_copy_meanwhile_is_not_sent_it_again():
     assert backlog.take() is not None, "it has lost its copy since"
 
 
+@pytest.mark.ci
 def test_failed_transfer_is_retried_with_backoff():
     backlog = Backlog()
     now, pauses = 0.0, []
@@ -86,6 +90,7 @@ def test_failed_transfer_is_retried_with_backoff():
     assert backlog.add(Transfer(1, 10, "a", "m"), 0.0), "others do not suffer for it"
 
 
+@pytest.mark.ci
 def test_a_transfer_becomes_more_urgent_when_copies_are_lost():
     backlog = Backlog()
     for blob in "abc":
@@ -95,6 +100,7 @@ def test_a_transfer_becomes_more_urgent_when_copies_are_lost():
     assert [each and each.blob for each in taken] == ["c", "a", "b", None]
 
 
+@pytest.mark.ci
 def test_when_too_much_waits_the_least_urgent_are_dropped(monkeypatch):
     monkeypatch.setattr(backlog_module, "BACKLOG_MAX", 2)
     backlog = Backlog()
@@ -106,6 +112,7 @@ def test_when_too_much_waits_the_least_urgent_are_dropped(monkeypatch):
     assert [each and each.blob for each in taken] == ["d", "a", None]
 
 
+@pytest.mark.ci
 def test_progress_tells_what_is_left_and_how_long_it_takes():
     backlog = Backlog()
     for blob in "abcd":
@@ -119,7 +126,7 @@ def test_progress_tells_what_is_left_and_how_long_it_takes():
     assert (progress.bytes_per_s, progress.left_s) == (50.0, 6.0)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(0, 9), st.integers(0, 5)), max_size=30))
 def test_backlog_counts_only_unfinished_transfers(adds):
     backlog = Backlog()
@@ -140,6 +147,7 @@ def test_backlog_counts_only_unfinished_transfers(adds):
 # -- the pace
 
 
+@pytest.mark.ci
 def test_rate_limiter_enforces_its_rate():
     pace = RateLimiter()
     assert pace.reserve(50, 100, 7.0) == 0.0
@@ -150,6 +158,7 @@ def test_rate_limiter_enforces_its_rate():
     assert pace.reserve(1, 1, 9.0) == WAIT_S_MAX
 
 
+@pytest.mark.ci
 @in_cluster(0)
 async def test_throttle_slows_down_for_foreground_work_unless_hurried(cluster):
     loop, traffic = asyncio.get_running_loop(), Traffic()
@@ -252,6 +261,7 @@ async def test_no_copy_is_sent_by_two_nodes_at_once(cluster):
     assert cluster.network.pushed_bytes - before == lacking * 5 * LARGE
 
 
+@pytest.mark.ci
 def test_a_sender_that_fell_silent_is_not_waited_for_for_ever(world):
     """A machine without power closes no stream, and others leave alone what is arriving."""
 
@@ -303,7 +313,7 @@ def test_repair_goes_on_after_a_restart_and_does_not_begin_anew(world, seed):
     world(story, 4, seed=seed, config=slow)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(
     3,
     config=replace(

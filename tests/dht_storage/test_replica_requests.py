@@ -37,7 +37,7 @@ TUNED = replace(CONFIG, lease_s=LEASE_S, trash_s=20.0, repair_interval_s=5.0)
 BLOB = "b3-" + "5" * 64
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("value", ["", "0", "8", "-1", "three", "1.5", "9" * 50, "\u0663"])
 def test_a_number_of_copies_is_1_to_7(value):
     with pytest.raises(Limit, match="1 to 7"):
@@ -45,6 +45,7 @@ def test_a_number_of_copies_is_1_to_7(value):
     assert replicas_of({ATTRIBUTE: value}) == 0
 
 
+@pytest.mark.ci
 @in_cluster(4)
 async def test_put_uses_the_tags_durability(cluster):
     tags = cluster[0].storage.tags
@@ -58,6 +59,7 @@ async def test_put_uses_the_tags_durability(cluster):
         await tags.set_attribute("t", ATTRIBUTE, "99")
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_misspelt_setting_is_refused_and_the_known_ones_are_named(cluster):
     tags = cluster[0].storage.tags
@@ -69,6 +71,7 @@ async def test_a_misspelt_setting_is_refused_and_the_known_ones_are_named(cluste
     assert await tags.attributes("t") == {"replica": "5"}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("standing", "asked", "after"),
     [
@@ -85,7 +88,7 @@ def test_a_request_for_copies_never_reduces_them(standing, asked, after):
     assert raised(standing, asked, usual=3) == after
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("unique", [False, True])
 @in_cluster(6, config=TUNED)
 async def test_replicas_requested_by_an_append_become_the_tags_setting(cluster, unique):
@@ -101,6 +104,7 @@ async def test_replicas_requested_by_an_append_become_the_tags_setting(cluster, 
         await storage.tags.append("t", [], replicas=8)
 
 
+@pytest.mark.ci
 def test_fewer_copies_are_on_the_first_replicas_and_more_on_additional_nodes(
     store,
 ):
@@ -163,7 +167,7 @@ async def test_a_tag_gets_more_copies_at_once_and_fewer_after_a_collection(clust
     await cluster.eventually(lambda: counting(cluster, first.id) == 3)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(4, config=TUNED)
 async def test_segments_of_a_single_copy_tag_keep_the_default_replicas(cluster):
     loop = asyncio.get_running_loop()
@@ -197,6 +201,7 @@ async def test_a_single_copy_blob_can_be_tagged_while_another_node_is_down(clust
     await cluster.nodes[asked].storage.tags.append("u", [[f"blob:{info.id}"]])
 
 
+@pytest.mark.ci
 def test_a_long_tag_is_not_read_again_for_each_append(world, monkeypatch):
     monkeypatch.setattr(requested, "SENT_MAX", 6)
 
@@ -228,6 +233,7 @@ def test_a_long_tag_is_not_read_again_for_each_append(world, monkeypatch):
     world(story, 5, config=TUNED)
 
 
+@pytest.mark.ci
 @in_cluster(7, config=TUNED)
 async def test_additional_copies_are_moved_by_a_drain_and_deleted_with_their_tag(cluster):
     loop = asyncio.get_running_loop()

@@ -24,7 +24,7 @@ from peerdisco_dht.keys import key_of_node, node_of_key, partition_of_key
 from peerdisco_dht.layout.layout import Placement, decode_layout
 from peerdisco_dht.registers.messages import Accept, Ballot, Refusal, RegisterValue, Session
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @given(cuts=st.lists(st.integers(0, 2 * CHUNK_BYTES + 5), max_size=8), seed=st.integers())

@@ -13,7 +13,7 @@ from peerdisco_dht.repair.scrub import ROW
 from tests.dht_storage.conftest import CONFIG, in_cluster
 from tests.dht_storage.corruption import corrupt, scrubbed, state_of
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 MIB = 1 << 20
 SIZES = (10, 100_000, 2 * MIB + 5)

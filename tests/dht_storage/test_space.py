@@ -52,6 +52,7 @@ def counting(cluster, blob):
     ]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("free", "total", "state"),
     [
@@ -68,7 +69,7 @@ def test_space_threshold_is_the_smaller_of_fraction_and_bytes(free, total, state
     assert state_of(free, total, CONFIG) is state
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("size", SIZES)
 @in_cluster(5, config=replace(CONFIG, repair_interval_s=5.0))
 async def test_other_nodes_store_what_does_not_fit_until_there_is_space(cluster, size):
@@ -89,7 +90,6 @@ async def test_other_nodes_store_what_does_not_fit_until_there_is_space(cluster,
     await cluster.eventually(lambda: set(counting(cluster, blob)) == set(replica_set))
 
 
-@pytest.mark.quick
 @in_cluster(9)
 async def test_there_are_enough_copies_although_replicas_and_the_next_node_are_full(cluster):
     data = random.Random(1).randbytes(100_000)
@@ -110,6 +110,7 @@ async def test_there_are_enough_copies_although_replicas_and_the_next_node_are_f
     assert len(cluster.replicas(blob)) == 3
 
 
+@pytest.mark.ci
 @in_cluster(8, config=replace(CONFIG, repair_interval_s=3600.0))
 async def test_full_replicas_are_not_asked_repeatedly(cluster):
     data = random.Random(1).randbytes(100_000)
@@ -127,6 +128,7 @@ async def test_full_replicas_are_not_asked_repeatedly(cluster):
     assert cluster.network.calls[HOLD.name] == asked
 
 
+@pytest.mark.ci
 @in_cluster(5)
 async def test_full_node_does_not_count_as_a_replica_of_its_own_puts(cluster):
     data = random.Random(1).randbytes(100_000)
@@ -140,7 +142,7 @@ async def test_full_node_does_not_count_as_a_replica_of_its_own_puts(cluster):
     assert len({*counting(cluster, blob)} - {full.id}) >= 2
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(
     8,
     config=replace(CONFIG, repair_interval_s=5.0),
@@ -158,6 +160,7 @@ async def test_one_full_zone_of_two_refuses_no_puts(cluster):
     await cluster.eventually(lambda: full.id in cluster.replicas(info.id))
 
 
+@pytest.mark.ci
 @in_cluster(6)
 async def test_repair_finds_other_nodes_when_the_new_replicas_are_full(cluster):
     datas = [random.Random(n).randbytes(70_000) for n in range(20)]
@@ -190,6 +193,7 @@ async def test_a_node_is_drained_although_another_is_full(cluster):
         assert len(counting(cluster, blob)) >= 3
 
 
+@pytest.mark.ci
 @in_cluster(4)
 async def test_a_read_only_node_refuses_puts_but_serves_reads_and_deletes(cluster):
     node = cluster[0]
@@ -232,7 +236,7 @@ def test_room_is_made_within_hours_of_a_deletion(world):
     world(story, 3, config=replace(CONFIG, repair_interval_s=3600.0), limit_s=2 * day_s)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("at_a_time", [7, 50_000])
 def test_low_space_evicts_caches_but_not_replicas(world, monkeypatch, at_a_time):
     monkeypatch.setattr(space, "EVICTIONS_MAX", at_a_time)
@@ -275,6 +279,7 @@ def test_low_space_evicts_caches_but_not_replicas(world, monkeypatch, at_a_time)
     world(story, 5, config=replace(CONFIG, repair_interval_s=3600.0))
 
 
+@pytest.mark.ci
 @in_cluster(5, config=replace(CONFIG, repair_interval_s=3600.0))
 async def test_a_cache_that_is_the_last_copy_stays_however_full_the_disk_is(cluster):
     loop = asyncio.get_running_loop()
@@ -297,7 +302,7 @@ def _held(node, blobs):
     return [blob for blob in blobs if node.holds(blob)]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3, config=replace(CONFIG, low_bytes=0, read_only_bytes=0))
 async def test_a_disk_that_fills_up_in_the_middle_of_a_put_keeps_nothing_of_it(cluster):
     data = random.Random(1).randbytes(3 * MIB)
@@ -318,6 +323,7 @@ async def test_a_disk_that_fills_up_in_the_middle_of_a_put_keeps_nothing_of_it(c
     assert (await cluster[0].storage.blobs.put_bytes(data)).copies == 2
 
 
+@pytest.mark.ci("1")
 @pytest.mark.parametrize(
     "seed", [0, pytest.param(1, marks=pytest.mark.slow), pytest.param(2, marks=pytest.mark.slow)]
 )
@@ -373,6 +379,7 @@ def test_disks_that_fill_up_and_nodes_that_crash_lose_nothing_together(world, se
     world(story, 6, seed=seed, config=stormy)
 
 
+@pytest.mark.ci
 @in_cluster(2)
 async def test_node_low_on_space_accepts_vital_blobs(cluster):
     first, second = cluster.nodes.values()
@@ -404,7 +411,7 @@ def test_vital_blob_can_be_put_through_a_full_node(world, size, is_noticed):
     world(story, 3)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(2)
 async def test_a_node_that_could_not_keep_a_vital_blob_does_not_count_as_a_copy(cluster):
     fill_up(cluster[0], 0)

@@ -13,6 +13,8 @@ from peerdisco_dht.registers.plain import PlainKind
 from peerdisco_dht.registers.proposer import Proposer
 from tests.dht_storage.conftest import in_cluster
 
+pytestmark = pytest.mark.ci
+
 
 class _Keeper:
     """One node that holds everything."""

@@ -24,7 +24,7 @@ from peerdisco_dht.tags.head import (
 from peerdisco_dht.tags.tokens import Claim, Secret, keep, may_read, may_write, reveal
 from tests.dht_storage.conftest import in_cluster
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 SALT = b"0123456789abcdef"
 KEY = b"k" * 32

@@ -11,6 +11,7 @@ from peerdisco_dht import BadName, Conflict, Limit, NoSuchTag, Unavailable
 from tests.dht_storage.conftest import in_cluster
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_the_newest_entries_come_first(cluster):
     tags = cluster[0].storage.tags
@@ -21,6 +22,7 @@ async def test_the_newest_entries_come_first(cluster):
     assert (info.version, tag.version, tag.modified) == (2, 2, 1.5e9)
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_appending_nothing_creates_a_tag_and_changes_none(cluster):
     tags = cluster[0].storage.tags
@@ -29,6 +31,7 @@ async def test_appending_nothing_creates_a_tag_and_changes_none(cluster):
     assert (await tags.get("empty")).urls == ()
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_unique_append_skips_duplicates_and_reverses_new_entries(cluster):
     tags = cluster[0].storage.tags
@@ -48,6 +51,7 @@ async def test_unique_append_skips_duplicates_and_reverses_new_entries(cluster):
     assert sorted(urls) == sorted((f"{n}",) for n in range(12))
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_the_same_operation_twice_is_applied_once(cluster):
     for number in (0, 1, 2):
@@ -56,7 +60,7 @@ async def test_the_same_operation_twice_is_applied_once(cluster):
     assert (await tags.get("a")).urls == (("x",),)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster()
 async def test_a_refused_write_that_arrives_twice_is_refused_twice(cluster):
     """Regression: a duplicate that arrived after a deletion created an unwanted tag."""
@@ -74,6 +78,7 @@ async def test_a_refused_write_that_arrives_twice_is_refused_twice(cluster):
     assert not await tags.exists("a")
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_retry_of_a_no_op_unique_append_changes_nothing(cluster):
     tags = cluster[0].storage.tags
@@ -97,6 +102,7 @@ async def test_unique_append_with_an_operation_id_retries_after_a_conflict(clust
     assert sorted(urls) == [(f"{number}",) for number in range(8)]
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_replace_takes_the_version_that_it_expects(cluster):
     tags = cluster[0].storage.tags
@@ -128,6 +134,7 @@ async def test_append_takes_the_version_that_it_expects(cluster, unique):
     await tags.delete("a", if_version=2)
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_a_deleted_tag_is_gone_and_may_begin_again(cluster):
     tags = cluster[0].storage.tags
@@ -144,7 +151,7 @@ async def test_a_deleted_tag_is_gone_and_may_begin_again(cluster):
     assert (tag.urls, dict(tag.attrs)) == ((("y",),), {})
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster()
 async def test_attributes_are_kept_within_their_limits(cluster):
     tags = cluster[0].storage.tags
@@ -163,6 +170,7 @@ async def test_attributes_are_kept_within_their_limits(cluster):
         await tags.set_attribute("a", "k" * 1025, "v")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["", "a b", "a/b", "ä", "a\n", "x" * 512, "+deleted"])
 @in_cluster(1)
 async def test_names_that_no_tag_can_have_are_refused(cluster, name):
@@ -172,6 +180,7 @@ async def test_names_that_no_tag_can_have_are_refused(cluster, name):
         await cluster[0].storage.tags.get(name)
 
 
+@pytest.mark.ci
 @in_cluster()
 async def test_the_longest_name_works(cluster):
     name = "a_-@:Z9" * 73
@@ -220,7 +229,7 @@ async def test_listing_pages_through_all_partitions_in_order(cluster):
     assert len((await cluster[4].storage.tags.list()).names) == 121
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(6)
 async def test_a_listing_page_is_full_even_if_tags_are_spread_unevenly_over_nodes(
     cluster, monkeypatch
@@ -234,7 +243,7 @@ async def test_a_listing_page_is_full_even_if_tags_are_spread_unevenly_over_node
         assert (names[:limit], names[limit - 1]) == (page.names, page.next)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(6)
 async def test_read_unconfirmed_returns_existing_tags_that_a_majority_has(cluster):
     storage, names = cluster[0].storage, [f"t{number}" for number in range(30)]
@@ -267,6 +276,7 @@ async def test_listing_names_the_partitions_that_did_not_answer(cluster):
     assert 0 < len(page.missing) < 4096
 
 
+@pytest.mark.ci
 @in_cluster(0)
 async def test_node_without_a_layout_raises_unavailable(cluster):
     node = cluster.start("n0")

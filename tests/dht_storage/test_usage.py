@@ -10,6 +10,8 @@ from peerdisco_dht.capacity import usage
 from peerdisco_dht.pacing import STEP
 from tests.dht_storage.conftest import in_cluster
 
+pytestmark = pytest.mark.ci
+
 
 async def put(cluster, size, seed):
     data = bytes([seed]) * size
@@ -45,7 +47,6 @@ async def test_segments_of_long_tags_count_and_protected_tags_too(cluster):
     assert used.bytes > 5000
 
 
-@pytest.mark.quick
 def test_counting_many_blobs_lets_other_tasks_run(world, monkeypatch):
     looked_at = 0
 

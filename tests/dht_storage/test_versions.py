@@ -76,6 +76,7 @@ async def test_every_version_of_a_random_history_reads_as_it_was(cluster):
         assert (await tags.get_version("a", version)).urls == entries
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_concurrent_replaces_keep_each_others_versions(cluster):
     lists = [(("shared",), *[(f"u{number}",)] * number) for number in range(12)]
@@ -99,7 +100,7 @@ async def test_versions_store_only_the_removed_entries(cluster):
     assert 0 < sum((await cluster[0].storage.usage.sizes(kept.blobs)).values()) < 30_000
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(1)
 async def test_a_revert_undoes_the_last_change_of_the_entries(cluster):
     tags = cluster[0].storage.tags
@@ -141,7 +142,7 @@ async def test_a_revert_passes_over_the_empty_tag_that_a_job_creates(cluster):
     assert (await tags.get("a")).urls == (("months",),)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_revert_applies_once(cluster):
     tags = cluster[0].storage.tags
@@ -189,7 +190,7 @@ async def test_old_versions_of_a_tag_require_its_latest_token(cluster):
         await tags.get("a")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.usefixtures("small_pages")
 @in_cluster(3, config=COLLECTED)
 async def test_versions_stay_for_the_quarantine_and_count_for_no_quota(cluster):
@@ -238,6 +239,7 @@ async def test_the_budget_releases_the_oldest_versions_but_no_deleted_tag(cluste
     assert (await tags.get("a")).urls == ((f"blob:{deleted}",),)
 
 
+@pytest.mark.ci
 @pytest.mark.usefixtures("small_pages")
 @in_cluster(1)
 async def test_the_number_of_versions_is_limited(cluster):
@@ -267,7 +269,7 @@ async def test_dropped_and_internal_versions_are_freed(cluster):
         await tags.get_version("b", 1)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3, config=replace(COLLECTED, collection_interval_s=100))
 async def test_a_node_of_an_earlier_release_frees_no_version(cluster):
     with_calendar(cluster)

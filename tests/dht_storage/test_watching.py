@@ -7,7 +7,7 @@ import pytest
 from peerdisco_dht.registers.rows import SCAN_ROWS
 from tests.dht_storage.conftest import in_cluster
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def watch_of(node):

@@ -19,6 +19,8 @@ from hypothesis import strategies as st
 import peerdisco
 from tests.differential.examples import differential
 
+pytestmark = pytest.mark.ci
+
 pytest.importorskip("numpy")
 
 SETTINGS = "RATE = 1\nLIMITS = [1]\n"

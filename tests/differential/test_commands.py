@@ -13,6 +13,8 @@ from tests.differential.entrances import entrances, partition_counts, split_size
 from tests.differential.examples import differential
 from tests.differential.texts import stored, words
 
+pytestmark = pytest.mark.ci
+
 PIECES = ["a", "B", "9", "10", " ", "\t", "\x01", "\r", "é", "\uffff", "😀", "\udc80", "\udcf5"]
 MAPS = ["cat", "tr a B", "LC_ALL=C sort -r"]
 READ = r"""while IFS= read -r line; do printf '%s\n' "$line"; done"""
@@ -43,7 +45,6 @@ def shell(line, text):
     return done.stdout
 
 
-@pytest.mark.quick
 @differential(6, job=jobs(), entrance=entrances, size=split_sizes, partitions=partition_counts)
 @example(job=([("a", b"b\na\r")], READ, None, b"b\na\n"), entrance="file", size=1, partitions=1)
 @example(job=([("a", MARKED)], "cat", None, MARKED), entrance="inline", size=1, partitions=1)

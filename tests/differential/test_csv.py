@@ -154,7 +154,6 @@ def pinned(text, **options):
     return Table([("a.csv", text.encode())], options, rows)
 
 
-@pytest.mark.quick
 @differential(20, table=tables(), entrance=entrances, size=split_sizes)
 @example(table=pinned('"two\nlines",b\n1,2\n'), entrance="inline", size=1)
 @example(table=pinned("a,b\n\ufeff1,2\n"), entrance="inline", size=1)
@@ -187,7 +186,7 @@ def test_a_table_that_was_chunked_as_lines_is_never_wrong_in_silence(site, table
         assert counted(table.rows) == counted(row for row, _ in outcome.records)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_chunk_that_starts_mid_row_raises_an_error_about_line_splitting():
     part = csv_reader(io.BytesIO(b'2",3,4\n'), url="lines 3 to 3 of a.csv", header=["a", "b"])
     with pytest.raises(ValueError, match="split as plain lines"):

@@ -45,13 +45,11 @@ def judge(seed, database, folder, **options):
         act(chain, link, action, folder, options)
 
 
-@pytest.mark.quick
 @differential(10, seed=seeds)
 def test_a_chain_equals_one_query(database, tmp_path_factory, seed):
     judge(seed, database, tmp_path_factory.mktemp("chain"), runner="inline")
 
 
-@pytest.mark.quick
 @differential(2, seed=seeds)
 def test_a_chain_on_a_node_equals_one_query(site, database, tmp_path_factory, seed):
     judge(seed, database, tmp_path_factory.mktemp("chain"), peer=site.cluster)

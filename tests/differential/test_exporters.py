@@ -17,7 +17,6 @@ from tests.differential.exporters import EXPORTERS, KINDS, ODD, column_of
 SAMPLE_ROWS = 8
 
 
-@pytest.mark.quick
 @differential(30, name=st.sampled_from(list(EXPORTERS)), draws=st.randoms(use_true_random=True))
 def test_each_value_arrives_as_it_was_written(tmp_path, monkeypatch, name, draws):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", SAMPLE_ROWS)

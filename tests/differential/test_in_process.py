@@ -96,6 +96,7 @@ def test_a_dataset_has_the_same_rows_here_and_on_a_node(name, whole_node):
     assert here.to_arrow() == DATASETS[name]().collect(peer=whole_node.address).to_arrow()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "action",
     [
@@ -121,6 +122,7 @@ def test_a_large_input_uses_the_node(monkeypatch):
         read("late.csv").count()
 
 
+@pytest.mark.ci
 def test_the_node_takes_over_after_a_limited_number_of_jobs(monkeypatch):
     monkeypatch.setattr(local_jobs, "JOBS_MAX", 1)
     assert read("shops.csv").count() == 9
@@ -128,6 +130,7 @@ def test_the_node_takes_over_after_a_limited_number_of_jobs(monkeypatch):
         read("shops.csv").count()
 
 
+@pytest.mark.quick
 def test_tasks_leave_the_working_directory_alone(folder, monkeypatch):
     """Other threads of the program may use relative paths, and the folder may be read-only."""
     files = sorted(os.listdir())
@@ -150,6 +153,7 @@ def test_tasks_leave_the_working_directory_alone(folder, monkeypatch):
     assert all(map(os.path.isabs, links))
 
 
+@pytest.mark.quick
 def test_a_second_thread_uses_the_node_instead_of_waiting(monkeypatch):
     outcomes = []
     finish = tasks.Spools.close
@@ -170,6 +174,7 @@ def test_a_second_thread_uses_the_node_instead_of_waiting(monkeypatch):
     assert outcomes == [NeedsNode]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError])
 def test_an_interruption_does_not_start_the_node(error, monkeypatch):
     def interrupt(*_):
@@ -180,6 +185,7 @@ def test_an_interruption_does_not_start_the_node(error, monkeypatch):
         read("shops.csv").count()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit, ValueError])
 def test_a_signal_during_a_statement_raises_the_error_of_its_handler(error, monkeypatch):
     def interrupt(*_):

@@ -4,7 +4,6 @@ import io
 import json
 from collections import Counter
 
-import pytest
 from hypothesis import example
 from hypothesis import strategies as st
 
@@ -63,7 +62,6 @@ def encoded_lines(draw):
     return draw(stored(contents, ENDINGS)), encoding.told, lines
 
 
-@pytest.mark.quick
 @differential(12, case=encoded_lines(), entrance=entrances, size=split_sizes)
 @example(case=([("a", b"one\ntwo")], None, ["one\n", "two\n"]), entrance="file", size=1)
 @example(case=([("a", b"one\r")], None, ["one\n"]), entrance="http", size=1)
@@ -86,7 +84,6 @@ def any_bytes(draw):
     return draw(stored(contents, ENDINGS)), contents
 
 
-@pytest.mark.quick
 @differential(8, case=any_bytes(), entrance=entrances, size=split_sizes)
 @example(case=([("a", b"a\n\xff\xfeb\n")], [b"a\n\xff\xfeb\n"]), entrance="inline", size=1)
 def test_invalid_bytes_are_spelled_out_with_a_warning(site, case, entrance, size):

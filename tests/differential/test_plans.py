@@ -58,7 +58,6 @@ def test_a_chain_is_right_without_any_one_rule(database, tmp_path_factory, seed)
             act(chain, chain.sort(link) if action else link, action or "collect", None, options)
 
 
-@pytest.mark.quick
 @differential(2, seed=seeds)
 def test_a_chain_is_right_with_sides_at_the_limits(database, tmp_path_factory, seed):
     chain, link, options = drawn(seed, database, tmp_path_factory.mktemp("limits"))
@@ -93,6 +92,7 @@ class SqlChain(JoinedChain):
         return [move for move in super()._moves() if move not in (self.function, self.map_groups)]
 
 
+@pytest.mark.ci
 @differential(12, seed=st.integers(0, 1 << 32 if MINUTES else 11))
 def test_a_chain_is_right_with_every_shortcut(database, tmp_path_factory, seed):
     options = {"runner": "inline", "single_task": True}
@@ -158,6 +158,7 @@ ORDERS = [one for one in permutations(TABLES) if {*one[:2]} != {"sale", "town"}]
 """All that need no product."""
 
 
+@pytest.mark.ci("sale-shop-buyer-town")
 @pytest.mark.parametrize("order", ORDERS, ids="-".join)
 def test_joins_in_every_order_give_the_same_rows_and_their_own_columns(tmp_path, order):
     random, tables = Random(1), {}

@@ -20,8 +20,6 @@ from peerdisco.dataset.execution import planning  # noqa: E402
 from peerdisco.dataset.plan import rules  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts, without_pruning  # noqa: E402
 
-pytestmark = pytest.mark.quick
-
 FACTS = [
     "facts",
     "(select k as day, day as k, n from facts)",

@@ -6,7 +6,6 @@ from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
 
-import pytest
 from hypothesis import example
 from hypothesis import strategies as st
 
@@ -84,7 +83,6 @@ def test_equal_keys_meet_and_records_stay_as_they_were(site, some, entrance, siz
     assert len({key for key, _, _ in some}) == len(groups)
 
 
-@pytest.mark.quick
 @differential(8, some=runs(ORDERED, VALUES), **WAYS)
 def test_sorted_partitions_are_in_the_order_of_sorted(site, some, entrance, size, partitions):
     results = shuffle(

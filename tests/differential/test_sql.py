@@ -64,6 +64,7 @@ def check_query(database, datasets, text, ways):
         raise
 
 
+@pytest.mark.ci("grouping", "set operations", "windows and limits", "random values")
 @pytest.mark.parametrize("topic", CORNERS)
 def test_a_difficult_query_equals_duckdb(database, tmp_path, topic):
     datasets = load_tables(database, tmp_path, 1)
@@ -71,7 +72,6 @@ def test_a_difficult_query_equals_duckdb(database, tmp_path, topic):
         check_query(database, datasets, text, ["single task", "shuffled"])
 
 
-@pytest.mark.quick
 def test_the_first_query_of_each_topic_equals_duckdb(database, tmp_path):
     datasets = load_tables(database, tmp_path, 1)
     for texts in CORNERS.values():
@@ -85,6 +85,7 @@ SPANS = """with spans as (
 ) """
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "text",
     [
@@ -135,6 +136,7 @@ def waits(request, database, tmp_path):
     return {"waits": read(str(tmp_path / "waits.parquet"))}
 
 
+@pytest.mark.quick
 def test_the_parts_of_a_duration_from_a_table_are_refused(waits):
     for text in (
         "select hour(wait) from waits",
@@ -162,6 +164,7 @@ def test_other_uses_of_a_duration_from_a_table_equal_duckdb(database, waits):
         check_query(database, waits, text, ["single task", "shuffled"])
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("table", ["range(3)", "'{folder}/numbers.csv'"])
 def test_a_tuple_from_an_earlier_step_has_no_field_names(database, tmp_path, table):
     (tmp_path / "numbers.csv").write_text("range\n0\n1\n2\n")
@@ -170,6 +173,7 @@ def test_a_tuple_from_an_earlier_step_has_no_field_names(database, tmp_path, tab
     check_query(database, {}, text, ["single task", "shuffled"])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "text",
     [
@@ -200,6 +204,8 @@ NUMBERS = "(select id, unnest(n, recursive := true) x from t) join u using (id)"
 DESCENDING = "(from big order by v desc)"
 
 
+@pytest.mark.quick("text15", "text17")
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "text",
     [
@@ -251,16 +257,19 @@ def test_an_order_does_not_depend_on_the_sizes_of_tables_or_tasks(tasks):
         assert expected == result.to_arrow().column(0).to_pylist(), text
 
 
+@pytest.mark.quick
 def test_a_union_column_is_refused():
     with pytest.raises(BadQuery, match="the UNION column 'x'"):
         query("select union_tag(x) from (select distinct union_value(k := null::int) x)")
 
 
+@pytest.mark.ci
 def test_a_variant_column_is_refused():
     with pytest.raises(BadQuery, match="the VARIANT column 'x'"):
         query("select variant_typeof(x) from (select 1::variant x)")
 
 
+@pytest.mark.ci
 def test_a_geometry_column_is_refused(database):
     point = "'POINT(1 2)'::geometry"
     for value in (point, f"[{point}]"):

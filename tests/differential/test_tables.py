@@ -260,7 +260,7 @@ def test_pairs_become_a_table_of_the_same_values_or_are_refused(site, values):
 CITIES = ["Oslo", "São Paulo", "a/b=c%20", "12", None]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @differential(
     12,
     rows=st.lists(st.tuples(st.sampled_from([2026, -1]), st.sampled_from(CITIES)), max_size=5),

@@ -200,7 +200,6 @@ def is_same(given, found):
     return given == found and isinstance(given, bool) == isinstance(found, bool)
 
 
-@pytest.mark.quick
 @differential(2, seed=seeds)
 def test_irregular_json_is_written_back_whatever_its_files(tmp_path_factory, seed):
     random, folder = Random(seed), tmp_path_factory.mktemp("json")

@@ -11,11 +11,10 @@ import pytest
 from peerdisco_election import Dropped, NotLeader, Unknown
 from tests.election.nodes import Net
 
-pytestmark = pytest.mark.quick
-
 MakeNet = Callable[..., Net]
 
 
+@pytest.mark.quick
 async def test_forced_recovery_revives_a_group_without_a_majority(
     make_net,
 ):
@@ -57,6 +56,7 @@ async def test_forced_recovery_revives_a_group_without_a_majority(
         assert [1, 1] == [groups[name].status().recoveries for name in "bc"]
 
 
+@pytest.mark.quick
 async def test_returning_old_majority_does_not_affect_the_recovered_member(
     make_net,
 ):
@@ -81,6 +81,7 @@ async def test_returning_old_majority_does_not_affect_the_recovered_member(
             await groups["c"].propose(b"older", timeout=9)
 
 
+@pytest.mark.quick
 async def test_member_removed_by_recovery_can_rejoin_before_it_learns_of_it(make_net):
     """It replaces its copy from before the recovery."""
     net = make_net()
@@ -102,6 +103,7 @@ async def test_member_removed_by_recovery_can_rejoin_before_it_learns_of_it(make
         await net.until(lambda: net.machines["c", "g"].words == [b"kept", b"together"])
 
 
+@pytest.mark.quick
 async def test_overwritten_membership_change_is_not_confused_with_a_later_one(
     make_net,
 ):
@@ -124,6 +126,7 @@ async def test_overwritten_membership_change_is_not_confused_with_a_later_one(
         assert ("b", "c") == groups["c"].voters
 
 
+@pytest.mark.quick
 async def test_proposal_is_unknown_when_its_log_index_is_reused(
     make_net,
 ):
@@ -153,6 +156,7 @@ async def test_proposal_is_unknown_when_its_log_index_is_reused(
             await lost[3]
 
 
+@pytest.mark.quick
 async def test_joining_node_refuses_candidates_that_lack_committed_entries(
     make_net,
 ):
@@ -172,6 +176,7 @@ async def test_joining_node_refuses_candidates_that_lack_committed_entries(
         assert log.is_up_to_date(0, 0)
 
 
+@pytest.mark.quick
 async def test_7_snapshots_are_taken_when_the_log_has_outgrown_the_last_one(
     make_net,
 ):
@@ -199,6 +204,7 @@ def delay_snapshots(machine):
     return may_end
 
 
+@pytest.mark.quick
 async def test_7_entries_that_are_applied_while_a_snapshot_is_made_stay_in_the_log(make_net):
     net = make_net(snapshot_entries=5, trailing_entries=0, snapshot_step_bytes=1)
     words = [b"%d" % number for number in range(8)]
@@ -238,6 +244,7 @@ async def test_7_the_leaders_snapshot_replaces_one_that_is_being_made(make_net):
         assert 56 == groups[name].core.snapshot_index
 
 
+@pytest.mark.quick
 async def test_7_a_snapshot_that_followers_would_refuse_is_not_taken(make_net):
     """The log stays as it is; it is not tried for every entry again."""
     net = make_net(snapshot_entries=5, snapshot_bytes_max=60)

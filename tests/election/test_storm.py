@@ -3,7 +3,7 @@
 import pytest
 
 
-@pytest.mark.quick
+@pytest.mark.ci("0")
 @pytest.mark.parametrize(
     "block", [0, 1, *(pytest.param(block, marks=pytest.mark.slow) for block in range(2, 6))]
 )

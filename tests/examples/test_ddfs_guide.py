@@ -10,6 +10,8 @@ import pytest
 from tests.examples.code_blocks import blocks
 from tests.examples.conftest import TIMEOUT_S
 
+pytestmark = pytest.mark.ci
+
 GUIDE = Path(__file__).parents[2] / "docs/ddfs.md"
 BEGINNING, *SECTIONS = GUIDE.read_text(encoding="utf-8").split("\n## ")
 RARER = (GUIDE.parent / "reference/storage.md").read_text(encoding="utf-8").split("\n## ")

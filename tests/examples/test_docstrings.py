@@ -8,6 +8,8 @@ import pytest
 
 from tests.repository import ROOT
 
+pytestmark = pytest.mark.ci
+
 EXAMPLE = re.compile(r"^\s+>>> ", re.MULTILINE)
 MODULES = sorted(
     ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
@@ -16,6 +18,7 @@ MODULES = sorted(
 )
 
 
+@pytest.mark.quick("peerdisco.client.remembered")
 @pytest.mark.parametrize("module", MODULES)
 def test_the_examples_in_docstrings_print_what_they_show(module, nodes, tmp_path, monkeypatch):
     pytest.importorskip("duckdb", reason="needs duckdb")

@@ -20,6 +20,7 @@ def parts_of(name):
     return runpy.run_path(str(EXAMPLES / name))
 
 
+@pytest.mark.ci
 def test_every_example_is_tested():
     """But "embeddings.py" downloads a model, and "nightly_report.py" has its own test file."""
     source = Path(__file__).read_text()

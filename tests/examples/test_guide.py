@@ -14,6 +14,8 @@ import pytest
 from peerdisco.host.free_ports import free_ports
 from tests.examples.code_blocks import blocks
 
+pytestmark = pytest.mark.ci
+
 GUIDE = Path(__file__).parents[2] / "docs/jobs.md"
 WAIT_S = 60
 
@@ -71,7 +73,6 @@ def test_the_recipes_of_map_print_what_their_page_shows(run):
     assert expected == run("-", stdin=blocks(section, "python"))
 
 
-@pytest.mark.quick
 def test_the_paid_calls_print_what_their_page_shows(run):
     page = GUIDE.with_name("paid-calls.md").read_text(encoding="utf-8")
     assert blocks(page, "text").replace("\n\n", "\n") == run("-", stdin=blocks(page, "python"))

@@ -16,6 +16,8 @@ import pytest
 import peerdisco
 from tests import postgres
 
+pytestmark = pytest.mark.ci
+
 DOCS = Path(__file__).parents[2] / "docs"
 EXAMPLE_FENCES = ("```pycon", "```console")
 DEFAULT_ADDRESS = "localhost:8989"

@@ -17,6 +17,8 @@ from tests.peerdisco.end_to_end.conftest import client, forked_daemons, wait_unt
 from tests.postgres import IS_INSTALLED, MISSING, postgres
 from tests.provider import provider
 
+pytestmark = pytest.mark.ci
+
 EXAMPLE = Path(__file__).parents[2] / "examples/nightly_report.py"
 LOADS = int(os.environ.get("NIGHTLY_LOADS", "2"))
 LOAD_S_MAX = 150

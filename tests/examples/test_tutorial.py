@@ -20,6 +20,8 @@ import pytest
 from peerdisco.host.free_ports import free_ports
 from tests.examples.conftest import TIMEOUT_S
 
+pytestmark = pytest.mark.ci
+
 TUTORIAL = Path(__file__).parents[2] / "docs/tutorial.md"
 ADDRESS = re.compile(r"127\.0\.0\.1:\d+")
 STEP = re.compile(

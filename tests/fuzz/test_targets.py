@@ -10,6 +10,7 @@ from tests.fuzz.run import ROOT, TARGETS, engine
 MUTATIONS = 100
 
 
+@pytest.mark.ci("csv_splitter", "unpickler", "worker_frames")
 @pytest.mark.parametrize("name", TARGETS)
 def test_a_short_fuzzing_run_finds_no_crash(name, tmp_path):
     if name == "native" and native.loops is None:

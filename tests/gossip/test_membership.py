@@ -19,6 +19,8 @@ from peerdisco_gossip.members import Address, MemberChanged, MemberState
 from peerdisco_gossip.membership import Membership
 from peerdisco_gossip.messages import Alive, Gossip, Packet, Ping
 
+pytestmark = pytest.mark.ci
+
 KEY = b"k" * 32
 IDS = [id_from_bytes(bytes([number]) * 20) for number in range(4)]
 
@@ -198,6 +200,7 @@ async def test_failing_subscriber_is_logged_and_others_are_still_called(
     assert "the subscriber has a bug" in caplog.text
 
 
+@pytest.mark.quick
 async def test_changes_made_by_a_subscriber_reach_other_subscribers_in_order():
     membership = hand_fed(HandFed())
     told: list[list[str]] = []
@@ -266,6 +269,7 @@ async def test_a_flood_does_not_keep_timers_from_firing():
     await asyncio.wait([runner])
 
 
+@pytest.mark.quick
 async def test_member_list_from_a_different_sender_is_refused():
     membership = hand_fed(HandFed())
     with pytest.raises(BadMessage, match="member list of"):

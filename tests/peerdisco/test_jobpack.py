@@ -29,7 +29,7 @@ from peerdisco.worker.program.definitions import Definitions
 from peerdisco_common.codec import encode
 from peerdisco_sim.workloads.programs import add_up, count_words
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def spec(python=PYTHON):
@@ -37,6 +37,7 @@ def spec(python=PYTHON):
     return JobSpec("count@1", "ada@home", stages, (("raw://a",),), 2, python)
 
 
+@pytest.mark.quick
 def test_a_pack_has_the_job_and_its_functions():
     threshold = 3
     data = build(spec(), {"map": lambda x: x > threshold, "sort": True, "params": {"n": 1}})
@@ -48,6 +49,7 @@ def test_a_pack_has_the_job_and_its_functions():
     assert pickle.loads(parts.params) == {"n": 1}
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("name", ["", "a.b", "a/b", "a b", "ä", "x" * 257])
 def test_a_name_that_is_too_long_for_a_tag_is_refused(name):
     """Regression: such a job ran, and then could never be archived."""
@@ -56,6 +58,7 @@ def test_a_name_that_is_too_long_for_a_tag_is_refused(name):
         parse(build(odd, {"map": len}))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("owner", ["me\nforged", "\x1b[2J", "o" * 256])
 async def test_an_owner_with_unprintable_characters_is_refused(owner):
     odd = msgspec.structs.replace(spec(), owner=owner)
@@ -65,11 +68,13 @@ async def test_an_owner_with_unprintable_characters_is_refused(owner):
         await read_spec(_packed(encode([odd, "3"])))
 
 
+@pytest.mark.quick
 async def test_jobs_of_earlier_releases_may_have_any_owner():
     odd = msgspec.structs.replace(spec(), owner="me\nforged")
     assert parse(_packed(encode([odd, "3"]))).spec == odd
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("owner", ["", "ada@home", "José <josé@example.org>", "o" * 255])
 async def test_ordinary_owners_are_accepted(owner):
     plain = msgspec.structs.replace(spec(), owner=owner)
@@ -102,6 +107,7 @@ async def test_a_job_may_have_as_many_inputs_as_in_earlier_releases():
     assert await read_spec(build(large, {"map": len})) == large
 
 
+@pytest.mark.quick
 def test_parsing_never_unpickles():
     class Bomb:
         def __reduce__(self):
@@ -113,11 +119,13 @@ def test_parsing_never_unpickles():
     assert payload(data, pack).functions
 
 
+@pytest.mark.quick
 def test_other_bytes_are_not_a_job_pack():
     with pytest.raises(BadPack, match="not a job pack"):
         parse(b"#!/usr/bin/python\n and more")
 
 
+@pytest.mark.quick
 def test_a_truncated_pack_is_refused():
     data = build(spec(), {"map": len})
     for size in range(len(data)):
@@ -125,6 +133,7 @@ def test_a_truncated_pack_is_refused():
             payload(data[:size], parse(data[:size]))
 
 
+@pytest.mark.quick
 def test_a_truncated_header_is_reported():
     with pytest.raises(BadPack, match="truncated"):
         parse(build(spec(), {"map": len})[:20])
@@ -132,11 +141,13 @@ def test_a_truncated_header_is_reported():
         parse(MAGIC[:4])
 
 
+@pytest.mark.quick
 def test_an_unknown_version_is_reported():
     with pytest.raises(BadPack, match=f"version {WIRE + 1}"):
         parse(MAGIC[:-1] + bytes([WIRE + 1]) + bytes(20))
 
 
+@pytest.mark.quick
 def test_a_damaged_header_is_refused():
     data = bytearray(build(spec(), {"map": len}))
     data[12] ^= 0xFF
@@ -144,11 +155,13 @@ def test_a_damaged_header_is_refused():
         parse(bytes(data))
 
 
+@pytest.mark.quick
 def test_a_header_of_an_absurd_length_is_not_read():
     with pytest.raises(BadPack, match="claims"):
         parse(MAGIC + b"\xff\xff\xff\xff" + bytes(20))
 
 
+@pytest.mark.quick
 def test_another_python_minor_version_is_refused_naming_both():
     data = build(spec("3.99"), {"map": len})
     with pytest.raises(PythonMismatch, match=rf"Python 3\.99, but this node runs Python {PYTHON}"):
@@ -156,6 +169,7 @@ def test_another_python_minor_version_is_refused_naming_both():
     assert parse(data, python="3.99").spec.python == "3.99"
 
 
+@pytest.mark.quick
 def test_nodes_that_only_forward_a_pack_accept_any_python():
     assert parse(build(spec("3.99"), {"map": len}), python=None).spec.python == "3.99"
 
@@ -163,6 +177,7 @@ def test_nodes_that_only_forward_a_pack_accept_any_python():
 THREAD = threading.Thread()
 
 
+@pytest.mark.quick
 def test_a_function_that_cannot_be_pickled_is_named_with_the_cause():
     thread = threading.Thread()
 
@@ -173,6 +188,7 @@ def test_a_function_that_cannot_be_pickled_is_named_with_the_cause():
         build(spec(), {"map": closing_over, "reduce": len})
 
 
+@pytest.mark.quick
 def test_a_global_that_cannot_be_pickled_is_named():
     def using_a_global(records, params):
         return records, THREAD.name
@@ -181,6 +197,7 @@ def test_a_global_that_cannot_be_pickled_is_named():
         build(spec(), {"map": len, "reduce": using_a_global})
 
 
+@pytest.mark.quick
 def test_params_that_cannot_be_pickled_are_named():
     with pytest.raises(Unpicklable, match="params cannot be sent"):
         build(spec(), {"map": len, "params": threading.Thread()})
@@ -190,6 +207,7 @@ class Connections(threading.local):
     """Connections of one thread."""
 
 
+@pytest.mark.quick
 def test_locks_and_thread_locals_are_sent_as_new_ones():
     """Modules protect caches with them, which have no meaning in a task."""
     local = Connections()
@@ -207,6 +225,7 @@ def test_locks_and_thread_locals_are_sent_as_new_ones():
     assert not vars(local_there)
 
 
+@pytest.mark.quick
 def test_modules_of_the_user_are_sent_with_the_functions(tmp_path):
     source = tmp_path / "own_helpers_of_the_user.py"
     source.write_text("FACTOR = 3\ndef triple(number):\n    return FACTOR * number\n")
@@ -226,6 +245,7 @@ def test_modules_of_the_user_are_sent_with_the_functions(tmp_path):
     assert (6, 9) == (functions["map"](2), functions["reduce"](3))
 
 
+@pytest.mark.quick
 def test_a_pack_does_not_depend_on_other_modules_of_the_program(tmp_path, monkeypatch):
     (tmp_path / "program.py").write_text("")
     alone = build(spec(), {"map": count_words, "reduce": add_up})
@@ -307,6 +327,7 @@ def test_own_modules_that_a_function_imports_while_it_runs_travel_whole(tmp_path
             sys.modules.pop(name, None)
 
 
+@pytest.mark.quick
 async def test_a_node_accepts_the_python_of_another_node():
     data = build(spec("3.99"), {"map": len})
     assert (await read_spec(data, lambda: ["3.99"])).python == "3.99"

@@ -9,7 +9,7 @@ import pytest
 from peerdisco.errors import ConfigurationError
 from peerdisco.node.startup.platforms import require_node_platform
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize("platform", ["linux", "darwin"])

@@ -42,6 +42,7 @@ print(read("b.jsonl", schema={"n": int}, peer=peer).sample(0.9, seed=1).limit(1)
 PROGRAMS = {"0.4.0": PROGRAM, "0.5.0": PROGRAM + SINCE_0_5_0}
 
 
+@pytest.mark.ci("0.4.0")
 @pytest.mark.slow
 @pytest.mark.parametrize("version", PROGRAMS)
 def test_datasets_of_a_release_run_on_an_upgraded_node(source_of, tmp_path, version):

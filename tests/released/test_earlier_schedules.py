@@ -12,6 +12,8 @@ from peerdisco.client.errors import Refused
 from tests.peerdisco.end_to_end.conftest import client
 from tests.released.nodes import ROOT, Node, environment
 
+pytestmark = pytest.mark.ci
+
 LOAD = """
 import os, sys, peerdisco
 start, end = peerdisco.run_interval()

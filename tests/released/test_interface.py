@@ -9,7 +9,7 @@ import pytest
 
 from tests.released.interface import describe, lost
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 RECORDS = {
     "0.1.0": "interface.json",

@@ -9,7 +9,7 @@ import pytest
 from peerdisco import BadJob, Job, Stage, result_iterator
 from peerdisco.cli.program import _from_functions
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 class Lengths(Job):

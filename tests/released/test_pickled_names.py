@@ -20,7 +20,7 @@ from peerdisco.program.pickling import dumps
 from peerdisco.worker.loading import PlainLoader
 from tests.released.nodes import ROOT, environment
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 PLACES = {
     "peerdisco.client.async_ddfs": ["AsyncDDFS"],

@@ -4,7 +4,7 @@ import pytest
 
 from tests.released.public_tests import public_part
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 SOURCE = """
 from peerdisco import Job

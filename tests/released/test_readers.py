@@ -16,7 +16,7 @@ from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.messages import InputKind, LocalInput
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 TEXT = b"one\ntwo\n"
 

@@ -8,7 +8,7 @@ import pytest
 from peerdisco import Columns, Job
 from peerdisco.functions import Params, parquet_reader, sum_combiner, sum_reduce
 
-pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("error")]
 
 LONG = Decimal("1234567890.12345678901234567890123456789")
 
@@ -30,6 +30,7 @@ def test_the_sum_of_one_value_is_that_value(combiner):
     run(map=given, params=pairs[2:], combiner=combiner, reduce=sum_reduce)
 
 
+@pytest.mark.quick
 def test_counted_booleans_are_integers_in_a_table(tmp_path):
     parquet = pytest.importorskip("pyarrow.parquet")
     with pytest.warns(UserWarning, match="int.flag"):
@@ -74,6 +75,7 @@ def counting(keep):
     return combiner
 
 
+@pytest.mark.quick
 def test_a_combiner_that_relies_on_object_identity_causes_a_warning():
     with pytest.warns(UserWarning, match=r"class Customer.* since 0\.3\.0"):
         run(map=buyers, combiner=counting(lambda kept, one: {*kept, one}))
@@ -114,12 +116,14 @@ def test_a_function_that_expects_none_for_params_is_warned(function):
     run(map=lambda line, params: [(params, None), (line is None, params or None)])
 
 
+@pytest.mark.quick
 def test_a_function_that_also_expects_empty_params_is_not_warned():
     run(map=lambda line, params: [(line, 1 if params is not None and params else 2)])
     run(map=lambda line, params: [(line, params is None or not params)])
     run(map=lambda line, params, limit=None: [(line, limit is None)])
 
 
+@pytest.mark.quick
 def test_a_reduce_that_expects_nan_for_missing_integers_gets_a_hint():
     pytest.importorskip("pandas")
     pa = pytest.importorskip("pyarrow")

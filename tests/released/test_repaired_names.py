@@ -7,7 +7,7 @@ import pytest
 from peerdisco import InvalidTag
 from peerdisco_common.rest.upkeep import LayoutRequest
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 PLACES = {
     "peerdisco.client.chunking": "Reader",

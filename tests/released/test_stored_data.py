@@ -22,6 +22,8 @@ from tests.peerdisco.end_to_end.conftest import ForkedDaemon
 from tests.released import contents
 from tests.released.nodes import unpack
 
+pytestmark = pytest.mark.ci
+
 HERE = Path(__file__).parent
 ARCHIVES = sorted(HERE.glob("format-*.tar.xz"))
 RECORDED_WITH = "3.11"
@@ -105,7 +107,6 @@ def test_quotas_hold(cluster: Cluster) -> None:
     assert contents.QUOTA == {name: getattr(quota, name) for name in contents.QUOTA}
 
 
-@pytest.mark.quick
 def test_a_finished_job_keeps_its_results_and_events(cluster: Cluster, ddfs: DDFS) -> None:
     (job,) = cluster.jobs(prefix="ended@").jobs
     results = Job(job.name, cluster).wait(timeout=0)

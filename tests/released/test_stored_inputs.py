@@ -15,6 +15,8 @@ from peerdisco.client.transport.session import Session
 from peerdisco.disco.ddfs import DDFS as DiscoDDFS  # noqa: N811 - a class
 from peerdisco.functions import this_inputs
 
+pytestmark = pytest.mark.ci
+
 LINES = [f"line {number}\n" for number in range(300)]
 TEXT = "".join(LINES).encode()
 

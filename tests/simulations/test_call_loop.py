@@ -14,7 +14,7 @@ from peerdisco_sim.world.call_loop import CallLoop
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def dispatching(world, respond, function):

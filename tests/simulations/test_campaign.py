@@ -41,6 +41,7 @@ def test_forked_runs_and_fresh_interpreters_give_the_same_digests():
     assert 0 == summary["violations"], done.stdout
 
 
+@pytest.mark.ci
 def test_a_file_is_replayed_and_summed_up(tmp_path):
     mine = Schedule(nodes=1, duration_s=1.0, faults=(Fault(0.5, "clock_jump", "n1"),))
     file = tmp_path / "mine.json"
@@ -52,6 +53,7 @@ def test_a_file_is_replayed_and_summed_up(tmp_path):
     assert mine.faults == read_schedule(file).faults
 
 
+@pytest.mark.ci
 def test_invalid_schedule_file_is_rejected_without_a_traceback(tmp_path):
     file = tmp_path / "odd.json"
     file.write_text('{"nodes": 0}')
@@ -61,6 +63,7 @@ def test_invalid_schedule_file_is_rejected_without_a_traceback(tmp_path):
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("command", [["replay"], ["shrink"], ["timeline", "-o", "x.html"]])
 def test_a_typo_in_a_schedule_is_named_in_one_line(command, tmp_path):
     """Regression: shrinking treated the typo's error as the failure, and kept the typo."""
@@ -72,6 +75,7 @@ def test_a_typo_in_a_schedule_is_named_in_one_line(command, tmp_path):
     assert (1, "") == (done.exit_code, done.stdout)
 
 
+@pytest.mark.ci
 def test_passing_schedule_cannot_be_shrunk(tmp_path):
     file = tmp_path / "fine.json"
     file.write_bytes(Schedule(nodes=1, duration_s=1.0, checkers=("hygiene",)).encode())
@@ -94,6 +98,7 @@ def test_shrunk_schedule_is_saved_and_summarized(tmp_path):
     assert [f"peerdisco simulate replay {small}"] == summary["failed"]
 
 
+@pytest.mark.ci
 def test_digest_mismatch_is_reported_with_a_replay_command(
     monkeypatch,
 ):

@@ -109,6 +109,8 @@ ELSEWHERE = {"appends", "holds", "notifications", "schedules", "upgrade"}
 """Those that `test_scenarios` and `test_churn` run under all checkers."""
 
 
+@pytest.mark.quick("executor", "libraries", "limited", "pipeline", "reuse", "scans", "scatter")
+@pytest.mark.ci("map", "paused", "tombstones", "total_order")
 @pytest.mark.parametrize("kind", sorted(WORKLOADS.keys() - KEPT - ELSEWHERE | {"tags"}))
 def test_no_checker_complains_about_a_healthy_cluster(kind):
     duration_s = {"churn": 12.0, "tags": 4.0}.get(kind, 2.0)
@@ -120,6 +122,7 @@ def test_no_checker_complains_about_a_healthy_cluster(kind):
     assert outcome.operations > 0
 
 
+@pytest.mark.ci("blind0-J10 more than the node has")
 @pytest.mark.parametrize(
     ("blind", "rule"),
     [
@@ -150,11 +153,13 @@ def test_no_checker_complains_about_tags_that_become_long(monkeypatch):
     assert violations("tags") == []
 
 
+@pytest.mark.quick
 def test_a_parameter_that_no_workload_has_is_refused():
     with pytest.raises(ValueError, match="speed"):
         WORKLOADS["tags"]({"speed": 3})
 
 
+@pytest.mark.ci
 def test_a_logged_error_is_a_violation(monkeypatch):
     async def wrong(original, self, *args, **kwargs):
         logging.getLogger("peerdisco").error("event=something_broke")
@@ -164,6 +169,7 @@ def test_a_logged_error_is_a_violation(monkeypatch):
     assert violations("tags") == ["N1 logged an error"]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("at", "detail", "rules"),
     [
@@ -190,6 +196,7 @@ def test_disk_fault_excuses_only_recent_disk_errors_in_the_log(at, detail, rules
     assert [failure.name for failure in failures] == rules
 
 
+@pytest.mark.ci
 def test_a_node_that_ends_long_after_an_error_of_its_disk_is_a_violation(
     monkeypatch,
 ):
@@ -209,6 +216,7 @@ def test_a_node_that_ends_long_after_an_error_of_its_disk_is_a_violation(
     assert violations(duration_s=20.0) == ["main failed"]
 
 
+@pytest.mark.ci
 def test_a_task_that_outlives_its_daemon_is_a_violation(monkeypatch):
     async def wrong(original, self):
         await original(self)
@@ -239,6 +247,7 @@ def test_an_acknowledgement_before_anybody_has_a_copy_is_a_violation(
     assert "B1 acknowledged too early" in violations("blobs", duration_s=6.0)
 
 
+@pytest.mark.ci
 def test_a_failed_read_on_a_full_disk_is_a_violation(
     monkeypatch,
 ):
@@ -253,6 +262,7 @@ def test_a_failed_read_on_a_full_disk_is_a_violation(
     assert violations("blobs", faults=low, duration_s=7.0) == ["B9 unreadable on a full disk"]
 
 
+@pytest.mark.ci
 def test_a_false_death_without_faults_is_a_violation(monkeypatch):
     def wrong(original, self, now):
         original(self, now)
@@ -374,6 +384,7 @@ def test_generation_taken_from_the_wall_clock_is_a_violation(
     assert violations(faults=faults, duration_s=8.0) == ["M4 numbers reused"]
 
 
+@pytest.mark.ci
 def test_an_unknown_node_in_a_view_is_a_violation(monkeypatch):
     def wrong(original, self, now):
         original(self, now)
@@ -428,6 +439,7 @@ def test_a_worker_process_that_is_not_ended_is_a_violation(monkeypatch):
     assert "worker processes unknown to their node" in waiting
 
 
+@pytest.mark.ci
 def test_a_task_that_may_take_more_memory_than_there_is_is_a_violation(
     monkeypatch,
 ):
@@ -439,6 +451,7 @@ def test_a_task_that_may_take_more_memory_than_there_is_is_a_violation(
     assert "J7 too much memory" in violations("wordcount")
 
 
+@pytest.mark.quick
 def test_finished_job_that_another_client_sees_active_is_a_violation(
     monkeypatch,
 ):
@@ -450,6 +463,7 @@ def test_finished_job_that_another_client_sees_active_is_a_violation(
     assert violations("small_jobs") == ["R7 not linearizable"]
 
 
+@pytest.mark.ci
 def test_a_disk_that_fails_under_a_worker_is_not_the_users_fault():
     """On a real machine nothing stands between our call and the system's error."""
     faults = [Fault(at, "disk_error", "all", {"for_s": 0.4, "what": "read"}) for at in (0.3, 1.2)]
@@ -459,6 +473,7 @@ def test_a_disk_that_fails_under_a_worker_is_not_the_users_fault():
     assert [failure.line() for failure in outcome.failures] == []
 
 
+@pytest.mark.ci
 def test_all_checkers_take_part_unless_told_otherwise():
     assert [CHECKERS[name]().name for name in CHECKERS] == list(CHECKERS)
 
@@ -470,6 +485,7 @@ def test_node_restarts_after_a_crash_at_any_disk_step(schedule):
     assert [failure.line() for failure in execute(schedule).failures] == []
 
 
+@pytest.mark.quick
 def test_a_snapshot_by_an_older_version_has_the_same_state():
     """An older version writes fewer fields for each task."""
     newer = encode((make_input_task(0),))

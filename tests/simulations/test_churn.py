@@ -22,6 +22,7 @@ pytestmark = pytest.mark.slow
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 
+@pytest.mark.ci
 def test_a_rolling_upgrade_stops_no_node_before_the_last_one_is_back():
     work = WorkloadSpec("upgrade", {"pause_s": 0.1})
     outcome = execute(Schedule(seed=4, nodes=4, duration_s=12.0, workloads=(work,)))
@@ -69,6 +70,7 @@ def test_operator_drains_one_node_at_a_time_however_long_its_return_takes():
     assert {"layout.drained", "layout.removed", "layout.returned"} <= outcome.marks.keys()
 
 
+@pytest.mark.ci
 def test_a_node_that_is_drained_when_the_fault_phase_ends_stays_drained():
     work = WorkloadSpec("operator", {"pause_s": 100.0})
     absences = Absences()
@@ -86,6 +88,7 @@ def test_an_operator_drains_no_node_when_fewer_than_five_have_data():
     assert outcome.operations
 
 
+@pytest.mark.ci
 def test_the_simulated_next_version_appends_a_field_to_every_nested_message(world, node, run):
     frame = Frame((Envelope("layout", VoteResponse(3, True)),))
 

@@ -35,6 +35,7 @@ def test_run_prints_a_one_line_summary():
     assert 1 == len(result.output.splitlines())
 
 
+@pytest.mark.ci
 def test_a_failure_prints_the_line_that_replays_it(monkeypatch):
     monkeypatch.setitem(SCRIPTS, "raft", fail_if_odd)
     result = call("run", "--scenario", "raft", "--seed", "2", "--seeds", "2")
@@ -110,6 +111,7 @@ def test_scenarios_are_listed():
     assert "echo" in call("scenarios").output
 
 
+@pytest.mark.ci
 def test_the_command_is_registered_for_peerdisco():
     (entry,) = entry_points(group="peerdisco.commands", name="simulate")
     assert entry.load() is simulate

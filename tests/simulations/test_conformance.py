@@ -25,6 +25,8 @@ from peerdisco.security.secrets import node_id_of_private
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
 
+pytestmark = pytest.mark.ci
+
 HOST = "127.0.0.1"
 SERVER_KEY, CLIENT_KEY = b"s" * 32, b"c" * 32
 SERVER = MutualTls(b"secret of 32 bytes for the tests", SERVER_KEY)

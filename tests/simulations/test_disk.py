@@ -14,6 +14,8 @@ from peerdisco.host.storage.disk import HostDisk
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode
 
+pytestmark = pytest.mark.ci
+
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 

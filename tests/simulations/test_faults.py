@@ -48,6 +48,7 @@ def pauses_all(*faults, **options):
     return any(wanted == run(*faults, **options, seed=n).fired.get("pause") for n in range(3, 9))
 
 
+@pytest.mark.ci("crash_at_step", "one_way", "swizzle", "bad_link")
 @pytest.mark.parametrize("kind", [kind for kind in FAULTS if kind not in NEEDS_WORK + ELSEWHERE])
 def test_each_fault_kind_fires_and_the_cluster_recovers(kind):
     target = "n2" if FAULTS[kind].needs_target else ""
@@ -107,6 +108,7 @@ class Lonely:
         assert self.operations
 
 
+@pytest.mark.ci("disk_loss-700")
 @pytest.mark.parametrize(("kind", "size"), [("disk_loss", 700), ("bit_rot", 70_000)])
 def test_the_last_copy_is_taken_only_if_the_schedule_says_so(kind, size):
     schedule = Schedule(
@@ -150,6 +152,7 @@ def test_fired_faults_are_recorded_with_node_names():
     assert "leader:layout" == events[0].data["target"]
 
 
+@pytest.mark.ci
 def test_each_selector_finds_a_node_at_work():
     targets = [{"leader": "leader:new", "joined": "joined:new"}.get(one, one) for one in SELECTORS]
     pauses = [

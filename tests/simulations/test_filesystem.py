@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 
 from peerdisco_sim.world.filesystem import FileSystem, check_path
 
+pytestmark = pytest.mark.ci
+
 PATHS = ("a", "b", "d/a", "d/e/b")
 paths = st.sampled_from(PATHS)
 content = st.binary(min_size=1, max_size=3000)
@@ -162,7 +164,6 @@ def test_a_full_disk_takes_what_fits_and_says_so():
     assert 1000 == files.free_bytes
 
 
-@pytest.mark.quick
 def test_corruption_flips_one_bit_that_a_power_cut_does_not_heal():
     files = FileSystem(random.Random(1), 1 << 20)
     inode = files.create("a")

@@ -16,6 +16,8 @@ from peerdisco_sim.workloads import scattering
 from peerdisco_sim.world import processes
 from peerdisco_sim.world.installation import portable
 
+pytestmark = pytest.mark.quick
+
 WITH_TRACEBACKS = Schedule(
     seed=7,
     nodes=3,
@@ -33,6 +35,7 @@ def test_files_are_named_by_their_places_in_the_installation():
     )
 
 
+@pytest.mark.ci
 @pytest.mark.slow
 def test_a_run_has_the_same_digest_under_other_paths(tmp_path, monkeypatch):
     before = digest_elsewhere(WITH_TRACEBACKS)  # this process has the modules of other tests
@@ -45,7 +48,6 @@ def test_a_run_has_the_same_digest_under_other_paths(tmp_path, monkeypatch):
     assert digest_elsewhere(WITH_TRACEBACKS) == before
 
 
-@pytest.mark.quick
 def test_a_path_that_is_sent_is_a_violation(monkeypatch):
     monkeypatch.setattr(processes, "portable_response", lambda frame: frame)
     assert {failure.name for failure in execute(WITH_TRACEBACKS).failures} == {"N8 path sent"}

@@ -16,7 +16,7 @@ from peerdisco_sim.rules.job_model import (
 )
 from peerdisco_sim.rules.linearizability import NEVER, Linearizability, Operation, decide
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 SUBMITTED = Operation(0, 1, Submit())
 

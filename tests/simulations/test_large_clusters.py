@@ -185,6 +185,7 @@ def test_a_lost_blob_stays_in_the_status_after_repair_and_a_restart_of_its_repor
     large.until(lambda: large.verdict.level is Level.GOOD, 45.0)
 
 
+@pytest.mark.ci
 @pytest.mark.slow
 def test_replica_sets_do_not_shrink_over_deaths_that_gossip_has_not_noticed(world):
     large = Large(world, 7)
@@ -259,7 +260,6 @@ def test_a_zone_that_holds_most_nodes_may_be_lost(world):
     large.finish_job()
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("is_planted", [False, True])
 def test_the_zone_outage_check_detects_registers_not_spread_over_zones(
     world, monkeypatch, is_planted

@@ -13,7 +13,7 @@ from peerdisco_sim.world.machine import sim_machine
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 class Silent:

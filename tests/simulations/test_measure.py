@@ -11,7 +11,7 @@ from peerdisco_sim.measure.meter import Meter
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.ci, pytest.mark.slow]
 
 SMALL = Plan(nodes=5, slots=2, tasks=40, task_s=0.2, killed=1, killed_at=0.5)
 

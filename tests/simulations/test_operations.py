@@ -26,6 +26,7 @@ TASK = {
 }
 
 
+@pytest.mark.ci("of_small_job-limits0")
 @pytest.mark.parametrize(
     ("count", "limits"), [(operations.of_small_job, SMALL_JOB), (operations.of_task, TASK)]
 )

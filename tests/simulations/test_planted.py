@@ -13,6 +13,8 @@ from peerdisco_sim.planted import BUGS, CANARY
 from peerdisco_sim.planted.command import canary, planted
 from peerdisco_sim.planted.search import LIKELY_SEEDS, SEEDS_MAX
 
+pytestmark = pytest.mark.ci
+
 ASKED_FOR = (
     "missing-sync",
     "missing-directory-sync",

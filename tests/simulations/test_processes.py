@@ -13,6 +13,8 @@ import pytest
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import SimProcesses, WorkerCosts
 
+pytestmark = pytest.mark.ci
+
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 
@@ -120,7 +122,6 @@ def test_a_hanging_worker_answers_no_more_until_it_is_killed(processes, run):
     assert run(program()) is None
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("fault", ["hang", "crash"])
 def test_faults_strike_by_chance(processes, run, fault):
     setattr(processes.faults, fault, 0.5)

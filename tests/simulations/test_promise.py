@@ -71,7 +71,6 @@ def done(spread, name, work):
     return spread.world.run_until_done(spread.cluster.node(name).spawn(work), 30.0)
 
 
-@pytest.mark.quick
 def test_a_job_that_lost_all_its_voters_is_shown_until_it_is_purged():
     """Its record has to be found on the disks: all nodes that have it restart meanwhile."""
     with World(43) as world:
@@ -117,7 +116,7 @@ def test_a_job_that_lost_all_its_voters_is_shown_until_it_is_purged():
         assert not world.failures
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_all_nodes_name_the_tags_that_asked_for_one_copy():
     with World(44) as world:
         spread = Spread(world, NAMES)

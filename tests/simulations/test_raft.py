@@ -15,7 +15,7 @@ from peerdisco_sim.scenarios.raft import RaftRun
 from peerdisco_sim.world.world import World
 
 
-@pytest.mark.quick
+@pytest.mark.ci("0-8")
 @pytest.mark.parametrize(("first", "count"), [(0, 8), pytest.param(8, 24, marks=pytest.mark.slow)])
 def test_no_seed_breaks_a_rule(first, count):
     """Safety as it happens, histories and liveness in the end."""

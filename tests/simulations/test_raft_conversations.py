@@ -36,7 +36,7 @@ from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
 from tests.election import script
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 NAMES = ["n1", "n2", "n3"]
 FOUNDERS = {"one": NAMES, "two": ["n2", "n3", "n1"]}

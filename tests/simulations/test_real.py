@@ -36,7 +36,7 @@ from peerdisco_sim.real.targets import NotNow, RealTargetResolver, Skipped
 from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 PORT = 9000
 
@@ -70,6 +70,7 @@ def test_every_kind_of_fault_is_either_done_or_named_as_impossible():
     assert sorted(FAULTS) == sorted([*KINDS, *IMPOSSIBLE])
 
 
+@pytest.mark.quick
 def test_without_root_the_reasons_are_given():
     assert Abilities("needs root", "needs root") == find_abilities(root=False)
 
@@ -86,6 +87,7 @@ class Stage:
         self.injector = RealInjector(cluster, abilities, targets, lambda *_: None, draws)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("kind", ["partition", "one_way", "cut_link", "swizzle", "degrade"])
 def test_network_faults_are_skipped_with_a_reason_without_namespaces(tmp_path, kind):
     stage = Stage(tmp_path, Abilities("--loopback", "--loopback"))
@@ -104,6 +106,7 @@ class Recording(Host):
         self.losses.append(probability)
 
 
+@pytest.mark.quick
 def test_degraded_network_applies_only_loss_and_lists_ignored_parameters(tmp_path):
     stage = Stage(tmp_path, Abilities("", ""))
     hosts = [Recording(number) for number in (1, 2, 3)]
@@ -134,6 +137,7 @@ def put_copies(stage, count, nodes):
     return blobs
 
 
+@pytest.mark.quick
 def test_bit_rot_always_leaves_two_good_copies(tmp_path):
     stage = Stage(tmp_path, Abilities("--loopback", "--loopback"))
     blobs = put_copies(stage, 3, 3)
@@ -146,6 +150,7 @@ def test_bit_rot_always_leaves_two_good_copies(tmp_path):
         stage.injector.inflict(Fault(1.0, "bit_rot", "n3"))
 
 
+@pytest.mark.quick
 def test_blob_with_only_two_copies_is_not_corrupted(tmp_path):
     stage = Stage(tmp_path, Abilities("--loopback", "--loopback"))
     put_copies(stage, 3, 2)
@@ -153,11 +158,13 @@ def test_blob_with_only_two_copies_is_not_corrupted(tmp_path):
         stage.injector.inflict(Fault(1.0, "bit_rot", "n1"))
 
 
+@pytest.mark.quick
 def test_a_daemon_that_is_down_cannot_be_paused(tmp_path):
     with pytest.raises(NotNow):
         Stage(tmp_path, Abilities("", "")).injector.inflict(Fault(1.0, "pause", "n1"))
 
 
+@pytest.mark.quick
 def test_a_daemon_may_end_while_its_disk_is_full_and_a_little_later(tmp_path, monkeypatch):
     now = [100.0]
     clock = SimpleNamespace(monotonic=lambda: now[0])
@@ -179,6 +186,7 @@ def test_a_daemon_may_end_while_its_disk_is_full_and_a_little_later(tmp_path, mo
     assert not injector.may_end("n2")
 
 
+@pytest.mark.quick
 def test_a_disk_is_emptied_before_its_daemon_is_started_again(tmp_path, monkeypatch):
     """A full one would end it at once, and no supervisor would start it again."""
     injector, done = Stage(tmp_path, Abilities("", "")).injector, []
@@ -190,6 +198,7 @@ def test_a_disk_is_emptied_before_its_daemon_is_started_again(tmp_path, monkeypa
     assert done == ["emptied", "started"] * 3
 
 
+@pytest.mark.quick
 def test_unhandled_exceptions_are_found_in_a_log_in_groups_too(tmp_path):
     async def fail(error):
         raise error
@@ -210,6 +219,7 @@ def test_unhandled_exceptions_are_found_in_a_log_in_groups_too(tmp_path):
     assert found == ["OSError: alone", group, "ValueError: one", "KeyError: 'two'"]
 
 
+@pytest.mark.quick
 def test_simulation_only_parts_of_a_schedule_are_listed_as_skipped():
     assert [] == left_out(Schedule())
     schedule = Schedule(
@@ -228,6 +238,7 @@ def test_simulation_only_parts_of_a_schedule_are_listed_as_skipped():
     ] == [line.partition(":")[0] for line in left_out(schedule)]
 
 
+@pytest.mark.quick
 def test_failed_real_run_prints_its_replay_command(monkeypatch, tmp_path):
     def fail(schedule, _, __, replay):
         return RealReport(schedule.seed, schedule.nodes, replay, violations=[("rule", "detail")])
@@ -435,6 +446,7 @@ def test_a_full_disk_refuses_until_it_is_emptied(disk):
     (disk.directory / "more").write_bytes(bytes(1 << 20))
 
 
+@pytest.mark.quick
 def test_a_missing_tool_is_named():
     with pytest.raises(ToolFailed, match="no-such-tool is not installed"):
         call("no-such-tool")

@@ -8,6 +8,8 @@ from peerdisco import DDFS
 from peerdisco.errors import PeerdiscoError
 from peerdisco_sim.userjob.load import load_program
 
+pytestmark = pytest.mark.ci
+
 CALLS = {
     "tag": "peerdisco.DDFS().tag('ledger', [['raw://a']])",
     "table": "peerdisco.from_items([1]).write('tag://ledger', mode='append')",

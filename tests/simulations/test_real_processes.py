@@ -27,7 +27,10 @@ from peerdisco_sim.real.targets import NotNow, RealTargetResolver
 from peerdisco_sim.real.workload import Clients
 from peerdisco_sim.run.schedule import Fault
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="this machine has no /proc")
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.skipif(sys.platform != "linux", reason="this machine has no /proc"),
+]
 
 TREE = "sh -c 'sleep 61 & sleep 62' & wait"
 """A process that starts one, which starts two."""
@@ -112,7 +115,6 @@ def test_worker_faults_hit_every_depth_but_never_the_daemon(tree, tmp_path, monk
     assert min(injector.depths.values()) > 15
 
 
-@pytest.mark.quick
 def test_hung_worker_is_resumed_by_the_recovery_phase(tree, tmp_path, monkeypatch):
     injector = injector_of(tree, tmp_path)
     monkeypatch.setattr(Daemon, "restart", lambda _: None)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 SIMULATIONS = Path(__file__).parents[2] / "simulations"
 PACKAGE = SIMULATIONS / "peerdisco_sim"

@@ -15,7 +15,7 @@ def schedule(name, seed, nodes=None):
     return job.schedule
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_output_is_written_once_although_its_coordinator_is_killed():
     plain = schedule("mapreduce", 1, 3)
     kill = replace(plain.faults[0], params={"after_s": 0.3, "back_s": 3.0})
@@ -26,7 +26,7 @@ def test_an_output_is_written_once_although_its_coordinator_is_killed():
     assert outcome.operations
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_two_writers_append_once_although_coordinators_die_amid_their_commits():
     work = WorkloadSpec("appends", {"jobs_max": 4, "pause_s": 0.01})
     kills = [Fault(at, "kill", "coordinator:committing", {"back_s": 0.3}) for at in (0.1, 1.0)]
@@ -36,6 +36,7 @@ def test_two_writers_append_once_although_coordinators_die_amid_their_commits():
     assert outcome.operations
 
 
+@pytest.mark.quick
 def test_notifications_survive_a_partition_and_a_power_cut():
     faults = (
         Fault(6.0, "partition", "n1", {"for_s": 14.0, "clients": True}),
@@ -49,6 +50,7 @@ def test_notifications_survive_a_partition_and_a_power_cut():
     assert outcome.operations > 4
 
 
+@pytest.mark.quick
 def test_schedules_survive_clock_jumps_a_partition_and_a_power_cut():
     faults = (
         Fault(1.0, "clock_jump", "n1", {"by_s": 1e6}),
@@ -91,12 +93,12 @@ def test_a_wrong_view_of_the_members_is_noticed(monkeypatch):
     assert ["wrong view"] == [failure.name for failure in outcome.failures]
 
 
+@pytest.mark.quick
 def test_digest_is_equal_for_equal_seeds_and_differs_for_others():
     first, again, other = (execute(schedule("raft", seed)).digest for seed in (3, 3, 4))
     assert first == again != other
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(
     ("name", "nodes"),
     [

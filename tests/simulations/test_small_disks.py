@@ -130,7 +130,7 @@ def test_enough_disk_space_causes_no_deletion_or_warning(world):
     assert not any(said(text)(disks.ask(follow)) for text in ("deleted", "WARNING"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_results_whose_replicas_will_not_fit_are_announced_while_there_is_room(world):
     disks = Disks(world, 4 * MB, stages=0, last=scatter)
     status = disks.until(lambda status: select_forecasts(status.events))

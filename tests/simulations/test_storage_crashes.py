@@ -215,6 +215,7 @@ def test_a_sync_that_failed_is_never_taken_for_one_that_succeeded():
         assert all(storages.storages["n1"]._blob_store.holds(blob) for blob in told.blobs)
 
 
+@pytest.mark.ci
 def test_a_put_through_a_node_whose_sync_fails_is_refused():
     told = Acknowledged()
     with World(4) as world:

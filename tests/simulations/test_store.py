@@ -17,6 +17,8 @@ from peerdisco_sim.world.machine import disk_of, open_store
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
 
+pytestmark = pytest.mark.ci
+
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 keys = st.binary(min_size=1, max_size=3)
 batches = st.lists(
@@ -80,7 +82,6 @@ def test_the_store_is_an_ordered_map_of_what_was_committed(work, borders):
     assert expected == in_simulation(work, borders)
 
 
-@pytest.mark.quick
 def test_simulated_store_matches_the_sqlite_store(tmp_path):
     work: list[list[Write]] = [
         [(b"a", b"1"), (b"b", b"2")],
@@ -161,7 +162,6 @@ async def _rows(node):
     return open_store(node, "log").scan(b"", b"a", limit=100_000)
 
 
-@pytest.mark.quick
 def test_the_first_failed_commit_poisons_the_store_until_it_is_opened_anew(world, node, run):
     disk = disk_of(node)
     store = open_store(node, "log")
@@ -198,7 +198,6 @@ def test_a_full_disk_fails_the_commit(node, run):
         run(store.commit([(b"a", bytes(200))]))
 
 
-@pytest.mark.quick
 def test_a_store_is_opened_once_at_a_time_and_closed_for_good(node, run):
     store = open_store(node, "log")
     with pytest.raises(OSError, match="busy"):

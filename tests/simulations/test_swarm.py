@@ -30,6 +30,7 @@ T = TypeVar("T")
 SEEDS = range(300)
 
 
+@pytest.mark.quick
 def test_a_seed_gives_the_same_schedule_and_another_seed_another():
     assert generate(5, WORKLOADS) == generate(5, WORKLOADS)
     assert generate(5, WORKLOADS) != generate(6, WORKLOADS)
@@ -105,6 +106,7 @@ def test_a_campaign_that_leaves_a_hundredth_of_its_histories_undecided_fails():
     assert [] == uncovered(20, 1), "too few to tell"
 
 
+@pytest.mark.ci
 def test_nodes_look_up_every_varied_setting(monkeypatch):
     """A setting that no component looks up would be varied without any effect."""
     asked: dict[str, object] = {}
@@ -132,6 +134,7 @@ def test_nodes_look_up_every_varied_setting(monkeypatch):
         assert type(asked[name]) is type(allowed.least) is type(allowed.most), name
 
 
+@pytest.mark.quick
 def test_overridden_setting_has_the_type_of_its_default():
     knob = lookup_of({"raft.election_timeout": 1, "raft.append_entries_max": 7})
     assert 1.0 == knob("raft.election_timeout", 2.0)

@@ -11,7 +11,7 @@ import pytest
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.world.node import SimNode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 PORT = 7000
 

@@ -54,7 +54,7 @@ def page(run):
     return render(changed, watcher, title=f"title {NASTY}", replay="peerdisco simulate replay x")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_rows_tell_who_was_up_who_led_and_who_was_down(run):
     faults, *nodes, _ = timeline_of(*run).rows
     rows = {row.name: row for row in nodes}
@@ -69,6 +69,7 @@ def test_rows_tell_who_was_up_who_led_and_who_was_down(run):
     assert ["kill", "pause", "power_cut"] == [bar.text.split()[0] for bar in faults.bars][:3]
 
 
+@pytest.mark.ci
 def test_messages_are_labelled_with_their_type(run):
     kinds = {link.text.split(" ")[0] for link in timeline_of(*run).links}
     assert {"Ping", "Ack"} <= kinds
@@ -79,7 +80,7 @@ def test_sampling_does_not_change_the_run(run):
     assert execute(SCHEDULE).digest == run[0].digest
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_page_content_is_escaped(page):
     assert '<script>alert("x")' not in page
     assert page.count("</script>") == 2
@@ -89,6 +90,7 @@ def test_page_content_is_escaped(page):
     assert f"violation: a rule: {NASTY}" in [text for _, _, text, _ in marks]
 
 
+@pytest.mark.ci
 def test_page_forbids_external_resources(page):
     policy = re.search(r'http-equiv="Content-Security-Policy" content="([^"]*)"', page)
     assert policy is not None
@@ -98,6 +100,7 @@ def test_page_forbids_external_resources(page):
     assert "http" not in page.replace("http-equiv", "").replace("http://www.w3.org/2000/svg", "")
 
 
+@pytest.mark.ci
 def test_without_scripts_the_table_holds_every_event(page):
     rows = re.findall(r"<tr class=", page)
     assert len(rows) > 10
@@ -105,6 +108,7 @@ def test_without_scripts_the_table_holds_every_event(page):
     assert "Violation at t=4.000000: a rule on n2: " in page
 
 
+@pytest.mark.quick
 def test_an_unhandled_exception_has_its_row_and_its_mark():
     """The timeline also shows violations that the world itself has recorded."""
 
@@ -129,6 +133,7 @@ def loop_of(arena, name):
     return loop
 
 
+@pytest.mark.quick
 def test_the_command_writes_one_file(tmp_path):
     file, output = tmp_path / "schedule.json", tmp_path / "x.html"
     file.write_bytes(msgspec.structs.replace(SCHEDULE, duration_s=2.0, faults=()).encode())

@@ -47,7 +47,6 @@ def test_a_verdict_that_only_counts_nodes_is_found_out(monkeypatch):
     assert any("some tags are unavailable" in line for one in growing() for line in lines(one))
 
 
-@pytest.mark.quick
 def test_a_verdict_that_is_withheld_for_a_minute_is_a_violation(
     monkeypatch,
 ):
@@ -59,6 +58,7 @@ def test_a_verdict_that_is_withheld_for_a_minute_is_a_violation(
     assert "nobody knows why" in line
 
 
+@pytest.mark.ci
 def test_campaign_needs_a_third_of_its_runs_to_destroy_a_machine():
     lost = result_of(RunOutcome(Schedule(), marks={"machine.lost": 1}), "", "", 0.0)
     none = result_of(RunOutcome(Schedule()), "", "", 0.0)

@@ -10,7 +10,7 @@ import pytest
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.world.node import SimNode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 PORT = 9000
 

@@ -95,6 +95,7 @@ def program(tmp_path):
     return path
 
 
+@pytest.mark.ci
 def test_the_reference_run_equals_plain_python(program):
     assert Counter(Counter(TEXT.split()).items()) == run_alone(load_program(program, nodes=4))
 
@@ -154,6 +155,7 @@ def test_the_reference_run_partitions_keys_as_a_cluster_does():
     assert [6] == [count for _, count in run_alone(load_program(job))]
 
 
+@pytest.mark.quick
 def test_pieces_hold_every_line_once_and_whole(program):
     pieces = load_program(program, nodes=5).pieces
     assert len(pieces) > 3
@@ -161,16 +163,19 @@ def test_pieces_hold_every_line_once_and_whole(program):
     assert all(piece.data.endswith(b"\n") for piece in pieces)
 
 
+@pytest.mark.quick
 def test_a_table_is_one_piece_that_has_its_header(program):
     table = {"map": split, "map_reader": csv_reader, "input": program.parent / "text"}
     assert 1 == len(load_program(table, nodes=5).pieces)
 
 
+@pytest.mark.quick
 def test_a_text_without_a_last_newline_keeps_its_last_line():
     counted = run_alone(load_program({"map": split, "input": ["raw://a b", "raw://b"]}))
     assert {("a", 1): 1, ("b", 1): 2} == counted
 
 
+@pytest.mark.quick
 def test_a_reduce_only_job_sees_all_of_its_input(program):
     def count(entries, params):
         yield "lines", sum(1 for _ in entries)
@@ -258,12 +263,14 @@ def test_fault_free_run_is_included_in_the_summary():
     assert (1, 1, ["again"]) == (found["seeds"], found["violations"], found["failed"])
 
 
+@pytest.mark.quick
 def test_differences_are_shown_by_example():
     words = difference(Counter({("a", 1): 1}), Counter({("a", 2): 1}))
     assert "1 records are missing, such as [('a', 2)]" in words
     assert "1 should not be there, such as [('a', 1)]" in words
 
 
+@pytest.mark.ci
 def test_job_that_fails_because_of_faults_is_resubmitted(program):
     user = load_program(program)
     work = functools.partial(UserJob, user, run_alone(user))
@@ -300,7 +307,7 @@ def test_the_command_says_whether_the_job_was_right_every_time(program):
     assert {"ops", "violations", "cluster_hours", "fault_kinds", "knobs", "cpu_s"} <= set(found)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_job_that_is_not_the_same_every_time_is_found_and_named(program):
     path = str(program.parent / "forgetful.py")
     result = CliRunner().invoke(job, [path, "--nodes", "3", "--seeds", "0", "--jobs", "1"])

@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco_sim.version import commit_of
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def git(directory, *arguments):

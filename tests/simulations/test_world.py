@@ -25,7 +25,7 @@ from peerdisco_sim.errors import Deadlock, EscapedSimulation
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 

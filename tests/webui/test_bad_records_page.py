@@ -3,10 +3,14 @@
 import asyncio
 import json
 
+import pytest
+
 from peerdisco import Job
 from tests.peerdisco.cli.conftest import command
 from tests.webui.job_pages import get
 from tests.webui.parsed_pages import HOSTILE
+
+pytestmark = pytest.mark.ci
 
 
 async def test_pages_and_commands_show_bad_records(web, whole_node, tmp_path):

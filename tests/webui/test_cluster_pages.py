@@ -16,6 +16,8 @@ from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.charts import build_charts
 
+pytestmark = pytest.mark.ci
+
 HOSTILE = "<img src=x onerror=alert(2)>"
 
 
@@ -39,7 +41,6 @@ async def page(web, path, **headers):
         return await response.text()
 
 
-@pytest.mark.quick
 def test_a_chart_leaves_out_the_steps_without_samples():
     busy = {255: 4, 270: 4, 300: 1}
     points = tuple(Point(at=at, nodes=1, slots=4, slots_busy=count) for at, count in busy.items())
@@ -83,7 +84,6 @@ async def test_the_table_has_zones_and_used_memory(others, web):
     assert "1.5 kB used<small><span>0 of 4.5 kB</span> reserved" in html
 
 
-@pytest.mark.quick
 async def test_200_nodes_are_tiles_with_those_in_trouble_first(others, web):
     others += [node(f"n{number:03}", slots=8) for number in range(199)]
     others[150] = replace(others[150], state=MemberState.DEAD)
@@ -95,7 +95,6 @@ async def test_200_nodes_are_tiles_with_those_in_trouble_first(others, web):
     assert (await page(web, "/?nodes=table")).count('<tr id="node-') == 200
 
 
-@pytest.mark.quick
 async def test_tiles_are_in_the_order_of_their_numbers_and_without_domains(others, web):
     others += [node(f"w{number}.example.org") for number in range(12, 4, -1)]
     others.append(node("192.168.100.200"))
@@ -103,7 +102,6 @@ async def test_tiles_are_in_the_order_of_their_numbers_and_without_domains(other
     assert labels == ["192.168.100.200", "node-a", *(f"w{number}" for number in range(5, 13))]
 
 
-@pytest.mark.quick
 async def test_gpus_are_shown_only_where_there_are_some(others, web):
     assert "GPUs" not in await page(web, "/") + await page(web, "/nodes/node-a")
     others.append(node("big", slots=4, gpus=2, gpus_taken=(1.0, 0.25)))
@@ -152,7 +150,6 @@ async def test_a_read_only_session_sees_no_log_and_no_buttons(whole_node, monkey
             assert HOSTILE not in html
 
 
-@pytest.mark.quick
 async def test_a_refused_browser_gets_a_page_that_says_why(whole_node):
     async def confirm(token):
         if token == "doubtful":
@@ -176,7 +173,6 @@ async def test_a_refused_browser_gets_a_page_that_says_why(whole_node):
         assert (status, "node-a" in text) == (403, False)
 
 
-@pytest.mark.quick
 async def test_the_rest_api_returns_the_data_of_the_cluster_pages(others, web):
     others.append(node("gone", state=MemberState.DEAD))
 
@@ -193,7 +189,6 @@ async def test_the_rest_api_returns_the_data_of_the_cluster_pages(others, web):
     assert await get("cluster/agreement") == {"agree": [], "disagree": [], "undecided": []}
 
 
-@pytest.mark.quick
 async def test_only_nodes_that_the_browser_can_reach_are_offered(others, web, whole_node):
     version = whole_node.do(whole_node.node.api.cluster.status).version
     others += [
@@ -212,7 +207,6 @@ async def test_only_nodes_that_the_browser_can_reach_are_offered(others, web, wh
     assert re.findall(offered, tunnelled) == ["https://10.0.0.2:8989/jobs"]
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(
     ("origin", "path", "is_allowed"),
     [

@@ -25,6 +25,7 @@ async def test_tags_are_a_tree_with_the_data_of_jobs_in_it(web):
     assert ["disco:job:", "disco:results:"] == rows(await page(web, "/data?prefix=disco:"))
 
 
+@pytest.mark.ci
 async def test_the_data_page_shows_sizes_sorts_and_pages(web):
     async with web.post("/api/v1/blobs", data=b"x" * 1500) as response:
         url = f"blob:{(await response.json())['id']}"
@@ -56,7 +57,7 @@ async def test_an_open_tab_shows_changes_without_counting_again(web, monkeypatch
     assert "not counted yet" in html
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_names_are_there_before_the_first_count_ends(web, monkeypatch):
     async def never(*_, **options):
         await asyncio.Event().wait()
@@ -78,6 +79,7 @@ async def test_a_tag_with_a_write_token_says_so_and_has_no_button(web):
     assert ">Delete<" not in html
 
 
+@pytest.mark.quick
 async def test_the_page_of_a_protected_tag_causes_no_password_dialogue(web):
     headers = {"X-Peerdisco-Tag-Token": "s3cret"}
     body = {"urls": [["raw://concealed"]]}
@@ -101,7 +103,7 @@ async def test_an_unchanged_page_is_not_sent_again(web):
         assert await response.read() == b""
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_folder_with_one_tag_leads_straight_to_it(web):
     for name in ("deep:a:b:c", "deep:d:1", "deep:d:2"):
         await tag(web, name)
@@ -110,7 +112,7 @@ async def test_a_folder_with_one_tag_leads_straight_to_it(web):
     assert 'href="/data?prefix=deep%3Ad%3A">d:</a>' in html
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_links_are_shown_without_their_credentials(web):
     await tag(web, "links", "https://ada:s3cret@example.org/a?key=s3cret", "tag://a:s3cret@/other")
     html = await page(web, "/data/links")
@@ -119,6 +121,7 @@ async def test_links_are_shown_without_their_credentials(web):
     assert 'href="/data/other"' in html
 
 
+@pytest.mark.quick
 async def test_the_files_of_one_upload_are_one_change(web):
     for name in "abc":
         async with web.post(f"/api/v1/tags/three/files?name={name}", data=name) as response:
@@ -126,6 +129,7 @@ async def test_the_files_of_one_upload_are_one_change(web):
     assert ["3 entries"] == re.findall("added ([^<]+)", await page(web, "/data/three"))
 
 
+@pytest.mark.quick
 async def test_an_open_tab_does_not_count_copies_at_each_refresh(web, monkeypatch):
     await tag(web, "counted")
     monkeypatch.setattr("peerdisco_webui.pages.data.RECOUNT_SOON_S", 1e6)

@@ -4,8 +4,12 @@ import html
 import json
 import re
 
+import pytest
+
 from peerdisco_webui.pages import tag_history
 from tests.webui.stored_data import page, tag
+
+pytestmark = pytest.mark.ci
 
 
 async def test_a_button_reverts_unless_the_page_is_outdated(web):

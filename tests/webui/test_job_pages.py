@@ -112,6 +112,7 @@ async def read(web, path, status=200):
         return await response.text()
 
 
+@pytest.mark.quick
 def test_a_timeline_has_a_row_for_each_node_and_marks_what_went_wrong():
     found = build_timeline(TIMES, JOB)
     ada, bob, eve = found.rows
@@ -160,7 +161,6 @@ async def test_the_page_of_a_job_shows_the_newest_events_and_older_ones_on_deman
     assert "?before=" not in older
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(("until", "is_shown"), [(0.0, False), (5.0, False), (1e10, True)])
 async def test_the_page_says_what_was_reused_and_how_to_resume(job, web, until, is_shown):
     stages = (StageView(name="map", done=9, reused=7),)
@@ -175,7 +175,7 @@ async def test_the_page_says_what_was_reused_and_how_to_resume(job, web, until, 
     assert "--resume" not in await read(web, "/jobs/j")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_the_job_page_works_when_the_timeline_is_unavailable(job, web):
     job.times = None
     html = await read(web, "/jobs/j")
@@ -209,6 +209,7 @@ async def test_the_tasks_of_a_large_stage_come_in_pages(job, web):
     assert 'rel="next" href="/jobs/j/stages/0?only=slowest&amp;first=100"' in html
 
 
+@pytest.mark.ci
 async def test_a_task_lists_its_failed_attempts(job, web):
     history = (
         AttemptRecord(
@@ -249,6 +250,7 @@ async def test_a_task_that_a_stage_does_not_have_is_not_found(job, web, number):
     assert "has no task" in await read(web, f"/jobs/j/stages/0/tasks/{number}", 404)
 
 
+@pytest.mark.ci
 async def test_names_in_the_pages_of_stages_are_only_text(job, web):
     job.view = msgspec.structs.replace(JOB, stages=(StageView(name=HOSTILE, done=1),))
     attempt = AttemptRecord(

@@ -77,6 +77,7 @@ async def test_tabs_escape_what_users_wrote_and_show_no_parameters(retried, web,
     assert "sesame" not in text
 
 
+@pytest.mark.ci
 async def test_events_are_searched_by_text_node_and_level(retried, web):
     async def texts(query):
         found = await get(web, f"/api/v1/jobs/{retried}/events?{query}")
@@ -91,6 +92,7 @@ async def test_events_are_searched_by_text_node_and_level(retried, web):
         assert response.status == 400
 
 
+@pytest.mark.quick
 async def test_failed_items_are_grouped_by_where_they_failed(cluster, web):
     def picky(number):
         if number % 10 == 3:
@@ -107,6 +109,7 @@ async def test_failed_items_are_grouped_by_where_they_failed(cluster, web):
     assert "20 failed items" in await get(web, f"/jobs/{found.name}/errors")
 
 
+@pytest.mark.quick
 async def test_inputs_come_in_pages_and_without_credentials(cluster, web, whole_node):
     def hang(line, params):
         del line, params
@@ -128,6 +131,7 @@ async def test_inputs_come_in_pages_and_without_credentials(cluster, web, whole_
     assert [True, False] == ["waits" in page for page in listed]
 
 
+@pytest.mark.quick
 async def test_credentials_of_an_input_reach_only_programs_that_may_write(cluster, whole_node):
     place = f"{whole_node.address}/static/none"
     url = f"http://ann:sesame@{place}?day=7&Signature=sesame"
@@ -170,7 +174,7 @@ async def test_results_that_lack_an_input_say_so_and_lead_to_its_task(cluster, w
     assert [True, False] == ["[map:1] ValueError" in page, "[map:0]" in page]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_browser_gets_a_page_for_a_download_that_fails(retried, web):
     path = f"/api/v1/jobs/{quote(retried)}/results/download?columns=a,b,c"
     for accepted, kind in (("text/html", "text/html"), ("*/*", "application/problem+json")):
@@ -181,7 +185,7 @@ async def test_a_browser_gets_a_page_for_a_download_that_fails(retried, web):
         assert (kind == "text/html") == ('/results">Back to the job' in text)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_job_that_has_written_a_tag_shows_that_tag(cluster, web):
     job = Job("writes", cluster).run(
         input=["raw://a"],
@@ -207,6 +211,7 @@ async def test_refreshes_do_not_render_an_ended_job_again(retried, web, monkeypa
     assert before == await get(web, f"/jobs/{retried}", headers=REFRESH)
 
 
+@pytest.mark.ci
 async def test_a_page_keeps_the_last_state_while_no_node_responds(retried, web, monkeypatch):
     async def silent(*_):
         raise Unavailable("no response")

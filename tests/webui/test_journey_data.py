@@ -41,6 +41,7 @@ def download(browser, name):
         return response.read(), response.headers
 
 
+@pytest.mark.ci
 def test_people_drop_a_file_look_at_it_delete_its_tag_and_restore_it(site, browser, tmp_path):
     file = tmp_path / "июнь #1 & <b>.csv"
     file.write_bytes(TABLE)

@@ -32,6 +32,7 @@ def parse_price(line, params):
     yield "price", float(line)
 
 
+@pytest.mark.ci
 def test_people_find_why_a_job_failed(three, cluster, browser):
     browser.visit(f"http://{three[1].http}/jobs")
     browser.wait_for("No jobs yet")

@@ -59,6 +59,7 @@ def test_people_pause_a_node_and_set_its_slots(whole_node, browser):
     until(lambda: member(cluster, "node-a").slots == 3)
 
 
+@pytest.mark.ci
 def test_the_focus_returns_to_the_button_after_its_dialog(whole_node, browser, monkeypatch):
     async def slowly():
         await asyncio.sleep(0.2)  # the browser draws the disabled button

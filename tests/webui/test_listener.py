@@ -12,6 +12,8 @@ from peerdisco_webui.http import listener
 from peerdisco_webui.http.listener import UNAUTHENTICATED_MAX
 from peerdisco_webui.http.security import Access, by_token
 
+pytestmark = pytest.mark.ci
+
 Address = tuple[str, int]
 
 
@@ -67,7 +69,6 @@ async def test_the_oldest_unauthenticated_connections_are_closed(address, caplog
     assert sum("idle_connections_closed" in line for line in caplog.messages) == 1
 
 
-@pytest.mark.quick
 async def test_one_address_cannot_use_up_all_connections(address, monkeypatch):
     monkeypatch.setattr(listener, "UNAUTHENTICATED_PER_ADDRESS_MAX", 2)
     monkeypatch.setattr(listener, "_is_local", lambda _: False)

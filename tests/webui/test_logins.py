@@ -9,6 +9,8 @@ import pytest
 
 from peerdisco_webui import Access
 
+pytestmark = pytest.mark.ci
+
 PAGE = {"Accept": "text/html", "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Site": "none"}
 FETCH = {"Sec-Fetch-Mode": "cors", "Sec-Fetch-Site": "same-origin"}
 WRITE = {"X-Peerdisco": "1"}
@@ -113,6 +115,7 @@ async def test_an_old_link_says_so(person, clock):
     assert (status, "has expired" in words) == (403, True)
 
 
+@pytest.mark.quick
 async def test_a_link_of_another_node_says_so(person):
     for token in ("", "AAAA", "admin"):
         status, words = await log_in(person, token)
@@ -128,7 +131,6 @@ async def test_the_number_of_used_links_is_limited(person, whole_node):
     assert 204 == (await log_in(person, second))[0]
 
 
-@pytest.mark.quick
 async def test_a_session_expires(person, clock):
     """The open page says why it cannot be refreshed, and no browser asks for a password."""
     await log_in(person, await make_link(person))

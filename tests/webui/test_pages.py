@@ -117,6 +117,7 @@ PAGES += ["/settings", "/settings?q=%3Cimg+src%3Dx", "/nodes/add", "/schedules"]
 PAGES += ["/?nodes=tiles", "/nodes/node-a", "/nodes/node-b", "/nodes/node-c", "/events"]
 
 
+@pytest.mark.quick("/data/t", "/settings", "/nodes/add")
 @pytest.mark.parametrize("path", PAGES)
 async def test_pages_are_self_contained_escaped_and_locked_down(busy, web, path):
     async with web.get(path, headers={"Accept": "text/html"}) as response:
@@ -166,6 +167,7 @@ async def test_the_first_page_shows_full_disks_and_rebuilding(members, web):
     assert text.count("<small>has to send") == 1
 
 
+@pytest.mark.ci
 async def test_stages_missing_in_a_list_are_fetched_once_for_ended_jobs(jobs, web):
     stages = (StageView(name="map", done=3, pending=1),)
     for state in (JobState.DEAD, JobState.ACTIVE):
@@ -201,6 +203,7 @@ async def test_the_first_page_works_without_a_response_about_jobs(
     assert "Not all nodes have responded" in known
 
 
+@pytest.mark.ci
 async def test_jobs_without_a_response_are_listed_anyway(jobs, web, monkeypatch):
     stages = (StageView(name="map", done=3, pending=1),)
     for name in ("lost", "fine"):
@@ -229,6 +232,7 @@ async def test_a_list_of_jobs_keeps_no_results_in_memory(jobs):
         assert (JobSummary, stages) == (type(shown), shown.stages)
 
 
+@pytest.mark.ci
 async def test_a_list_shows_the_new_job_of_a_name_that_was_purged():
     jobs = AsyncMock()
     progress = StageLoader(jobs)
@@ -258,6 +262,7 @@ async def test_empty_pages_say_so(jobs, web):
             assert words in await response.text()
 
 
+@pytest.mark.ci
 async def test_only_static_files_are_served(web):
     for name in Assets().static.keys() - {"idiomorph.min.js"}:  # it names a namespace of XML
         async with web.get(f"/static/{name}") as response:
@@ -269,6 +274,7 @@ async def test_only_static_files_are_served(web):
             assert response.status == 404
 
 
+@pytest.mark.ci
 def test_templates_refer_only_to_existing_fields():
     """StrictUndefined makes each page above fail for an unknown field; this is the error page."""
     context: dict[str, Any] = {"problem": {"title": "T", "detail": "D"}}
@@ -296,6 +302,7 @@ async def test_a_page_that_cannot_be_refreshed_says_why(jobs, web, tmp_path):
     assert '<h1 class="name">gone</h1>' in html
 
 
+@pytest.mark.quick
 async def test_an_administrator_can_pause_and_resume_nodes(members, whole_node):
     members[1] = msgspec.structs.replace(members[1], paused="its disk is slow")
     members[2] = msgspec.structs.replace(members[2], state=MemberState.DEAD)

@@ -40,6 +40,7 @@ def test_the_table_has_every_route_of_the_application(whole_node):
     assert len(found) == len(app.router.routes())
 
 
+@pytest.mark.ci
 def test_only_harmless_routes_are_public(whole_node):
     public = {route.path for route in whole_node.app()[ROUTES] if route.access is Access.PUBLIC}
     assert public == {
@@ -48,12 +49,14 @@ def test_only_harmless_routes_are_public(whole_node):
     }  # fmt: skip
 
 
+@pytest.mark.ci
 def test_every_change_needs_more_than_read_access(whole_node):
     for route in whole_node.app()[ROUTES]:
         changes = route.method != "GET" and route.path not in (LOGIN, LOGOUT)
         assert route.access > Access.READ or not changes, route
 
 
+@pytest.mark.ci
 async def test_every_route_demands_its_access(whole_node):
     app = whole_node.app(authorize=by_token(verify))
     async with whole_node.client(app, headers={"X-Peerdisco": "1"}) as client:
@@ -107,6 +110,7 @@ async def test_every_write_needs_a_header_that_foreign_forms_cannot_send(whole_n
             assert response.status == 200
 
 
+@pytest.mark.ci
 async def test_only_disco_programs_may_send_the_content_type_of_forms(whole_node):
     curl, browser = {"User-Agent": "PycURL/7.43.0"}, {"User-Agent": "Mozilla/5.0 (X11) Gecko"}
     form = {"Content-Type": "application/x-www-form-urlencoded"}
@@ -137,6 +141,7 @@ async def test_only_disco_programs_may_send_the_content_type_of_forms(whole_node
             assert not [name for name in response.headers if name.startswith("Access-Control")]
 
 
+@pytest.mark.ci
 async def test_a_link_on_another_website_opens_a_page_but_no_data(web):
     link = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate"}
     link["Sec-Fetch-Dest"] = "document"
@@ -147,6 +152,7 @@ async def test_a_link_on_another_website_opens_a_page_but_no_data(web):
             assert response.status == 403, path
 
 
+@pytest.mark.ci
 async def test_discos_routes_answer_a_browser_only_if_its_user_asks(web, whole_node):
     browser = {"User-Agent": "Mozilla/5.0 (X11) Gecko"}
     for route in whole_node.app()[ROUTES]:
@@ -170,6 +176,7 @@ async def test_loopback_names_are_accepted_hosts(web, host):
         assert response.status == 200
 
 
+@pytest.mark.ci
 async def test_the_advertised_host_is_accepted(whole_node):
     async with (
         whole_node.client(whole_node.app(hosts=["Node7.lan"])) as client,
@@ -191,7 +198,7 @@ async def test_browsers_may_send_the_token_as_a_password(whole_node):
             assert "node-a" not in await response.text()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("header", "token"),
     [
@@ -221,7 +228,7 @@ def test_an_insecure_listener_is_refused():
             check_exposure(host, tls=True, authorize=public_policy)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_bodies_over_the_limit_are_refused_unread(whole_node):
     async def small(request):
         return aioweb.Response(body=await read_body(request, 10))
@@ -242,6 +249,7 @@ async def test_bodies_over_the_limit_are_refused_unread(whole_node):
             assert response.status == 413
 
 
+@pytest.mark.ci
 async def test_the_user_of_a_connection_is_looked_up_once_and_only_without_a_token(whole_node):
     asked: list[object] = []
     answers = [True, False]

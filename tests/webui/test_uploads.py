@@ -12,6 +12,8 @@ import pytest
 
 from peerdisco.node.api.storage import uploads
 
+pytestmark = pytest.mark.ci
+
 DATA = random.Random(1).randbytes(3_000_000)
 NAME = "a-name-of-an-upload"
 
@@ -146,7 +148,6 @@ async def test_only_missing_bytes_are_accepted(web, begin, puts):
     assert (status, await content(web, blob)) == (201, DATA)
 
 
-@pytest.mark.quick
 async def test_an_abandoned_upload_is_deleted(web, begin, puts, monkeypatch):
     monkeypatch.setattr(uploads, "SUSPENDED_TIMEOUT_S", 0.05)
     sender = await begin(DATA[:1_000_000])

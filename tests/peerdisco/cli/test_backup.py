@@ -5,7 +5,7 @@ from click.testing import CliRunner
 
 from peerdisco.cli.start import peerdisco
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize(("word", "meant"), [("ls", "backup list"), ("restore", "restore")])

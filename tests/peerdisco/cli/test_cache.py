@@ -131,6 +131,7 @@ def test_what_a_failed_job_keeps_is_listed_and_dropped(run_there, whole_node, na
     assert listed(run_there) == []
 
 
+@pytest.mark.quick
 def test_over_a_quota_a_job_succeeds_and_warns_once(run_there, whole_node, name, capsys):
     quotas = whole_node.node.storage.quotas
     whole_node.do(quotas.set, Quota(QuotaKind.OWNER, "ben@here", 1))
@@ -143,6 +144,7 @@ def test_over_a_quota_a_job_succeeds_and_warns_once(run_there, whole_node, name,
     assert listed(run_there) == []
 
 
+@pytest.mark.quick
 def test_clients_cannot_read_what_is_cached_of_a_protected_tag(run_there, name, tmp_path):
     (tmp_path / "words").write_text("may\n")
     DDFS(token="s3cret").chunk(name, [tmp_path / "words"])

@@ -45,6 +45,7 @@ def map(line, params):
 """
 
 
+@pytest.mark.quick
 def test_status_and_nodes_commands_show_the_cluster_members(run):
     result = run("status")
     assert result.exit_code == 0
@@ -55,6 +56,7 @@ def test_status_and_nodes_commands_show_the_cluster_members(run):
     assert len(json.loads(run("nodes", "--json").output)) == 2
 
 
+@pytest.mark.ci
 def test_a_table_keeps_names_and_addresses_whole_on_a_narrow_terminal(monkeypatch, capsys):
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "60")
@@ -69,6 +71,7 @@ def test_a_table_keeps_names_and_addresses_whole_on_a_narrow_terminal(monkeypatc
     assert node not in shown
 
 
+@pytest.mark.ci
 def test_a_narrow_list_of_jobs_leaves_out_the_coordinators(run_there, whole_node, monkeypatch):
     package.map(abs, [1], peer=whole_node.address).job.wait()
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
@@ -86,6 +89,7 @@ def test_token_commands_print_client_and_join_strings(run, nodes):
     assert json.loads(run("token", "create", "--json").output) == {"client": nodes[0].address}
 
 
+@pytest.mark.quick
 def test_a_program_is_submitted_waited_for_shown_and_purged(run, tmp_path):
     program, text = tmp_path / "counting.py", tmp_path / "text"
     program.write_text(PROGRAM)
@@ -117,6 +121,7 @@ def test_a_suspicious_encoding_of_an_input_is_one_warning(run, tmp_path):
     assert len(told.splitlines()) == 1
 
 
+@pytest.mark.ci
 def test_a_job_without_input_is_refused(run, tmp_path):
     program = tmp_path / "counting.py"
     program.write_text(PROGRAM)
@@ -154,6 +159,7 @@ def test_the_events_of_a_job_are_lines(run, tmp_path):
     assert run("job", "events", "none").exit_code == 1
 
 
+@pytest.mark.quick
 def test_listing_the_events_of_a_busy_job_ends(run, monkeypatch):
     asked: list[int] = []
 
@@ -166,7 +172,7 @@ def test_listing_the_events_of_a_busy_job_ends(run, monkeypatch):
     assert run("job", "events", "busy").output.endswith("\tn0\tmap:0 assigned\n")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_class_of_a_program_is_chosen_by_name(run, tmp_path):
     program = tmp_path / "classes.py"
     program.write_text(
@@ -237,7 +243,7 @@ def test_commands_of_disco_work(run, tmp_path, monkeypatch):
     assert run("deref", input="a b.txt\nraw://1 raw://2\n").output == "a b.txt\nraw://1\traw://2\n"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("program", "told"),
     [
@@ -316,7 +322,7 @@ def test_a_module_may_have_a_pipeline_and_an_encoding(run, tmp_path):
     assert run("job", "results", "@", "--records").output == "café\t0\n"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_dead_job_ends_with_code_3_and_the_traceback(run, tmp_path):
     program = tmp_path / "failing.py"
     program.write_text("def map(e, p):\n    raise ValueError('bad line')\n")
@@ -354,7 +360,7 @@ def test_a_list_of_jobs_that_is_cut_says_so(run, tmp_path):
     assert "" == run("job", "list", "cut", "--limit", "2").stderr
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_at_shorthand_is_refused_when_the_job_list_is_incomplete(run, tmp_path, monkeypatch):
     """Regression: `purge @` purged the second newest job if the newest job's node was slow."""
     program = tmp_path / "counting.py"
@@ -377,7 +383,7 @@ def test_the_at_shorthand_is_refused_when_the_job_list_is_incomplete(run, tmp_pa
     assert run("job", "purge", name).exit_code == 0
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_files_are_stored_and_read(run, tmp_path):
     text = tmp_path / "text"
     text.write_bytes(b"one\ntwo\n")
@@ -399,7 +405,7 @@ def test_files_are_stored_and_read(run, tmp_path):
     assert run("ddfs", "exists", "texts").exit_code == 1
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_tag_attributes_can_be_set_read_and_deleted(run):
     run("ddfs", "tag", "t")
     assert run("ddfs", "setattr", "t", "owner", "Ännchen / x").exit_code == 0
@@ -436,12 +442,14 @@ def test_an_argument_that_is_not_valid_utf_8_is_refused_in_one_line(run):
     assert result.stderr == "peerdisco: 'caf\\udce9' cannot be encoded in utf-8\n"
 
 
+@pytest.mark.ci
 def test_a_command_fails_over_to_the_next_node(run, servers):
     servers.stop(0)
     assert run("status").exit_code == 0
     servers.stop(1)
 
 
+@pytest.mark.ci
 def test_every_own_command_can_be_imported():
     for name in COMMANDS:
         group = click.Context(peerdisco)
@@ -465,7 +473,7 @@ def test_no_summary_of_a_command_is_cut_off_in_help():
             assert "..." not in shown.partition("\nCommands:\n")[2]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -493,6 +501,7 @@ def test_a_mistyped_command_gets_a_suggestion(typed, meant):
     assert f"'{meant}'" in output
 
 
+@pytest.mark.quick
 def test_a_group_without_plugins_ignores_entry_points():
     group = LazyGroup("x", lazy={"v": COMMANDS["version"]})
     assert group.list_commands(click.Context(group)) == ["v"]

@@ -9,8 +9,6 @@ import pytest
 
 from tests.peerdisco.cli.conftest import command
 
-pytestmark = pytest.mark.quick
-
 PIECES = [*"ab.//. '\"\\$`;&|<>*?~#(){}=!\n\t-1é", "$(echo x)", "{}", "..", "\udcff", "\r"]
 SHOW = "printf '<%s>'"
 
@@ -60,6 +58,7 @@ def test_arguments_are_substituted_as_in_gnu_parallel(words, tmp_path):
     assert printed_by(gnu.stdout, empty) == printed_by(planned(*words), empty)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "place",
     [
@@ -78,16 +77,19 @@ def test_an_argument_stays_text_wherever_it_is(place, tmp_path):
     assert expected == printed_by(planned(SHOW, place, ":::", *arguments), tmp_path)
 
 
+@pytest.mark.ci
 def test_an_argument_is_no_code_as_the_first_word_or_before_a_redirection(tmp_path):
     assert b"no\n" == printed_by(planned("{} 2>&- || echo no", ":::", "echo yes"), tmp_path)
     assert b"2\n" == printed_by(planned("echo {}>&1", ":::", "2"), tmp_path)
 
 
+@pytest.mark.ci
 def test_plain_arguments_work_where_none_can_be_quoted(tmp_path):
     line = "echo $(( ({} + 1) * 2 )) `echo {}` ${x:-{}} ${#}"
     assert b"8 3 3 0\n" == printed_by(planned(line, ":::", "3"), tmp_path)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("options", "data", "expected"),
     [
@@ -105,11 +107,13 @@ def test_arguments_come_from_standard_input_or_a_file(options, data, expected, t
     assert lines == planned(*options, "echo", "::::", str(file))
 
 
+@pytest.mark.quick
 def test_options_before_map_are_no_arguments():
     done = command("--peer", "127.0.0.1:1", "map", "--dry-run", "--json", "ls", "-h", ":::", "-k")
     assert {"number": 1, "command": "ls -h '-k'"} == json.loads(done.stdout)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("words", "told"),
     [

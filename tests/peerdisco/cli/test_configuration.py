@@ -57,6 +57,7 @@ def started(monkeypatch):
     return seen
 
 
+@pytest.mark.ci
 def test_options_win_over_the_environment_and_that_over_files(files, started, monkeypatch):
     files.system.write_text('http = "127.0.0.1:1"\nslots = 1\nzone = "a"\nname = "one"\n')
     files.user.write_text('slots = 2\nzone = "b"\nname = "two"\n')
@@ -77,6 +78,7 @@ def test_options_win_over_the_environment_and_that_over_files(files, started, mo
     assert settings["log-level"] == ("info", "default")
 
 
+@pytest.mark.quick
 def test_settings_from_files_and_options_are_combined(files, started):
     files.system.write_text("[set]\nraft.append_bytes_max = 70000\nstorage.call_timeout_s = 4\n")
     files.user.write_text('[set.storage]\ncall_timeout_s = 5\nrepair_bytes_per_s = "1M"\n')
@@ -110,6 +112,7 @@ def test_an_error_names_its_file(files, text, message):
     assert str(files.user) in "".join(result.output.split("\n"))
 
 
+@pytest.mark.quick
 def test_a_file_may_have_a_byte_order_mark_and_names_of_variables(files):
     files.user.write_bytes(b"\xef\xbb\xbfLOG_LEVEL = 'debug'\r\nno_storage = true\r\n")
     assert shown()["log-level"][0] == "debug"
@@ -126,6 +129,7 @@ def test_commands_use_the_cluster_that_a_file_names(files, servers, monkeypatch)
     assert shown()["peer"] == (servers.addresses[0], "PEERDISCO")
 
 
+@pytest.mark.quick
 def test_a_named_file_replaces_the_default_ones(files, tmp_path, monkeypatch):
     files.user.write_text("slots = 2\n")
     (tmp_path / "own.toml").write_text('zone = "x"\n')
@@ -146,6 +150,7 @@ def test_a_value_of_any_type_is_accepted_or_refused_in_a_sentence(files, started
     assert {type(text) for some in texts for text in some} <= {str, type(None)}
 
 
+@pytest.mark.quick
 def test_numbers_are_accepted_for_boolean_and_string_settings(files):
     files.user.write_text("no_storage = 1\ntrust_local_users = 0\nslots = 2.0\nzone = 4\n")
     values = [shown()[name][0] for name in ("no-storage", "trust-local-users", "slots", "zone")]
@@ -160,6 +165,7 @@ def test_every_setting_says_what_it_means(files):
     assert ["set.storage.call_timeout_s", "2.0", "default", "Timeout of one small call."] in rows
 
 
+@pytest.mark.ci
 @pytest.mark.needs_extra("bash")
 def test_the_line_in_the_help_makes_bash_complete_commands(tmp_path):
     """Also with a configuration file that every command refuses."""

@@ -42,6 +42,7 @@ def commands(group):
             yield name, command
 
 
+@pytest.mark.ci
 def test_all_of_discos_commands_are_there():
     assert set(DISCO.split()) <= set(ddfs.commands)
     for name, command in commands(ddfs):
@@ -122,12 +123,14 @@ def test_changes_are_listed_and_reverted(run):
     assert run("ddfs", "urls", "undone").output == "raw://2\nraw://3\n"
 
 
+@pytest.mark.ci
 def test_internal_tags_keep_no_versions(run):
     for url in ("raw://1", "raw://2"):
         run("ddfs", "put", "disco:results:a", url)
     assert "internal tags keep no" in run("ddfs", "revert", "disco:results:a").output
 
 
+@pytest.mark.ci
 def test_an_empty_prefix_deletes_nothing(run):
     assert run("ddfs", "touch", "a", "b").exit_code == 0
     refused = run("ddfs", "rm", "-p", "a", "")
@@ -137,6 +140,7 @@ def test_an_empty_prefix_deletes_nothing(run):
     assert run("ddfs", "rm", "-p", "a").output == "deleted a\n"
 
 
+@pytest.mark.quick
 def test_the_durability_of_a_push_is_an_option(run, puts, tmp_path):
     (tmp_path / "a").write_text("one\n")
     for command, durability in [("push", "local"), ("chunk", "all")]:
@@ -147,6 +151,7 @@ def test_the_durability_of_a_push_is_an_option(run, puts, tmp_path):
     assert [asked["durability"] for asked in puts.asked] == ["local", "all", None]
 
 
+@pytest.mark.quick
 def test_a_tag_keeps_the_number_of_replicas_of_a_push(run, tmp_path):
     (tmp_path / "x").write_text("text\n")
     for verb in ("push", "chunk"):
@@ -154,6 +159,7 @@ def test_a_tag_keeps_the_number_of_replicas_of_a_push(run, tmp_path):
         assert run("ddfs", "getattr", verb, "ddfs:replicas").output == "5\n"
 
 
+@pytest.mark.ci
 def test_options_of_disco_for_replicas_and_nodes_are_accepted(run):
     run("ddfs", "put", "t", "http://a/x  http://b/x", "raw://two words")
     assert run("ddfs", "urls", "t").output == "http://a/x\thttp://b/x\nraw://two words\n"
@@ -208,7 +214,7 @@ def test_a_write_to_an_unreadable_tag_prints_its_version(run, monkeypatch):
     assert run("ddfs", "tag", "t", "raw://x").output == "t: version 3\n"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_tokens_come_from_the_option_or_the_environment(run, monkeypatch):
     assert run("ddfs", "tag", "t", "raw://x", "-t", "s3cret").exit_code == 0
     denied = run("ddfs", "urls", "t")
@@ -240,6 +246,7 @@ def test_tokens_come_from_the_option_or_the_environment(run, monkeypatch):
     assert run("ddfs", "getattr", "t", "ddfs:read-token").stdout == "\n"
 
 
+@pytest.mark.ci
 def test_history_shows_who_changed_what(run):
     run("ddfs", "tag", "changed", "raw://x")
     run("ddfs", "setattr", "changed", "colour", "red")
@@ -296,6 +303,7 @@ def test_a_terminal_shows_names_and_a_pipe_urls(run, tmp_path, monkeypatch):
     assert run("ddfs", "ls", "-r", "t").stdout == "t\n\tиюнь.csv\n"
 
 
+@pytest.mark.quick
 def test_files_of_an_archive_keep_their_names(run, tmp_path):
     with tarfile.open(tmp_path / "x.tar", "w") as tar:
         for name in ("июнь.csv", "июль.csv"):
@@ -306,7 +314,7 @@ def test_files_of_an_archive_keep_their_names(run, tmp_path):
     assert ("/name=июнь.csv.gz/" in urls, "/name=июль.csv.gz/" in urls) == (True, True)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_damaged_archive_is_refused(run, tmp_path):
     (tmp_path / "text").write_text("no archive\n" * 100)
     content = random.Random(5).randbytes(100_000)
@@ -324,7 +332,7 @@ def test_a_damaged_archive_is_refused(run, tmp_path):
     assert run("ddfs", "exists", "t").exit_code == 1
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_invalid_options_are_usage_errors(run):
     for size in ("nan", "inf"):
         for option in ("-S", "-Z"):
@@ -368,6 +376,7 @@ def test_records_are_chunked_by_a_reader_and_shown_by_xcat(run, tmp_path, monkey
     assert run("ddfs", "exists", "t").exit_code == 1
 
 
+@pytest.mark.ci
 def test_results_of_jobs_are_shown_by_name(run, tmp_path):
     program = tmp_path / "once.py"
     program.write_text("def map(e, p):\n    yield e, 1\n")
@@ -386,6 +395,7 @@ def test_cat_and_xcat_read_chunks_of_every_format(run, form):
     assert run("ddfs", "xcat", "t").stdout_bytes == text
 
 
+@pytest.mark.ci
 def test_xcat_shows_the_lines_of_pushed_files(run):
     run("ddfs", "push", "t", "-", input=gzip.compress(b"one\ntwo\n"))
     assert run("ddfs", "xcat", "t").output == "one\ntwo\n"

@@ -135,6 +135,7 @@ def test_jobs_are_found_by_state_owner_and_name_with_sizes_and_reasons(run, monk
     assert "Keeping 1 running job" in run("job", "purge", "etl-*", "--dry-run").stderr
 
 
+@pytest.mark.ci
 @pytest.mark.usefixtures("mixed")
 def test_many_jobs_are_purged_but_active_ones_only_on_request(run, jobs):
     everything = jobs.names()
@@ -191,6 +192,7 @@ def test_a_bulk_purge_asks_for_confirmation_on_a_terminal(jobs):
         assert left == jobs.names()
 
 
+@pytest.mark.ci
 def test_a_job_that_became_needed_before_the_answer_is_spared(jobs):
     name, _ = jobs.ready("old"), jobs.ready("other")
     ours, theirs = pty.openpty()
@@ -213,7 +215,7 @@ def test_an_empty_name_is_refused_before_anything_changes(run, jobs, command):
     assert len(others) == len(jobs.names())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.usefixtures("mixed")
 def test_filters_hold_on_a_node_that_ignores_them(run, jobs, monkeypatch):
     """Regression: an older node ignored the filters, so all jobs would have been purged."""
@@ -278,6 +280,7 @@ def test_a_job_is_kept_while_other_jobs_or_tags_need_it(run, jobs, tmp_path):
     assert [] == jobs.names()
 
 
+@pytest.mark.quick
 def test_a_job_that_is_being_resumed_is_spared(jobs, tmp_path):
     gate, inputs = tmp_path / "gate", ["raw://a", "raw://b"]
 
@@ -321,6 +324,7 @@ def test_nothing_is_purged_on_an_incomplete_list_or_a_wrong_clock(run, jobs, mon
     assert 1 == jobs.sweep().purged, "the clock is right again"
 
 
+@pytest.mark.ci
 def test_a_job_expires_only_if_both_its_name_timestamp_and_its_end_time_are_old():
     now = 0x705 * 10**6
     ended = [ListedJob(name, "", JobPhase.READY, 1.0, 2.0) for name in ("a@705:0:0", "b@1:0:0")]
@@ -370,7 +374,7 @@ def test_a_node_applies_retention_automatically():
         node.close()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_job_that_is_being_submitted_holds_up_no_purge(run, jobs, monkeypatch):
     for name in ("old", "first", "second"):
         jobs.ready(name)
@@ -393,6 +397,7 @@ def test_a_job_that_is_being_submitted_holds_up_no_purge(run, jobs, monkeypatch)
     assert 1 == jobs.sweep().purged
 
 
+@pytest.mark.ci
 def test_jobs_are_purged_together_or_one_by_one_by_an_earlier_release(jobs):
     names = [jobs.ready(name) for name in ("one", "two", "three")]
     jobs.cluster.append(f"disco:job:oob:{names[0]}", [["raw://a"]])
@@ -438,6 +443,7 @@ def test_the_status_says_when_ended_jobs_fill_disks_without_retention(run, jobs,
     assert advice not in run("status").stdout
 
 
+@pytest.mark.ci
 def test_a_purged_name_is_refused_until_it_is_forgotten_and_then_is_a_new_job(monkeypatch):
     monkeypatch.setattr("peerdisco.client.job.unique_job_name", lambda _: "same@1:2:3")
 
@@ -467,6 +473,7 @@ def test_a_purged_name_is_refused_until_it_is_forgotten_and_then_is_a_new_job(mo
         assert "upgrade these nodes" in nodes[0].do(layout_group.change, again)
 
 
+@pytest.mark.quick("False-0")
 @pytest.mark.parametrize(("is_restored", "left"), [(False, 0), (True, 1)])
 def test_a_purge_clears_the_parts_of_a_forgotten_job_unless_it_may_be_foreign(
     jobs, tmp_path, monkeypatch, is_restored, left

@@ -38,6 +38,7 @@ def events(name):
     return [event.text for event in connect().events(name)]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("command", ["kill", "purge"])
 def test_only_a_terminal_asks_and_only_if_at_selects_the_job_of_another_owner(run, command):
     job = start(owner="ann@laptop")

@@ -9,13 +9,14 @@ from peerdisco.client.names import unique_job_name
 from peerdisco.messages import JobSpec
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 
+pytestmark = pytest.mark.quick
+
 
 def count(line, params):
     del params
     return [(line, 1)]
 
 
-@pytest.mark.quick
 def test_the_tasks_of_a_job_are_listed_and_it_runs_again(whole_node, run_there):
     name = unique_job_name("listed")
     inputs = (("raw://a",), ("raw://bc",))

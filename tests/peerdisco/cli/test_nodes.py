@@ -12,6 +12,8 @@ from peerdisco.cli.output import Printer
 from peerdisco.node.status.facts import NodeUse
 from tests.whole_node import two_nodes
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture(scope="module")
 def whole_node():
@@ -37,7 +39,6 @@ def test_any_node_pauses_and_resumes_another(run_there, whole_node):
     assert before == pauses(run_there)
 
 
-@pytest.mark.quick
 def test_pause_prints_the_current_number_of_busy_slots(run_there, whole_node, monkeypatch):
     loads = whole_node.node.loads
     before = pauses(run_there)
@@ -54,7 +55,6 @@ def test_a_node_that_does_not_exist_is_named(run_there):
     assert (1, "node 'nobody' does not exist" in failed.output) == (failed.exit_code, True)
 
 
-@pytest.mark.quick
 def test_both_node_tables_on_a_terminal_show_node_ids(run_there, monkeypatch):
     ids = [node["id"] for node in json.loads(run_there("nodes", "--json").output)]
     monkeypatch.setattr(Printer, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))

@@ -10,6 +10,8 @@ from click.testing import Result
 
 from tests.election.nodes import Words
 
+pytestmark = pytest.mark.ci
+
 Run = Callable[..., Result]
 NAME = "test/count"
 
@@ -34,7 +36,6 @@ def test_groups_are_listed_as_lines_and_as_json(run_there):
     assert ["layout", NAME] == [group["name"] for group in listed]
 
 
-@pytest.mark.quick
 def test_a_group_is_shown_with_members_and_last_election(run_there):
     """Unknown numbers are shown as question marks."""
     output = run_there("raft", "show", "layout").output
@@ -48,7 +49,6 @@ def test_a_group_is_shown_with_members_and_last_election(run_there):
     assert run_there("raft", "show", "unheard-of").exit_code == 1
 
 
-@pytest.mark.quick
 def test_a_recovery_says_what_may_be_lost_and_asks(run_there):
     """The default answer is no."""
     refused = run_there("raft", "recover", NAME, "--keep", "node-a", input="\n")

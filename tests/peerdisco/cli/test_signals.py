@@ -4,6 +4,10 @@ import signal
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.ci
+
 BLOCKED = """
 import os, signal, threading
 from peerdisco.cli.signals import exit_on_signals

@@ -32,7 +32,6 @@ def printed(run):
     return run_sql
 
 
-@pytest.mark.quick
 def test_rows_are_printed_in_each_format(printed):
     text = "from 'orders.csv'"
     assert "007\t3\na,\\tb\tNULL\n" == printed(text)
@@ -52,6 +51,7 @@ def test_csv_without_rows_has_a_header(printed):
     assert "amount\n" == printed("select amount from 'orders.csv' where false", "--format", "csv")
 
 
+@pytest.mark.quick
 def test_a_query_from_a_file_takes_tables_and_parameters(printed):
     text = "\ufeff-- A report\nselect $code from peer where code = $code and amount > $low;\n"
     arguments = ["-t", "peer=orders.csv", "-p", "code=007", "-p", "low=2"]
@@ -64,6 +64,7 @@ def test_a_query_may_come_from_a_pipe_and_start_with_a_comment(printed):
     assert "007\n" == printed(*options, input=text) == printed(text, *options)
 
 
+@pytest.mark.ci
 def test_tables_are_listed_and_described(printed):
     for tag in ("shop:orders", "plain"):
         printed("from 'orders.csv'", "-o", f"tag://{tag}")
@@ -72,6 +73,7 @@ def test_tables_are_listed_and_described(printed):
     assert "code\tVARCHAR\namount\tBIGINT\n" == printed("describe shop.orders")
 
 
+@pytest.mark.quick
 def test_a_warning_advises_options_of_sql(run):
     Path("titled.csv").write_text("A report\n\ncode,amount\na,1\nb,2\n")
     result = run("sql", "from 'titled.csv'", "--explain")
@@ -117,6 +119,7 @@ def test_rows_are_written_to_a_tag_unless_the_query_is_explained(printed):
     assert "2\n" == printed("select count(*) from 'tag://sql:orders'")
 
 
+@pytest.mark.ci
 def test_a_terminal_shows_the_first_rows_and_names_as_text(monkeypatch, capsys):
     monkeypatch.setattr(sql, "DRAWN_ROWS_MAX", 2)
     output = Printer(json=False)

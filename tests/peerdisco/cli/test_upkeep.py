@@ -138,7 +138,6 @@ def test_a_plan_names_nodes_of_unknown_contents(run_there, tell):
     assert "node-c did not report" in done.stderr
 
 
-@pytest.mark.quick
 def test_giving_up_a_node_needs_a_confirmation_of_the_loss(run_there, monkeypatch, tmp_path):
     with two_nodes() as (first, second):
         monkeypatch.setenv("PEERDISCO", first.address)
@@ -210,6 +209,7 @@ def test_scrub_shows_its_findings_and_can_be_started(run_there, tell):
     assert other.split("\t") == ["node-b", "never", "", "silent", ""]
 
 
+@pytest.mark.quick
 def test_du_shows_the_size_of_tags(run_there, tell, tmp_path):
     push(run_there, "du:1", bytes(3000), tmp_path)
     push(run_there, "du:2", bytes(2000), tmp_path)
@@ -244,6 +244,7 @@ def test_quotas_are_set_shown_and_removed(run_there, tmp_path):
     assert "quota of prefix 'quota:' exceeded" in refused.output
 
 
+@pytest.mark.quick
 def test_the_bytes_of_a_quota_may_have_a_unit(run_there):
     command = ("ddfs", "quota", "set", "owner", "ben", "--json", "--bytes")
     assert json.loads(run_there(*command, "2G").output)["bytes"] == 2 << 30

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from peerdisco.cli.stream import contents
 from peerdisco.cli.worker import worker
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture(autouse=True)

@@ -11,6 +11,8 @@ from peerdisco.client import DDFS, BadInput, NotFound, result_iterator
 from peerdisco.client.storage.chunks import choose_chunk_size, cut, whole
 from peerdisco.node.api.storage import blobs
 
+pytestmark = pytest.mark.ci
+
 
 def test_files_are_pushed_and_pulled_unchanged(ddfs, tmp_path):
     first, second = tmp_path / "a", tmp_path / "b"
@@ -36,7 +38,6 @@ def test_texts_are_chunked_on_line_ends(ddfs, tmp_path):
     assert all(line.endswith("\n") for chunk in chunks for line in chunk)
 
 
-@pytest.mark.quick
 def test_an_invalid_durability_is_refused_before_reading(ddfs):
     source = io.BytesIO(b"x\n")
     for put in (ddfs.push, ddfs.chunk):
@@ -47,7 +48,6 @@ def test_an_invalid_durability_is_refused_before_reading(ddfs):
     assert source.tell() == 0
 
 
-@pytest.mark.quick
 def test_two_files_of_one_name_cannot_be_updated(ddfs, tmp_path):
     """The second one would be skipped silently."""
     paths = [tmp_path / part / "out" for part in "ab"]

@@ -19,12 +19,11 @@ from peerdisco.client.filesystem import DDFSFileSystem, tag_of
 from peerdisco.client.storage import parts
 from peerdisco.node.api.storage.blobs import BlobsApi
 
-pytestmark = pytest.mark.quick
-
 LINES = [f"line {number} {'x' * (number % 60)}\n" for number in range(30_000)]
 TEXT = "".join(LINES).encode()
 
 
+@pytest.mark.ci
 def test_the_package_registers_the_protocol():
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     assert project["entry-points"]["fsspec.specs"] == {
@@ -32,6 +31,7 @@ def test_the_package_registers_the_protocol():
     }
 
 
+@pytest.mark.ci
 def test_a_file_is_written_when_it_is_closed(files):
     with files.open("ddfs://logs/2026", "wb", block_size=1000) as file:
         file.write(TEXT[:5000])
@@ -48,6 +48,7 @@ def test_a_file_is_written_when_it_is_closed(files):
     assert (files.cat("empty"), files.info("empty")["size"]) == (b"", 0)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("mode", ["wb", "wt"])
 @pytest.mark.parametrize("opened_by", ["the file system", "fsspec.open"])
 def test_a_file_whose_with_block_fails_changes_nothing(files, puts, opened_by, mode):
@@ -66,6 +67,7 @@ def test_a_file_whose_with_block_fails_changes_nothing(files, puts, opened_by, m
     assert len(puts.blobs) == 1
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("mode", ["wb", "wt"])
 def test_a_file_that_is_never_closed_changes_nothing(files, mode):
     files.pipe_file("t", b"old")
@@ -74,6 +76,7 @@ def test_a_file_that_is_never_closed_changes_nothing(files, mode):
     assert files.cat("t") == b"old"
 
 
+@pytest.mark.ci
 def test_a_file_may_be_written_while_an_error_is_handled(files):
     try:
         files.cat("t")
@@ -83,6 +86,7 @@ def test_a_file_may_be_written_while_an_error_is_handled(files):
     assert files.cat("t") == b"new"
 
 
+@pytest.mark.ci
 def test_files_are_written_in_transactions_and_replaced_as_a_whole(files):
     files.pipe_file("t", b"old")
     with files.transaction, files.open("t", "wb") as file:
@@ -94,6 +98,7 @@ def test_files_are_written_in_transactions_and_replaced_as_a_whole(files):
         files.open("t", "ab")
 
 
+@pytest.mark.ci
 def test_each_part_of_a_long_tag_is_fetched_once(files, monkeypatch):
     monkeypatch.setattr(parts, "PARTS_CACHED_MAX", 2)
     files.ddfs.chunk("t", io.BytesIO(TEXT), chunk_size=200_000)
@@ -141,6 +146,7 @@ def test_lines_stored_as_records_are_read_as_text(files, form):
         assert files.cat_file("t", start=start, end=stop) == (text + b"the end")[start:stop]
 
 
+@pytest.mark.ci
 def test_records_other_than_lines_are_not_a_file(files):
     files.ddfs.chunk("t", io.BytesIO(b"a b"), reader=lambda fd, size, url: fd.read().split())
     with pytest.raises(BadInput, match="records are not lines of text"):
@@ -148,6 +154,7 @@ def test_records_other_than_lines_are_not_a_file(files):
     assert (files.info("t")["size"], files.isfile("t"), files.isdir("t")) == (None, True, False)
 
 
+@pytest.mark.ci
 def test_colons_become_slashes_and_directories_are_implied(files):
     for name in ("logs:2026:11", "logs:2026:12", "logs:2025", "logs", "table"):
         files.ddfs.tag(name, [])
@@ -181,6 +188,7 @@ def test_colons_become_slashes_and_directories_are_implied(files):
         files.open("log")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "path",
     ["table/b=x/part.0.parquet", "a b/c%20d", "zwölf/\udcff", "1..20.csv", "a...20/x..=", "a..b"],
@@ -196,6 +204,7 @@ def test_names_that_are_invalid_for_tags_are_escaped(files, path):
     assert files.exists(folder)
 
 
+@pytest.mark.ci
 def test_files_are_copied_moved_and_removed(files, puts):
     files.pipe({"a/1": b"one", "a/2": b"two"})
     files.cp_file("a/1", "b/1")
@@ -216,6 +225,7 @@ def test_files_are_copied_moved_and_removed(files, puts):
         files.rm_file("a/1")
 
 
+@pytest.mark.ci
 def test_a_tag_whose_name_looks_escaped_is_unambiguous(files):
     files.ddfs.tag("x@@41", [["raw://"]])
     files.pipe_file("xA", b"x")
@@ -224,6 +234,7 @@ def test_a_tag_whose_name_looks_escaped_is_unambiguous(files):
     assert [tag_of(path) for path in found].count("xA") == 1
 
 
+@pytest.mark.ci
 def test_info_has_version_owner_and_time(files):
     files.pipe_file("info", b"x")
     first, key = files.info("info"), files.ukey("info")
@@ -234,6 +245,7 @@ def test_info_has_version_owner_and_time(files):
     assert files.ukey("info") != key
 
 
+@pytest.mark.ci
 def test_protected_tags_are_files_too(files, servers):
     peer = servers.addresses[0]
     mine = fsspec.filesystem("ddfs", peer=peer, token="s3cret", skip_instance_cache=True)
@@ -246,6 +258,7 @@ def test_protected_tags_are_files_too(files, servers):
     mine.ddfs.cluster.session.close()
 
 
+@pytest.mark.ci
 def test_a_tag_without_blobs_is_not_a_file(files):
     files.ddfs.put("t", ["raw://x"])
     with pytest.raises(BadInput, match="raw://x is not a blob"):

@@ -8,8 +8,6 @@ from fsspec.tests.abstract.common import GLOB_EDGE_CASES_TESTS as GLOBS
 
 from peerdisco.client.filesystem import DDFSFileSystem
 
-pytestmark = pytest.mark.quick
-
 
 def with_some_globs(test, first):
     """Copy, get and put expand patterns alike, so each takes other ones of fsspec's."""
@@ -57,15 +55,18 @@ class TestGet(Fixtures, abstract.AbstractGetTests):
 
 
 @pytest.mark.slow
+@pytest.mark.ci
 class TestPut(Fixtures, abstract.AbstractPutTests):
     test_put_glob_edge_cases = with_some_globs(
         abstract.AbstractPutTests.test_put_glob_edge_cases, 3
     )
 
 
+@pytest.mark.ci
 class TestPipe(Fixtures, abstract.AbstractPipeTests):
     pass
 
 
+@pytest.mark.ci
 class TestOpen(Fixtures, abstract.AbstractOpenTests):
     pass

@@ -68,6 +68,7 @@ def test_a_move_loses_nothing(files, source, target, recursive, expected):
     assert sorted(contents(files).values()) == [b"one", b"two"]
 
 
+@pytest.mark.ci
 def test_moving_a_directory_needs_recursive(files):
     files.pipe_file("a/1", b"one")
     with pytest.raises(IsADirectoryError, match="recursive"):
@@ -101,6 +102,7 @@ def test_no_tag_is_written_outside_the_target_folder(files, tmp_path):
     assert target / "good.txt" in written
 
 
+@pytest.mark.ci
 def test_names_that_no_disk_accepts_are_refused_before_writing(files, tmp_path):
     files.pipe(BOTH)
     with pytest.raises(FileExistsError, match="top/h is both a file and a directory"):
@@ -114,7 +116,7 @@ def test_names_that_no_disk_accepts_are_refused_before_writing(files, tmp_path):
     assert found == {"h", "others/one", "others/a/b"}
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_two_files_that_would_be_one_tag_are_refused(files, tmp_path):
     for name in ("ann@here.log", "ann.here.log", "other"):
         (tmp_path / name).write_text(name)
@@ -123,7 +125,7 @@ def test_two_files_that_would_be_one_tag_are_refused(files, tmp_path):
     assert files.find("") == []
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_missing_files_raise_filenotfounderror(files):
     for ask in (files.info, files.open, files.modified, files.created, files.ukey, files.rm_file):
         with pytest.raises(FileNotFoundError):
@@ -136,6 +138,7 @@ def test_missing_files_raise_filenotfounderror(files):
     assert files.find("") == []
 
 
+@pytest.mark.ci
 def test_a_tag_that_cannot_be_read_can_be_written(files, servers):
     files.ddfs.put("t", [])
     files.ddfs.setattr("t", "ddfs:read-token", "secret")
@@ -147,7 +150,7 @@ def test_a_tag_that_cannot_be_read_can_be_written(files, servers):
     assert len(files.ddfs.urls("t", token="secret")) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_exclusive_creation_succeeds_once(files):
     first, second = files.open("t", "xb"), files.open("t", "xb")
     first.write(b"first")
@@ -158,6 +161,7 @@ def test_exclusive_creation_succeeds_once(files):
     assert files.cat("t") == b"first"
 
 
+@pytest.mark.ci
 def test_tags_that_are_not_files_do_not_count_in_a_directory(files):
     files.pipe_file("a/1", b"one")
     files.ddfs.put("a:2", ["raw://x"])

@@ -11,6 +11,8 @@ import pytest
 
 import peerdisco
 
+pytestmark = pytest.mark.ci
+
 ROOT = Path(__file__).parents[3]
 
 

@@ -65,7 +65,7 @@ def add_up(pairs, params):
         yield word, sum(counts)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_job_counts_words(cluster, ddfs, tmp_path):
     text = tmp_path / "text"
     text.write_text("to be or\nnot to be\n")
@@ -99,7 +99,7 @@ def test_attributes_of_a_class_are_its_parameters(cluster):
     assert list(result_iterator(again.wait())) == [("c", 1)]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_inputs_are_tags_files_or_urls(cluster, tmp_path, packs):
     blob = cluster.put_blob(b"x y\n")
     cluster.append("words", [[blob.url]])
@@ -134,7 +134,7 @@ def test_an_input_may_be_a_pattern_of_file_names(cluster, tmp_path):
     assert ["*.log.old"] == list(read("*.log.old"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_unknown_scheme_is_refused_with_the_nearest_one(cluster, packs, monkeypatch):
     def submit(url, **more):
         Job("j", cluster).run(input=[["raw://x"], [url]], map=count_words, **more)
@@ -171,6 +171,7 @@ def test_inputs_keep_their_order_and_readers_get_whole_files(cluster, tmp_path, 
     )
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("error", "kept"), [(JobRefused("the nodes run Python 3.11"), 0), (TimeoutError("busy"), 1)]
 )
@@ -282,6 +283,7 @@ def test_waiting_survives_a_temporary_outage(cluster, tmp_path, monkeypatch):
     assert printed.getvalue().count(f"still waiting for job {job.name}") == 1
 
 
+@pytest.mark.ci
 def test_waiting_outlives_an_overload_that_began_with_the_job(cluster, monkeypatch, capsys):
     """With hundreds of jobs at once, the first question may be the one that no node answers."""
     job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
@@ -300,7 +302,7 @@ def test_waiting_outlives_an_overload_that_began_with_the_job(cluster, monkeypat
     assert asked
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_waiting_times_out_although_nodes_are_slow(cluster, monkeypatch):
     """Nodes look for a coordinator, which the job may lack for hours."""
     job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
@@ -315,6 +317,7 @@ def test_waiting_times_out_although_nodes_are_slow(cluster, monkeypatch):
         job.wait(timeout=0.2)
 
 
+@pytest.mark.ci
 def test_the_profile_of_a_stage_has_no_other_stage_in_it(monkeypatch):
     keys = {f"profile-{stage}-0": stage for stage in ("count", "counted", "count-more")}
     monkeypatch.setattr(Job, "oob_list", lambda _: list(keys))
@@ -325,7 +328,7 @@ def test_the_profile_of_a_stage_has_no_other_stage_in_it(monkeypatch):
         assert sorted(expected) == sorted(name for _, _, name in Job().profile_stats(stage).stats)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_functions_that_cannot_be_sent_are_refused_before_uploads(cluster, tmp_path, puts):
     thread = threading.Thread()
 
@@ -352,7 +355,7 @@ def test_functions_that_cannot_be_sent_are_refused_before_uploads(cluster, tmp_p
         Job("a/b", cluster).run(input=["raw://x"], map=count_words)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_jobs_that_nodes_would_refuse_are_refused_before_uploads(
     cluster, tmp_path, puts, monkeypatch
 ):
@@ -382,6 +385,7 @@ def test_jobs_that_nodes_would_refuse_are_refused_before_uploads(
     assert len(puts.asked) == stored
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("mapping", "reducing", "partitions", "stages"),
     [
@@ -401,6 +405,7 @@ def test_map_and_reduce_arguments_determine_the_stages(mapping, reducing, partit
     assert [(stage.name, stage.grouping.value) for stage in plan_job(arguments).stages] == stages
 
 
+@pytest.mark.ci
 def test_names_are_unique_and_in_the_form_of_disco():
     names = {unique_job_name("Job") for _ in range(1000)}
     assert len(names) == 1000
@@ -409,6 +414,7 @@ def test_names_are_unique_and_in_the_form_of_disco():
     assert [int(part, 16) > 0 for part in rest.split(":")] == [True] * 3
 
 
+@pytest.mark.ci
 def test_the_result_iterator_calls_the_notifier_and_the_reader(cluster, records):
     one = cluster.put_blob(records([("a", 1)]))
     two = cluster.put_blob(b"x\ny\n")
@@ -422,6 +428,7 @@ def test_the_result_iterator_calls_the_notifier_and_the_reader(cluster, records)
         list(result_iterator([two.url], peer=cluster))
 
 
+@pytest.mark.ci
 def test_slices_of_results_are_read_from_the_cluster_of_their_job(cluster, records, monkeypatch):
     monkeypatch.setenv("PEERDISCO", "127.0.0.1:1")  # nobody is there
     blobs = [cluster.put_blob(records([(letter, 1)])).url for letter in "abc"]
@@ -432,6 +439,7 @@ def test_slices_of_results_are_read_from_the_cluster_of_their_job(cluster, recor
     assert pickle.loads(pickle.dumps(urls)) == urls
 
 
+@pytest.mark.ci
 def test_the_result_iterator_accepts_one_url_and_a_map_reader(cluster):
     cluster.append("t", [[cluster.put_blob(b"x\ny\n").url]])
 
@@ -441,7 +449,7 @@ def test_the_result_iterator_accepts_one_url_and_a_map_reader(cluster):
     assert list(result_iterator("tag://t", peer=cluster, reader=reader)) == [b"x\n", b"y\n"]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_reading_continues_at_the_next_replica_without_repeating_records(cluster, tmp_path):
     good, bad = tmp_path / "good", tmp_path / "bad"
     good.write_bytes(b"1\n2\n3\n")
@@ -464,6 +472,7 @@ class Custom:
     pass
 
 
+@pytest.mark.ci
 def test_results_are_unpickled_only_if_trusted(cluster, records):
     cloudpickle.register_pickle_by_value(sys.modules[__name__])
     try:
@@ -477,7 +486,7 @@ def test_results_are_unpickled_only_if_trusted(cluster, records):
     assert (key, type(value).__name__) == ("a", "Custom")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_progress_is_one_line_for_each_change(cluster, monkeypatch, capsys):
     job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
     job.wait()
@@ -502,6 +511,7 @@ def test_progress_is_one_line_for_each_change(cluster, monkeypatch, capsys):
     assert capsys.readouterr().out.startswith('{"name":"Job@')
 
 
+@pytest.mark.ci
 def test_ctrl_c_ends_the_waiting_and_not_the_job(cluster, monkeypatch):
     def interrupted(*_, **__):
         raise KeyboardInterrupt
@@ -518,6 +528,7 @@ def test_ctrl_c_ends_the_waiting_and_not_the_job(cluster, monkeypatch):
     assert "continues until this program exits" in caught.value.__notes__[0]
 
 
+@pytest.mark.ci
 def test_a_job_is_pickled_without_its_connections(cluster):
     job = WordCount(peer=cluster)
     assert job.cluster is cluster
@@ -533,6 +544,7 @@ def test_lines_of_bytes_are_not_converted_whatever_they_begin_with(cluster, tmp_
     assert [(content, 1)] == list(job.result())
 
 
+@pytest.mark.ci
 def test_an_owner_that_is_no_text_is_refused(cluster):
     with pytest.raises(BadJob, match="owner must be a string; got 1000"):
         Job(peer=cluster).run(input=["raw://a"], map=lambda line, params: [], owner=1000)

@@ -21,8 +21,6 @@ from peerdisco.program.portable import is_portable
 from peerdisco.program.windows import load_client_path
 from peerdisco_common.urls import file_path
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.fixture
 def configure(tmp_path, monkeypatch):
@@ -63,18 +61,21 @@ def choose_python(monkeypatch):
     return choose
 
 
+@pytest.mark.quick
 def test_a_query_that_sends_modules_keeps_the_python_of_its_program(choose_python):
     cluster = FakeCluster("3.99", "3.99")
     assert "3.99" == choose_python(cluster)
     assert choose_python(cluster, required_modules=["own"]) == jobpack.PYTHON
 
 
+@pytest.mark.quick
 def test_a_query_does_not_take_the_python_of_a_node_without_slots(choose_python):
     assert "3.99" == choose_python(FakeCluster("3.98", "3.99"))
     assert "3.99" == choose_python(FakeCluster(jobpack.PYTHON, "3.99"))
     assert "3.98" == choose_python(FakeCluster("3.98"))
 
 
+@pytest.mark.quick
 def test_only_data_and_stable_names_are_portable():
     class Own:
         pass
@@ -84,6 +85,7 @@ def test_only_data_and_stable_names_are_portable():
         assert not is_portable([value]), value
 
 
+@pytest.mark.ci
 def test_the_configuration_sets_the_default_of_packages(cluster, configure, monkeypatch):
     configure("")
     assert not Packages(cluster, {}).are_asked_for
@@ -93,6 +95,7 @@ def test_the_configuration_sets_the_default_of_packages(cluster, configure, monk
     assert not Packages(cluster, {}).are_asked_for
 
 
+@pytest.mark.ci
 def test_a_query_ignores_the_default_of_packages(cluster, configure):
     pytest.importorskip("duckdb")
     configure('packages = "same"')
@@ -100,12 +103,14 @@ def test_a_query_ignores_the_default_of_packages(cluster, configure):
     assert jobpack.parse(cluster.job_pack(job.name)).spec.environment is None
 
 
+@pytest.mark.ci
 def test_an_invalid_default_for_packages_is_refused(cluster, configure):
     configure('packages = "numpy"')
     with pytest.raises(ConfigurationError, match=r'config\.toml: packages must be "same"'):
         Packages(cluster, {})
 
 
+@pytest.mark.quick
 def test_a_path_with_a_drive_has_a_name_but_cannot_be_used_on_a_node():
     path = pickle.loads(pickle.dumps(load_client_path(r"C:\data\a.txt")))
     assert ("a.txt", r"C:\data\b") == (path.name, str(path.parent / "b"))
@@ -114,6 +119,7 @@ def test_a_path_with_a_drive_has_a_name_but_cannot_be_used_on_a_node():
             use()
 
 
+@pytest.mark.quick
 def test_a_file_url_has_a_drive_only_on_windows(monkeypatch):
     assert "/C:/a b" == file_path("file:///C:/a%20b")
     with monkeypatch.context() as patch:
@@ -122,6 +128,7 @@ def test_a_file_url_has_a_drive_only_on_windows(monkeypatch):
     assert "C:/a b/c" == path
 
 
+@pytest.mark.ci
 def test_downloads_get_names_that_windows_can_store(ddfs, tmp_path, monkeypatch):
     monkeypatch.setattr(downloading, "is_windows", lambda: True)
     (source := tmp_path / "source").write_text("x")
@@ -132,6 +139,7 @@ def test_downloads_get_names_that_windows_can_store(ddfs, tmp_path, monkeypatch)
     assert ["C_/x", "_nul.txt", "dot_", "A", "a~2", "null"] == names
 
 
+@pytest.mark.quick
 def test_files_that_windows_would_take_for_one_are_refused(monkeypatch):
     downloading.check_local_names(["d/A", "d/a", "d/nul"])
     monkeypatch.setattr(downloading, "is_windows", lambda: True)
@@ -142,6 +150,7 @@ def test_files_that_windows_would_take_for_one_are_refused(monkeypatch):
         downloading.check_local_names(["d/nul"])
 
 
+@pytest.mark.quick
 def test_a_sliced_wait_keeps_its_timeout_and_the_error_of_its_future(monkeypatch):
     monkeypatch.setattr(waiting, "SLICE_S", 0.001)
     assert 0.001 == next(waiting.slice_timeout())

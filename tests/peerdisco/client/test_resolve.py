@@ -42,7 +42,7 @@ def test_a_node_that_is_briefly_busy_is_found(listener):
     node.join()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_unresponsive_node_is_not_replaced_by_an_embedded_one(listener, monkeypatch):
     monkeypatch.setattr(resolve, "PROBE_TIMEOUT_S", 0.1)
     with pytest.raises(NoCluster, match="accepts connections but does not respond"):

@@ -10,7 +10,7 @@ import pytest
 
 from peerdisco import PeerdiscoError, result_iterator
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @dataclass

@@ -9,7 +9,7 @@ import pytest
 
 from peerdisco.client.filesystem import path_of, tag_of
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def names():

@@ -5,7 +5,7 @@ import pytest
 from peerdisco.client.target import BadPeer, Target, parse_http, parse_target
 from peerdisco_common.addresses import format_address
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize(

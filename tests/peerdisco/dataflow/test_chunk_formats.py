@@ -22,7 +22,7 @@ from peerdisco.dataflow.texts.lines import (
     LinesWriter,
 )
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def compressed(*frames):
@@ -69,12 +69,14 @@ def test_a_compressed_text_is_read_from_beginning_to_end_and_from_anywhere(frame
         assert file.read() == text[max(0, len(text) - 5) :]
 
 
+@pytest.mark.quick
 def test_every_zstd_tool_decompresses_a_compressed_text():
     data = compressed(b"one\n" * 1000, b"two\n")
     reader = zstandard.ZstdDecompressor().stream_reader(io.BytesIO(data), read_across_frames=True)
     assert reader.read() == b"one\n" * 1000 + b"two\n"
 
 
+@pytest.mark.quick
 def test_only_our_own_chunks_are_decoded():
     stored = zstandard.compress(b"somebody's own archive")
     for data in (stored, b"", b"text\n"):
@@ -82,6 +84,7 @@ def test_only_our_own_chunks_are_decoded():
     assert text_of(io.BytesIO(compressed(b"a\n", b"bc\n"))).read() == b"a\nbc\n"
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("place", [20, 40, 60, -1, -6, -12])
 def test_damage_is_noticed(place):
     data = bytearray(compressed(b"some text\n" * 50, b"more of it\n" * 50))
@@ -90,6 +93,7 @@ def test_damage_is_noticed(place):
         LinesFile(io.BytesIO(bytes(data))).read()
 
 
+@pytest.mark.quick
 def test_a_compressed_text_that_was_cut_short_never_looks_complete():
     data = compressed(b"some text\n" * 50, b"more of it\n" * 50)
     for size in range(16, len(data), 7):
@@ -114,6 +118,7 @@ def test_threads_may_read_one_compressed_text_together():
         )
 
 
+@pytest.mark.quick
 def test_records_of_every_kind_of_chunk_are_read_by_one_function():
     text = "one\nzwölf\r\nthree".encode()
     assert list(read_records(io.BytesIO(compressed(text)))) == ["one\n", "zwölf\n", "three"]
@@ -135,6 +140,7 @@ def disco_hunk(data, *, compress):
     return struct.pack("<BBIQ", 129, compress, zlib.crc32(data), len(stored)) + stored
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("compress", [True, False])
 def test_streams_that_disco_wrote_are_read(compress):
     python2 = b"(U\x05hellop1\nI3\ntp2\n."
@@ -160,6 +166,7 @@ def test_many_records_make_several_hunks():
     assert writer.size == len(file.getvalue())
 
 
+@pytest.mark.quick
 def test_a_damaged_stream_of_disco_says_where():
     good = disco_hunk(pickle.dumps("a", 1), compress=True)
     bad = bytearray(disco_hunk(pickle.dumps("b", 1), compress=False))
@@ -175,11 +182,13 @@ def test_a_damaged_stream_of_disco_says_where():
             list(read_disco(io.BytesIO(data), trusted=True))
 
 
+@pytest.mark.quick
 def test_a_short_cbor_list_is_not_detected_as_a_disco_stream():
     assert not is_disco_stream(b"\x81\x01 and whatever else is in the file")
     assert not is_disco_stream(b"\x81\x01\x02")
 
 
+@pytest.mark.quick
 def test_a_binary_number_array_is_not_detected_as_a_disco_stream():
     assert not is_disco_stream(struct.pack("<4q", 129, 1, 2, 3))
     assert not is_disco_stream(struct.pack("<4i", 129, 1, 2, 3))
@@ -188,6 +197,7 @@ def test_a_binary_number_array_is_not_detected_as_a_disco_stream():
     assert is_disco_stream(disco_hunk(b"I1\n.", compress=False))
 
 
+@pytest.mark.quick
 def test_an_untrusted_disco_stream_cannot_run_code():
     class Evil:
         def __reduce__(self):

@@ -24,7 +24,7 @@ from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.segments import HELD_RECORDS, SegmentWriter
 from peerdisco.functions import sum_combiner, sum_reduce
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
+pytestmark = pytest.mark.usefixtures("both_loops")
 
 RECORDS = [(f"word{number * 7919 % 3001}", number % 5) for number in range(20_000)]
 
@@ -55,6 +55,7 @@ def test_all_records_arrive_under_their_label(files, memory, ordered):
     assert sorted(segment.path for segment in segments) == sorted(files.contents)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("memory", [100_000, 500_000])
 def test_ordered_records_keep_their_order_through_spills(files, memory):
     """With more memory, some are encoded already when it runs short."""
@@ -65,6 +66,7 @@ def test_ordered_records_keep_their_order_through_spills(files, memory):
     assert files.records(segment) == records
 
 
+@pytest.mark.quick
 def test_records_are_encoded_and_freed_as_soon_as_each_label_has_a_batch(files):
     writer = SegmentWriter(files, "out")
     collector = RunCollector(writer, labeller(2, None, None), 1 << 30, partitions=2)
@@ -79,6 +81,7 @@ def test_records_are_encoded_and_freed_as_soon_as_each_label_has_a_batch(files):
     assert 2 * HELD_RECORDS == sum(segment.records for segment in collector.finish())
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("memory", [1, 600_000, 1 << 30])
 def test_labelled_records_keep_their_order_however_they_are_kept(files, memory):
     records, many = LabelledRecords(SegmentWriter(files, "out"), memory, "a record"), RECORDS * 5
@@ -89,12 +92,14 @@ def test_labelled_records_keep_their_order_however_they_are_kept(files, memory):
     assert [many, many[::1000]] == list(map(files.records, records.finish()))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", [list, tuple, set, dict.fromkeys])
 def test_the_size_estimate_of_a_long_container_is_close_to_its_real_size(kind):
     value = kind(f"word{number:06}" for number in range(50_000))
     assert pytest.approx(3 * len(pickle.dumps(value, 5)), rel=0.2) == entry_bytes(["key"], [value])
 
 
+@pytest.mark.quick
 def test_a_partition_function_may_name_any_label(files):
     labels = labeller(2, lambda key, partitions, params: params + len(key), 100)
     segments = feed(
@@ -104,6 +109,7 @@ def test_a_partition_function_may_name_any_label(files):
     assert [(101, 2), (102, 1)] == [(segment.label, segment.records) for segment in segments]
 
 
+@pytest.mark.quick
 def test_without_partitions_everything_is_label_zero(files):
     for partitions in (0, 1):
         collector = RunCollector(
@@ -112,12 +118,14 @@ def test_without_partitions_everything_is_label_zero(files):
         assert [0] == [segment.label for segment in feed(collector, RECORDS[:100])]
 
 
+@pytest.mark.quick
 def test_no_records_leave_no_segments(files):
     collector = RunCollector(SegmentWriter(files, "out"), labeller(3, None, None), 1 << 20)
     assert feed(collector, []) == []
     assert files.contents == {}
 
 
+@pytest.mark.quick
 def test_values_that_cannot_be_hashed_are_carried_as_they_are(files):
     records: list[tuple[Any, Any]] = [("a", [1]), ("b", {"x": 1}), ("a", [1])]
     collector = RunCollector(SegmentWriter(files, "out"), labeller(1, None, None), 1 << 20)
@@ -125,18 +133,21 @@ def test_values_that_cannot_be_hashed_are_carried_as_they_are(files):
     assert records == files.records(segment)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("odd", [None, 1, ("a",), ("a", 1, 2), "abc", {"a": 1, "b": 2}, iter("ab")])
 def test_a_record_that_is_not_a_pair_is_shown_in_the_error(odd):
     with pytest.raises(BadRecord, match=r"a record must be a pair \(key, value\); got "):
         columns([("a", 1), odd])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("records", [["ab", "cd"], [("k", 1), "ab"]])
 def test_a_two_character_string_is_not_accepted_as_a_pair(records):
     with pytest.raises(BadRecord, match="got 'ab'"):
         columns(records)
 
 
+@pytest.mark.quick
 def test_two_element_lists_are_accepted_as_pairs():
     assert (["a"], [1]) == columns([["a", 1]])
 
@@ -152,6 +163,7 @@ def summing(key, value, buffer, done, params):
     return full
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("buffer_size", [10, 1 << 30])
 @pytest.mark.parametrize("memory", [1, 1 << 30])
 def test_combiner_output_is_complete_and_correctly_partitioned(files, buffer_size, memory):
@@ -169,6 +181,7 @@ def test_combiner_output_is_complete_and_correctly_partitioned(files, buffer_siz
     assert expected == sums
 
 
+@pytest.mark.quick("python-1-1")
 @pytest.mark.parametrize("memory", [1, 1 << 30])
 @pytest.mark.parametrize("last", [1, 0.5, 1 << 70, Fraction(1, 3)])
 def test_the_summing_collector_equals_sum_combiner(files, memory, last):
@@ -206,6 +219,7 @@ def sums_of(files, values):
         yield from (dict(sum_reduce(sums, None))["key"] for sums in (collected, combined))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", ["scalars", "mixed", "arrays", "series"])
 def test_booleans_of_numpy_are_counted_as_sum_counts_them(files, kind):
     np, pd = pytest.importorskip("numpy"), pytest.importorskip("pandas")
@@ -215,6 +229,7 @@ def test_booleans_of_numpy_are_counted_as_sum_counts_them(files, kind):
     assert {repr(sum(values))} == set(map(repr, sums_of(files, values)))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("value", ["a", b"a", [1], (1,), Counter("ab")], ids=repr)
 def test_non_numeric_values_are_summed_too(files, value):
     assert [value + value + value + value] * 5 == list(sums_of(files, [value] * 4))
@@ -222,6 +237,7 @@ def test_non_numeric_values_are_summed_too(files, value):
         sum_reduce([("key", 1), ("key", value)], None)
 
 
+@pytest.mark.quick
 def test_sums_need_no_order_of_the_keys(files):
     keys = [Decimal(1), Decimal("nan"), "text"]
     collector = SummingCollector(SegmentWriter(files, "out"), labeller(3, None, None), 1 << 20)
@@ -230,6 +246,7 @@ def test_sums_need_no_order_of_the_keys(files):
     assert sorted(str((key, 2)) for key in keys) == sorted(map(str, found))
 
 
+@pytest.mark.quick
 def test_only_what_a_combiner_returns_is_stored(files):
     collector = CombiningCollector(
         SegmentWriter(files, "out"), labeller(3, None, None), 1 << 20, lambda *_: None, None

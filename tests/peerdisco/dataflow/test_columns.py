@@ -16,7 +16,7 @@ from peerdisco.dataflow.errors import BadRecord, CorruptRecords
 from peerdisco.dataflow.record_stream import _FRAME, TABLE, Frame
 from peerdisco.dataflow.segments import SegmentWriter
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 pa = pytest.importorskip("pyarrow")
 collect = pytest.importorskip("peerdisco.dataflow.columns.collect")
@@ -84,6 +84,7 @@ def test_equal_keys_have_one_partition_whatever_their_types(kind):
     assert [first] * len(others) == others
 
 
+@pytest.mark.quick
 @pytest.mark.usefixtures("both_loops")
 def test_partitions_are_those_that_the_documentation_describes():
     rows = [(number, f"user {number}" * (number % 4)) for number in range(200)] + [(None, None)]
@@ -111,6 +112,7 @@ def store(files):
     return store
 
 
+@pytest.mark.quick
 def test_rows_come_back_as_pairs_from_memory_and_from_spills(files, store):
     table = pa.table({"user": ["ada", "ben", None] * 50, "n": range(150), "city": ["Øslo"] * 150})
     expected = [(user, (n, "Øslo")) for n, user in enumerate(table["user"].to_pylist())]
@@ -138,6 +140,7 @@ def test_each_label_has_its_rows_in_their_order(files, store, partitions):
     assert expected == {one.label: [key for key, _ in files.records(one)] for one in segments}
 
 
+@pytest.mark.quick
 def test_every_partition_knows_the_columns_of_every_table(files, store):
     segments = store(
         Columns(pa.table({"a": [1]}), "a"),
@@ -167,6 +170,7 @@ def test_a_few_rows_do_not_hold_the_table_that_they_were_cut_from(files):
     ]
 
 
+@pytest.mark.quick
 def test_tables_of_any_library_and_encoding():
     class Batch:
         """Exports one batch, as libraries do that have no tables."""
@@ -181,6 +185,7 @@ def test_tables_of_any_library_and_encoding():
         assert (pa.string(), column.to_pylist()) == (table["a"].type, table["a"].to_pylist())
 
 
+@pytest.mark.quick
 def test_damaged_and_truncated_tables_are_errors(files, store):
     [part] = store(Columns(pa.table({"a": range(1000)}), "a"), partitions=1)
     data = files.contents[part.path]
@@ -191,6 +196,7 @@ def test_damaged_and_truncated_tables_are_errors(files, store):
             list(read_tables(io.BytesIO(bad), trusted=False))
 
 
+@pytest.mark.quick
 def test_the_error_for_a_damaged_table_can_be_collected_as_garbage():
     """A memoryview that is still exported crashes the collector of some Pythons."""
     data = bytes(stored.encode_table(Columns(pa.table({"a": [1, 2]}), "a")).data)[_FRAME.size :]
@@ -209,6 +215,7 @@ def test_the_error_for_a_damaged_table_can_be_collected_as_garbage():
 ZEROS = bytes(1 << 20)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "column",
     [
@@ -233,6 +240,7 @@ def test_a_table_that_is_too_large_once_decompressed_is_neither_read_nor_written
         store(table, partitions=1)
 
 
+@pytest.mark.quick
 def test_errors_say_what_to_do():
     table = pa.table({"user": ["ada"], "tags": [["x"]]})
     with pytest.raises(ValueError, match="no column 'usr': the table has user, tags"):
@@ -245,6 +253,7 @@ def test_errors_say_what_to_do():
         partitions_of(table["tags"])
 
 
+@pytest.mark.quick
 def test_frames_of_pandas_and_polars(files, store):
     pd = pytest.importorskip("pandas")
     frame = pd.DataFrame({"user": ["ada", "ben", "ada"], "n": [1, 2, 3]})

@@ -18,8 +18,6 @@ from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.texts.compression import is_compressed, is_damage, open_decompressed
 from peerdisco.dataflow.texts.streams import HEAD_BYTES, rewind
 
-pytestmark = pytest.mark.quick
-
 Compress = Callable[[bytes], bytes]
 
 TEXT = b"".join(b"line %d\n" % number for number in range(50_000))
@@ -66,6 +64,7 @@ def text_of(data, name=""):
     return open_decompressed(data[:HEAD_BYTES], io.BytesIO(data), name).read()
 
 
+@pytest.mark.quick("-zstd")
 @pytest.mark.parametrize(
     "compress",
     [
@@ -88,17 +87,20 @@ def test_every_supported_compression_format_is_decompressed(compress, text):
     assert text == text_of(data)
 
 
+@pytest.mark.ci
 @STREAMS
 def test_streams_that_follow_each_other_are_one_text(compress):
     data = b"".join(compress(b"record %d\n" % number) for number in range(20))
     assert b"".join(b"record %d\n" % number for number in range(20)) == text_of(data)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("compress", [gzip.compress, bz2.compress, lzma.compress])
 def test_zeros_between_and_after_streams_are_padding(compress):
     assert b"ab" == text_of(compress(b"a") + bytes(512) + compress(b"b") + bytes(100_000))
 
 
+@pytest.mark.ci
 @STREAMS
 def test_one_damaged_stream_of_many_is_an_error(compress):
     streams = [compress(b"record %d\n" % number * 50) for number in range(20)]
@@ -113,6 +115,7 @@ def test_one_damaged_stream_of_many_is_an_error(compress):
         assert text == b"".join(b"record %d\n" % number * 50 for number in range(20))
 
 
+@pytest.mark.ci
 @STREAMS
 def test_a_file_that_was_cut_short_never_looks_complete(compress):
     first, second = compress(b"one\n" * 100), compress(b"two\n" * 100)
@@ -121,6 +124,7 @@ def test_a_file_that_was_cut_short_never_looks_complete(compress):
             text_of(first + second[:size])
 
 
+@pytest.mark.ci
 @STREAMS
 @pytest.mark.parametrize("garbage", [b"\n", b"and so on, and so on, and so on\n", b"\0\0\0x"])
 def test_what_follows_the_last_stream_is_an_error(compress, garbage):
@@ -128,6 +132,7 @@ def test_what_follows_the_last_stream_is_an_error(compress, garbage):
         text_of(compress(b"one\n") + garbage)
 
 
+@pytest.mark.quick
 def test_a_damaged_zip_archive_is_an_error():
     data = zipped({"text": TEXT})
     changed = bytearray(data)
@@ -153,6 +158,7 @@ def test_memory_is_bounded_however_well_a_text_compresses(compress):
     assert peak < 16 << 20  # of which LZMA's dictionary takes 8 MiB
 
 
+@pytest.mark.quick
 def test_a_large_window_is_read_up_to_a_limit_and_refused_beyond_it():
     def long(log):
         parameters = zstandard.ZstdCompressionParameters(window_log=log)
@@ -164,6 +170,7 @@ def test_a_large_window_is_read_up_to_a_limit_and_refused_beyond_it():
         text_of(long(29))
 
 
+@pytest.mark.quick
 def test_a_dictionary_that_takes_too_much_memory_is_refused():
     data = bytearray(lzma_alone(b"one\n"))
     data[1:5] = (1 << 29).to_bytes(4, "little")
@@ -171,6 +178,7 @@ def test_a_dictionary_that_takes_too_much_memory_is_refused():
         text_of(bytes(data))
 
 
+@pytest.mark.quick
 def test_a_decompressed_text_can_be_read_from_any_place():
     file = open_decompressed(b"\x1f\x8b", io.BytesIO(gzip.compress(TEXT)))
     rng = random.Random(1)
@@ -206,6 +214,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("kind", REFUSED)
 def test_unsupported_formats_are_refused_with_advice(kind):
     data, words = REFUSED[kind]
@@ -215,6 +224,7 @@ def test_unsupported_formats_are_refused_with_advice(kind):
     assert not is_damage(refusal.value)
 
 
+@pytest.mark.quick
 def test_a_reader_that_knows_archives_gets_them_as_they_are():
     data = zipped({"a": b"one\n", "b": b"two\n"})
     file = open_decompressed(data[:HEAD_BYTES], io.BytesIO(data), archives=True)
@@ -225,6 +235,7 @@ def test_a_reader_that_knows_archives_gets_them_as_they_are():
         assert ["words"] == archive.getnames()
 
 
+@pytest.mark.quick
 def test_brotli_is_detected_by_extension_unless_the_content_is_text():
     data = b"\x8b\x01\x80one\ntwo\n\x03"
     assert not is_compressed(data)
@@ -233,6 +244,7 @@ def test_brotli_is_detected_by_extension_unless_the_content_is_text():
     assert b"demat\n" == text_of(b"demat\n", "words.br")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "text",
     [
@@ -267,6 +279,7 @@ def test_a_member_of_a_zip_is_read_in_blocks_and_checked(method):
         text_of(data.replace(zlib.crc32(text).to_bytes(4, "little"), b"oops"))
 
 
+@pytest.mark.quick
 def test_hadoop_deflate_is_refused_but_text_with_the_same_prefix_is_read():
     with pytest.raises(UnreadableKind, match=r"Hadoop's \.deflate"):
         text_of(zlib.compress(b"".join(b"%d\n" % number for number in range(9000))))

@@ -12,7 +12,7 @@ from peerdisco.dataflow.columns.tables import joined  # noqa: E402
 from peerdisco.dataflow.errors import BadRecord  # noqa: E402
 from peerdisco.dataflow.writing.widening import concatenate_and_widen  # noqa: E402
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 NOON = datetime.fromisoformat("2026-01-05 12:00")
 MONEY, MOMENT = pa.decimal128(9, 2), pa.timestamp("us")
@@ -69,6 +69,7 @@ def test_a_value_is_converted_if_nothing_is_lost(convert, value, kind, expected)
     assert (kind, [expected, None]) == (made.type, made.to_pylist())
 
 
+@pytest.mark.quick
 @WAYS
 @pytest.mark.parametrize(
     ("good", "bad", "kind"),

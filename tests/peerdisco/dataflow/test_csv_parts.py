@@ -15,7 +15,7 @@ from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import splits_of
 from peerdisco.dataflow.texts.csv_rows import csv_reader
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 ROWS = [[str(n), ["one, \r\ntwo\n", 'a; "b', "c|d\t"][n % 3]] for n in range(30)]
 RECORDS = [{"id": n, "note": note} for n, note in ROWS]

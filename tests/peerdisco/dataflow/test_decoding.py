@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from peerdisco.dataflow.texts import decoding
 from peerdisco.dataflow.texts.decoding import lines, utf8
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def lines_in(data, encoding=None, *, stored=False):

@@ -24,7 +24,7 @@ from hypothesis import strategies as st
 from peerdisco.dataflow.values.display import as_json, as_line, as_text
 from peerdisco.dataflow.values.trust import loads_untrusted
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 MOMENT = dt.datetime(2026, 7, 1, 14, tzinfo=dt.UTC)
 
@@ -41,6 +41,7 @@ def test_plain_values_look_as_in_python(value):
     assert str(value) == as_text(value)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("value", "text", "encoded"),
     [
@@ -69,10 +70,12 @@ def test_values_are_shown_without_constructors(value, text, encoded):
     assert (text if is_text else encoded) == json.loads(as_json(value))
 
 
+@pytest.mark.quick
 def test_bytes_that_are_not_text_stay_distinct_in_json():
     assert ["caf\udce9", None] == json.loads(as_json(("caf\udce9", float("nan"))))
 
 
+@pytest.mark.quick
 def test_a_record_is_separated_by_tabs_and_loses_its_line_end():
     assert as_line(("a", 1)) == "a\t1"
     assert as_line("a line\r\n") == "a line"
@@ -80,6 +83,7 @@ def test_a_record_is_separated_by_tabs_and_loses_its_line_end():
     assert as_line(("a line\n", 1)) == "a line\t1"
 
 
+@pytest.mark.quick
 def test_a_recursive_value_is_shown():
     around: list[Any] = [1]
     around.append(around)
@@ -101,6 +105,7 @@ class Colour(enum.Enum):
     RED = 1
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("with_code", [True, False])
 def test_objects_of_missing_classes_are_shown(with_code, monkeypatch):
     value = [Order(1, PurePosixPath("a")), Pair(1, "b"), Colour.RED]
@@ -119,6 +124,7 @@ def test_objects_of_missing_classes_are_shown(with_code, monkeypatch):
     assert json.loads(as_json(shown)) == [{"number": 1, "path": "a"}, [1, "b"], encoded]
 
 
+@pytest.mark.quick
 def test_pickled_code_is_shown_and_not_run():
     class Evil:
         def __reduce__(self):
@@ -128,6 +134,7 @@ def test_pickled_code_is_shown_and_not_run():
     assert as_text(shown) == "exec('raise AssertionError')"
 
 
+@pytest.mark.quick
 def test_values_of_numpy_and_pandas_are_plain():
     np: Any = pytest.importorskip("numpy")
     pd: Any = pytest.importorskip("pandas")

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from peerdisco.dataflow.keys import key_bytes, labels_of
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("both_loops")]
 
 BERLIN, CEST = zoneinfo.ZoneInfo("Europe/Berlin"), dt.timezone(dt.timedelta(hours=2))
 

@@ -27,7 +27,7 @@ from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.streams import reader_of
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 TEXT = b"a\t1\nb\t2\n"
 LINES = ["a\t1\n", "b\t2\n"]

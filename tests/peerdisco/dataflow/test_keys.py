@@ -30,7 +30,7 @@ from hypothesis import strategies as st
 from peerdisco.dataflow import BadRecord, default_partition
 from peerdisco.dataflow.keys import key_bytes, labels_of
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
+pytestmark = pytest.mark.usefixtures("both_loops")
 
 KEYS: list[Any] = ["word", b"word", 7, -1, 2.5, ("a", 1, None), None, True, frozenset("abc")]
 
@@ -133,6 +133,7 @@ class Ratio:
 BERLIN, CEST = zoneinfo.ZoneInfo("Europe/Berlin"), dt.timezone(dt.timedelta(hours=2))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("one", "other"),
     [
@@ -177,6 +178,7 @@ def test_equal_keys_have_equal_encodings(one, other):
 WORD, SAME_WORD = "".join(["ali", "ce"]), "".join(["ali", "ce"])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("one", "other"),
     [
@@ -197,6 +199,7 @@ def test_equal_objects_have_equal_encodings(one, other):
     assert key_bytes(one) == key_bytes(other)
 
 
+@pytest.mark.ci
 def test_dataclass_fields_excluded_from_comparison_do_not_affect_the_encoding():
     used, fresh = Edge("a", "a", weight=7), Edge("a", "a")
     assert used.loops
@@ -204,6 +207,7 @@ def test_dataclass_fields_excluded_from_comparison_do_not_affect_the_encoding():
     assert key_bytes(used) == key_bytes(fresh)
 
 
+@pytest.mark.quick
 def test_equal_keys_with_custom_eq_but_different_encodings_are_refused():
     """What counts for it nobody can see; but that two keys are equal shows when they meet."""
     same, other = Customer(7, "Ada"), Customer(7, "Ada L.")
@@ -215,6 +219,7 @@ def test_equal_keys_with_custom_eq_but_different_encodings_are_refused():
     assert len(labels_of([same, Customer(7, "Ada"), Customer(8, "Bob")], 8)) == 3
 
 
+@pytest.mark.ci
 def test_the_class_of_a_key_is_not_kept():
     """Its methods may hold a whole program, and each task has its own."""
 
@@ -229,6 +234,7 @@ def test_the_class_of_a_key_is_not_kept():
     assert alive() is None
 
 
+@pytest.mark.ci
 def test_keys_of_classes_that_no_module_has_are_encoded_by_name():
     """A class of the job's own program comes to the workers by value, each time anew."""
 
@@ -253,6 +259,7 @@ def test_keys_of_classes_that_no_module_has_are_encoded_by_name():
     assert len(encodings) == len(set(encodings))
 
 
+@pytest.mark.ci
 def test_a_self_referencing_key_is_refused_with_advice():
     around: dict[str, Any] = {}
     around["edge"] = Edge(around, 1)
@@ -260,11 +267,13 @@ def test_a_self_referencing_key_is_refused_with_advice():
         default_partition(around["edge"], 3)
 
 
+@pytest.mark.ci
 def test_elements_of_compound_keys_do_not_run_together():
     keys = [("ab", "c"), ("a", "bc"), ("abc",), (("a", "b"), "c"), ("a", ("b", "c")), ("ab", b"c")]
     assert len(keys) == len(set(map(key_bytes, keys)))
 
 
+@pytest.mark.ci
 def test_text_with_lone_surrogates_has_a_partition():
     assert [default_partition("\ud800", 8), default_partition("a", 8)] == labels_of(
         ["\ud800", "a"], 8
@@ -276,6 +285,7 @@ def test_a_column_is_labelled_like_its_keys(keys, partitions):
     assert [default_partition(key, partitions) for key in keys] == labels_of(keys, partitions)
 
 
+@pytest.mark.ci
 def test_labels_do_not_depend_on_the_process():
     program = (
         "from peerdisco.dataflow import default_partition as p;"
@@ -295,15 +305,18 @@ def test_labels_do_not_depend_on_the_process():
     assert str([default_partition(key, 1000) for key in KEYS]) == outputs[0].strip()
 
 
+@pytest.mark.quick
 def test_all_nan_values_get_the_same_partition():
     nans = [float("nan"), decimal.Decimal("nan"), complex("nan"), -float("nan")]
     assert len(set(labels_of(nans, 1 << 32))) == 1
 
 
+@pytest.mark.ci
 def test_text_in_two_normal_forms_is_two_keys():
     assert len(set(labels_of(["\u00e9", "e\u0301"], 1 << 32))) == 2
 
 
+@pytest.mark.ci
 def test_a_key_that_cannot_be_encoded_asks_for_a_partition_function():
     with pytest.raises(BadRecord, match="partition function"):
         default_partition(threading.Lock(), 3)

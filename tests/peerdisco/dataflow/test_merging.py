@@ -9,7 +9,7 @@ import pytest
 from peerdisco.dataflow import Batch
 from peerdisco.dataflow.ordering import gathered_records
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("both_loops")]
 
 WORDS = [f"{number:03}" for number in range(100)]
 

@@ -11,7 +11,7 @@ import pytest
 from peerdisco.dataflow.errors import CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.trust import loads_untrusted
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 np: Any = pytest.importorskip("numpy")
 
@@ -92,6 +92,7 @@ def _typed(*state, code="V8"):
     return Says(np.dtype, code, False, True, state=state)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "lie",
     [
@@ -119,6 +120,7 @@ def test_malformed_numpy_pickles_are_refused(lie):
         loads_untrusted(pickle.dumps(lie, 4))
 
 
+@pytest.mark.quick
 def test_a_pickle_cannot_set_the_state_of_an_array_twice():
     """Other arrays may share them."""
     pickled = pickle.dumps(np.arange(6)[::2], 2).removesuffix(b".")

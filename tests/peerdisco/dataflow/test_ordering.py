@@ -12,7 +12,7 @@ import pytest
 from peerdisco.dataflow import BadRecord, Batch
 from peerdisco.dataflow.ordering import sorted_records
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("both_loops")]
 
 BATCHES = [
     Batch([f"{number * 7919 % 1009:04}" for number in range(500)], list(range(500)), None),
@@ -35,6 +35,7 @@ def test_records_are_sorted_by_key_and_none_is_lost(files, memory):
     assert not files.contents
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("runs", [4, 5, 9, 100])
 def test_no_more_than_a_few_files_are_open_at_once(files, monkeypatch, runs):
     """However much there is to sort; equal keys keep their order."""
@@ -57,6 +58,7 @@ def test_no_more_than_a_few_files_are_open_at_once(files, monkeypatch, runs):
     assert most == 4
 
 
+@pytest.mark.quick
 def test_keys_that_cannot_be_compared_are_the_users_error(files):
     with pytest.raises(BadRecord, match="sorting needs comparable keys"):
         sorted_records([Batch(["a", 1], [1, 1], None)], files, "sort", 1 << 20)
@@ -65,6 +67,7 @@ def test_keys_that_cannot_be_compared_are_the_users_error(files):
 NAN = float("nan")
 
 
+@pytest.mark.quick("compiled-ordered4-1048576")
 @pytest.mark.parametrize("memory", [1 << 20, 1])
 @pytest.mark.parametrize(
     "ordered",
@@ -83,6 +86,7 @@ def test_nan_is_sorted_last(files, ordered, memory):
         assert repr(ordered) == repr(found)
 
 
+@pytest.mark.quick
 def test_numpy_and_pandas_missing_values_are_sorted_last(files):
     numpy, pandas = pytest.importorskip("numpy"), pytest.importorskip("pandas")
     for kind, one, two, missing in (
@@ -94,6 +98,7 @@ def test_numpy_and_pandas_missing_values_are_sorted_last(files):
         assert [1, 2, 2, 3] == [value for _, value in sorted_records([batch], files, "s", 1 << 20)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("memory", [1 << 20, 1])
 def test_keys_without_a_total_order_are_refused(files, memory):
     keys = [frozenset([1]), frozenset([2]), frozenset([1])]
@@ -121,6 +126,7 @@ class Urgent:
         return self.number < other.number
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("memory", [1 << 20, 1])
 def test_keys_need_only_one_comparison_method_to_be_sorted(files, memory):
     for kind, given, expected in (

@@ -11,7 +11,7 @@ import pytest
 from peerdisco.dataflow.errors import CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.trust import loads_untrusted
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 np: Any = pytest.importorskip("numpy")
 pd: Any = pytest.importorskip("pandas")
@@ -96,6 +96,7 @@ def test_values_of_pandas_are_rebuilt(value, protocol):
     assert rebuilt is again
 
 
+@pytest.mark.quick
 def test_an_unpickled_data_frame_can_be_modified():
     frame: Any = loads_untrusted(pickle.dumps(FRAME, 5))
     frame["double"] = frame["int"] * 2
@@ -121,6 +122,7 @@ def _codes(*codes):
     return Says(*CODES[:2], (CODES[2][0], np.array(codes, "i1"), {}))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("codes", [(0, 2), (-2, 0)])
 def test_codes_without_a_category_are_refused(codes):
     """pandas would look for one where its memory ends."""

@@ -8,7 +8,7 @@ import pytest
 from peerdisco.dataflow.reader_kinds import Dialect, splits_of
 from peerdisco.functions import chain_reader, csv_reader, file_reader, json_reader
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize(

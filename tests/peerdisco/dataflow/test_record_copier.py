@@ -11,7 +11,7 @@ from peerdisco import Job, result_iterator
 from peerdisco.dataflow.record_copier import RecordCopier
 from peerdisco.dataflow.snapshot_records import take_chunk
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("both_loops")]
 
 
 class Node:
@@ -42,6 +42,7 @@ def run(function, **options):
     return list(result_iterator(job.wait(), trusted=True))
 
 
+@pytest.mark.quick
 def test_a_combiner_recognizes_sentinels():
     def mapper(_, params):
         params.missing = Missing()
@@ -53,6 +54,7 @@ def test_a_combiner_recognizes_sentinels():
     assert run(mapper, combiner=combiner) == [(True, False), (False, True), (False, False)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("pair", [tuple, list])
 @pytest.mark.parametrize("key_of", [lambda node: node, lambda node: (1, node), Place])
 def test_a_combiner_groups_keys_by_identity(key_of, pair):
@@ -91,6 +93,7 @@ def test_an_unchanged_tree_is_copied_once_and_warned_of_once():
     assert ["Node" in warning and "yield only" in warning for warning in warnings] == [True]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "change",
     [

@@ -13,7 +13,7 @@ from peerdisco.dataflow.formats import RECORD_STREAM, detect
 from peerdisco.dataflow.record_stream import MAGIC
 from peerdisco.dataflow.records import chain_reader, read_records
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("both_loops")]
 
 PLAIN = st.recursive(
     st.none()

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from peerdisco.dataflow.runs import TRIAL_RECORDS, RunLengths, expand
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("both_loops")]
 
 TRICKY = st.sampled_from(
     [0, 1, True, False, 1.0, 0.0, -0.0, "1", b"1", None, (1,), (True,), (1.0, "a"), ("a",), ((1,),)]

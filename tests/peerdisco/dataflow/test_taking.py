@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("both_loops")]
 
 
 def take(records, count=9):

@@ -22,7 +22,7 @@ import pytest
 from peerdisco.dataflow.errors import UnsafeRecord
 from peerdisco.dataflow.values.trust import loads_untrusted
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def loaded(pickled):
@@ -68,6 +68,7 @@ def test_values_of_the_standard_library_are_rebuilt(value, protocol):
     assert vars(value) == vars(rebuilt) if hasattr(value, "__dict__") else True
 
 
+@pytest.mark.quick
 def test_exceptions_in_records_are_rebuilt():
     error = ValueError("no number", 7)
     error.add_note("in line 3")
@@ -79,6 +80,7 @@ def test_exceptions_in_records_are_rebuilt():
     )
 
 
+@pytest.mark.quick
 def test_zones_of_dateutil_are_rebuilt():
     tz: Any = pytest.importorskip("dateutil.tz")
     for zone in (tz.tzutc(), tz.tzoffset("CEST", 7200), tz.gettz("Europe/Berlin"), tz.tzlocal()):
@@ -87,6 +89,7 @@ def test_zones_of_dateutil_are_rebuilt():
         assert (moment, zone, moment.utcoffset()) == (rebuilt, rebuilt.tzinfo, rebuilt.utcoffset())
 
 
+@pytest.mark.quick
 def test_zones_of_pytz_are_rebuilt():
     pytz: Any = pytest.importorskip("pytz")
     berlin = pytz.timezone("Europe/Berlin")
@@ -95,12 +98,14 @@ def test_zones_of_pytz_are_rebuilt():
         assert loaded(pickle.dumps(zone, 5)) is zone
 
 
+@pytest.mark.quick
 def test_a_zone_that_is_not_known_here_is_named(monkeypatch):
     pickled = pickle.dumps(VALUES[5], 5).replace(b"Europe/Berlin", b"Europe/Utopia")
     with pytest.raises(UnsafeRecord, match=r"Europe/Utopia.*tzdata"):
         loaded(pickled)
 
 
+@pytest.mark.quick
 def test_a_library_that_is_not_installed_is_named(monkeypatch):
     real = importlib.import_module
 

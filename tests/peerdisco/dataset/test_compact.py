@@ -110,6 +110,7 @@ QUERIES = {
 }
 
 
+@pytest.mark.ci("integers-casts")
 @pytest.mark.parametrize(
     ("path", "name"),
     [
@@ -140,6 +141,7 @@ def test_compact_columns_widen_to_those_of_other_files(tmp_path, wider):
     assert [(128,)] == list(total.collect(runner="inline").rows())
 
 
+@pytest.mark.ci
 def test_a_cached_footer_is_not_reused_for_a_rewritten_file(tmp_path):
     for value in (1, 2):
         parquet.write_table(pa.table({f"x{value}": [value]}), path := tmp_path / "x.parquet")
@@ -157,6 +159,7 @@ def test_the_tables_of_a_stream_may_be_encoded_differently():
         assert pa.concat_tables([plain] * 3).equals(pa.concat_tables(Engine().run(query)))
 
 
+@pytest.mark.ci
 def test_long_texts_of_a_dictionary_come_out_in_small_batches():
     codes = pa.DictionaryArray.from_arrays(pa.array([0] * 3000, pa.int32()), ["x" * 10_000])
     schema = pa.schema({"x": pa.string()})
@@ -164,6 +167,7 @@ def test_long_texts_of_a_dictionary_come_out_in_small_batches():
     assert max(table.nbytes for table in Engine().run(query)) < 1.1 * BATCH_BYTES
 
 
+@pytest.mark.quick
 def test_a_file_that_grows_while_its_row_groups_are_read_has_changed(tmp_path):
     (path := tmp_path / "x.parquet").write_bytes(b"x" * 10_000)
 

@@ -17,7 +17,7 @@ import peerdisco
 from peerdisco import BadQuery, from_items, read
 from peerdisco.dataset import results
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 HERE = {"runner": "inline"}
 ORDERS = [{"id": n, "coupon": "SPRING" if n > 15 else None} for n in range(20)]
@@ -31,12 +31,14 @@ def rows():
         return from_items(ORDERS, tasks=3).collect(single_task=False, **HERE)
 
 
+@pytest.mark.quick
 def test_other_libraries_read_a_result_as_an_arrow_stream(rows):
     assert pa.Table.from_pylist(ORDERS) == pa.table(rows)
     assert [(20, 4)] == duckdb.sql("select count(*), count(coupon) from rows").fetchall()
     assert pytest.importorskip("polars").DataFrame(rows).to_dicts() == ORDERS
 
 
+@pytest.mark.quick
 def test_a_stream_downloads_only_the_tables_that_are_read(rows, monkeypatch):
     seen = []
     monkeypatch.setattr(results, "conformed", lambda table, _: seen.append(table) or table)
@@ -46,6 +48,7 @@ def test_a_stream_downloads_only_the_tables_that_are_read(rows, monkeypatch):
     assert len(seen) == 1
 
 
+@pytest.mark.quick
 def test_a_result_is_indexed_like_a_list(rows):
     positions = [*range(-20, 20), 19, 3, 12, 0]
     assert [ORDERS[n] for n in positions] == [rows[n] for n in positions]
@@ -57,6 +60,7 @@ def test_a_result_is_indexed_like_a_list(rows):
         rows[20]
 
 
+@pytest.mark.quick
 def test_a_loop_over_positions_reads_the_result_once(rows, monkeypatch):
     seen = []
     fresh = rows.head(20)
@@ -108,12 +112,14 @@ def test_from_items_takes_columns_lazy_frames_and_streams():
     assert from_items({"n": []}).columns == ["n"]
 
 
+@pytest.mark.quick
 def test_documents_in_a_dictionary_of_columns_stay_intact():
     documents = [{"a": 1}, {"b": 2.5}]
     stored = from_items({"d": documents}, schema={"d": "json"}).head(**HERE)["d"]
     assert stored == ['{"a":1}', '{"b":2.5}']
 
 
+@pytest.mark.quick
 def test_columns_that_do_not_line_up_are_refused():
     pd = pytest.importorskip("pandas")
     with pytest.raises(ValueError, match="'a' has 2 values and 'b' has 1"):
@@ -140,11 +146,13 @@ def test_arguments_of_polars_have_their_usual_meaning():
     assert counts.agg(total="sum(count)").take(1, **HERE) == [{"total": 8}]
 
 
+@pytest.mark.quick
 def test_descending_keeps_nulls_last_in_every_term():
     table = from_items({"a": [1, 2, None, 2], "b": [1, 2, 3, 4]})
     assert table.sort("a, b", descending=True).head(**HERE)["b"] == [4, 2, 1, 3]
 
 
+@pytest.mark.quick
 def test_a_missing_array_does_not_change_the_type_of_the_others():
     big = 2**60 + 1
     arrays = from_items([0, 1]).map(lambda n: {"a": None if n else np.full((1, 1), big)})
@@ -152,6 +160,7 @@ def test_a_missing_array_does_not_change_the_type_of_the_others():
     assert (batch["a"][0].tolist(), batch["a"][1]) == ([[big]], None)
 
 
+@pytest.mark.quick
 def test_a_summary_agrees_with_pandas():
     pytest.importorskip("pandas")
     chance = random.Random(1)
@@ -193,6 +202,7 @@ def test_map_returns_arrays_of_any_shape_with_one_type_for_any_number_of_tasks(s
     assert whole["image"] == divided["image"] == [a if a is None else a.tolist() for a in images]
 
 
+@pytest.mark.quick
 def test_arrays_from_map_arrive_stacked_in_a_batch(tmp_path):
     (path := tmp_path / "shades.jsonl").write_text('{"shade": 1}\n{"shade": 2}\n')
     images = read(path).map(lambda row: {"image": np.full((4, 5, 3), row["shade"], "u1")})
@@ -200,6 +210,7 @@ def test_arrays_from_map_arrive_stacked_in_a_batch(tmp_path):
     assert (batch["image"].shape, batch["image"].dtype) == ((2, 4, 5, 3), np.uint8)
 
 
+@pytest.mark.quick
 def test_a_mistake_has_no_internal_frames_unless_it_passes_through_a_function():
     orders = from_items(ORDERS)
     for mistake in (lambda: orders.filter("idd > 1"), lambda: orders.dtypes, lambda: orders["id"]):
@@ -215,6 +226,7 @@ def test_a_mistake_has_no_internal_frames_unless_it_passes_through_a_function():
     assert "inner" in [frame.name for frame in traceback.extract_tb(caught.tb)]
 
 
+@pytest.mark.quick
 def test_representations_run_no_job_and_keep_names_as_text(monkeypatch):
     monkeypatch.delattr("peerdisco.dataset.execution.running.Run.result")
     known = from_items([{"<b>": 1}])

@@ -12,6 +12,8 @@ from pyarrow import parquet
 
 from peerdisco import BadQuery, from_items, read, sql
 
+pytestmark = pytest.mark.ci
+
 UNGUESSED = [
     pa.array([[("a", 1)]], pa.map_(pa.string(), pa.int64())),
     pa.array([2**64 - 1], pa.uint64()),
@@ -68,6 +70,7 @@ def test_a_schema_gives_types_that_values_do_not_show(column):
         rows(from_items([1.5], schema=schema))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("zone", [None, "Europe/Oslo"])
 def test_a_value_in_sql_keeps_its_nanoseconds(zone):
     moment = pytest.importorskip("pandas").Timestamp(1, tz=zone)

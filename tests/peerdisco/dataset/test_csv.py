@@ -78,7 +78,7 @@ def test_day_and_month_are_never_swapped_in_silence(rows, monkeypatch):
         assert {"day": "13/01/2026"} in rows("day\n13/01/2026\n", "day\n01/13/2026\n")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("content", "problem"),
     [
@@ -93,7 +93,7 @@ def test_ambiguous_content_is_refused_with_advice(rows, content, problem):
         rows(content)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_options_resolve_ambiguous_content(rows):
     assert ROWS == rows(CLEAN.encode("cp1252"), encoding="cp1252")
     assert [{"a": "x", "b": 1200.0}] == rows(
@@ -105,6 +105,7 @@ def test_options_resolve_ambiguous_content(rows):
         rows(CLEAN, schema={"prize": float})
 
 
+@pytest.mark.ci
 def test_no_digit_is_lost(rows):
     found = rows(",id,phone,t\n0,12345678901234567890,+4712345678,2026-01-01T01:00+01:00\n")
     expected = [0, "12345678901234567890", "+4712345678", datetime(2026, 1, 1, tzinfo=UTC)]
@@ -126,6 +127,7 @@ def test_an_invalid_value_within_the_sample_makes_the_column_text_with_a_warning
     assert [{"n": 1}, {"n": 2}] == rows("n\n1\n2\nmany\n", schema={"n": int}, max_bad_records=1)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "values",
     [["007.1", "038.10"], ["192.168.100.200", "10.0.0.1"], ["12E3", "45E1"], ["2026-01-05-12"]],
@@ -135,6 +137,7 @@ def test_codes_and_addresses_are_text(rows, values):
     assert values == [row["v"] for row in rows("v,n\n" + "".join(f"{v},1\n" for v in values))]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("values", "warning"),
     [
@@ -166,6 +169,7 @@ def test_exponent_notation_is_read_as_float_beside_other_floats(rows):
     assert [{"v": 1.5}, {"v": 47e3}, {"v": 10e-6}] == rows("v\n1.5\n47e3\n10e-6\n")
 
 
+@pytest.mark.ci
 def test_the_advice_for_times_and_decimals_works(rows):
     found = rows("k,t\na,1:00 PM\nb,12:30:01am\nc,12:00\n", schema={"t": "time"})
     assert [time(13), time(0, 30, 1), time(12)] == [row["t"] for row in found]
@@ -175,6 +179,7 @@ def test_the_advice_for_times_and_decimals_works(rows):
     assert "Decimal('1.250')" == repr(found[0]["v"])
 
 
+@pytest.mark.ci
 def test_declared_types_convert_as_in_other_formats(rows):
     (row,) = rows("t\n1700000000000\n", schema={"t": "timestamp_ms"})
     assert "2023-11-14 22:13:20" == str(row["t"])
@@ -182,6 +187,7 @@ def test_declared_types_convert_as_in_other_formats(rows):
         rows("v\n16777217\n", schema={"v": "float"})
 
 
+@pytest.mark.ci
 def test_a_format_inferred_from_another_column_or_file_causes_a_warning(rows):
     with pytest.warns(UserWarning, match="'kg' can be read in two ways, as in '1.250'"):
         assert [{"price": 2.5, "kg": 1250}] == rows("price;kg\n2,5;1.250\n")
@@ -191,13 +197,14 @@ def test_a_format_inferred_from_another_column_or_file_causes_a_warning(rows):
         rows("day\n25/03/2026\n", "day\n03/04/2026\n")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_ambiguous_number_beyond_the_sample_of_a_file_causes_a_warning(rows, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     with pytest.warns(UserWarning, match="1.CSV: the column 'kg' can be read in two ways"):
         rows("k;kg\na;2,5\n", "k;kg\n" + "a;1\n" * 9 + "a;1.250\n")
 
 
+@pytest.mark.ci
 def test_nanoseconds_are_kept(tmp_path):
     (tmp_path / "t.csv").write_text("t\n1970-01-01T02:00:01.1234567+02:00\n")
     times = read(tmp_path / "t.csv").collect(runner="inline").to_arrow()["t"]
@@ -209,7 +216,7 @@ def test_the_minimum_dotnet_timestamp_is_read_with_its_offset(tmp_path):
     assert 1 == read(tmp_path / "t.csv").filter("t < '2000-01-01'").count(runner="inline")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_every_column_gets_a_name(rows):
     names = ["id", "Other", "other_1", "column3", "column4", "x", "column6"]
     assert names == list(rows("id,Other,other,,,x,,\na,b,c,d,e,f,g,\n")[0])
@@ -219,7 +226,7 @@ def test_names_that_differ_in_case_are_one_column(rows):
     assert [{"N": 1.0}, {"N": 2.0}] == rows("N\n1\n", "n\n2\n", schema={"n": float})
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore:.*have changed since read was called")
 def test_a_file_added_after_read_with_other_columns_is_reported(tmp_path):
     (tmp_path / "a.csv").write_text("id,n\n1,10\n")
@@ -232,6 +239,7 @@ def test_a_file_added_after_read_with_other_columns_is_reported(tmp_path):
         found.count(runner="inline")
 
 
+@pytest.mark.ci
 def test_a_bad_row_is_bad_in_every_query_and_listed_in_order(tmp_path):
     (tmp_path / "t.csv").write_text('id,n\n1,x\n2,"2\n3,3,3\n4,y\n5,5\n')
     found = read(tmp_path / "t.csv", schema={"n": int})
@@ -253,11 +261,13 @@ def test_without_max_bad_records_unused_columns_are_not_read(tmp_path):
     assert 2 == read(tmp_path / "t.csv", schema={"n": int}).count(runner="inline")
 
 
+@pytest.mark.ci
 def test_the_error_for_a_short_row_advises_max_bad_records(rows):
     with pytest.raises(ValueError, match=r"line 3: the row has 1 fields.*max_bad_records="):
         rows("a,b\n1,2\n3\n4,5\n")
 
 
+@pytest.mark.ci
 def test_declared_types_read_plain_texts(rows):
     schema = {"t": "time", "l": "int[]", "d": "timestamp"}
     content = 't,l,d\n10:11:12,"[1, 2]",13.01.2026\nNA,,2026-01-14 10:00\n,,15.01.2026\n'
@@ -268,7 +278,7 @@ def test_declared_types_read_plain_texts(rows):
     ] == found
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_files_are_matched_by_their_headers(rows):
     expected = [{"a": 1.0, "b": "x", "c": None}, {"a": 0.5, "b": None, "c": True}]
     assert expected == rows("a,b\n1,x\n", "", "a,b\n", "c,a\nTRUE,0.5\n")
@@ -276,6 +286,7 @@ def test_files_are_matched_by_their_headers(rows):
         rows("a;b\n1;x\n")
 
 
+@pytest.mark.ci
 def test_a_totals_row_and_values_with_units_cause_warnings(rows):
     with pytest.warns(UserWarning, match="the last row, 'Total,3', counts as data"):
         rows("name,n\na,1\nb,2\nTotal,3\n")
@@ -283,14 +294,13 @@ def test_a_totals_row_and_values_with_units_cause_warnings(rows):
         rows("name,price\na,$5\n")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_function_that_fails_names_the_line_of_its_row(tmp_path):
     (tmp_path / "t.csv").write_text('t,n\na,1\n"b\nc",2\n\nd,0\n')
     with pytest.raises(ZeroDivisionError, match="at line 6 of"):
         read(f"file://{tmp_path}/t.csv").map(lambda row: 1 / row["n"]).collect(runner="inline")
 
 
-@pytest.mark.quick
 def test_arrow_parses_only_what_csv_reader_reads_alike(monkeypatch):
     def by_csv_reader(data, quoting):
         parser, names = opened_table(TableParser, io.BytesIO(data), "t", quoting=quoting)
@@ -323,6 +333,7 @@ def test_arrow_parses_only_what_csv_reader_reads_alike(monkeypatch):
         assert by_csv_reader(data, quoting) == by_blocks(data, quoting), data
 
 
+@pytest.mark.ci
 def test_an_odd_row_sends_only_its_own_block_through_python(monkeypatch):
     monkeypatch.setattr(csv_texts, "BLOCK_BYTES", 100)
     data = b'a,b\n,\n5" nail,x\n' + b'1,"two\nlines"\n3,4\n' * 500

@@ -65,13 +65,14 @@ def test_type_widening_considers_all_files(table):
     assert [{"total": 3.5}] == list(found.collect(runner="inline"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_invalid_values_that_cannot_widen_the_type_are_bad_records(table):
     found = table("1", ["many", "2.5", "007"]).collect(runner="inline", max_bad_records=2)
     assert [1.0] * EARLY + [2.5] == [row["v"] for row in found]
     assert [EARLY + 2, EARLY + 4] == [one.line for one in found.jobs[-1].bad_records()]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("early", "late", "schema"),
     [("1", "1.250", None), ("", "01/02/2026", None), ("1", "1,500", {"v": float})],
@@ -86,6 +87,7 @@ def test_a_late_decimal_comma_is_read(table):
     assert 1.5 == values(table("1", ["1,5"], delimiter=";", schema={"v": float}))[-1]
 
 
+@pytest.mark.ci
 def test_late_numbers_in_a_column_of_text_are_named(table):
     with pytest.warns(UserWarning, match="'v' is read as text, because of '-'"):
         assert "-" == values(table("", [*range(300), "-"]))[-1]
@@ -98,13 +100,14 @@ def test_a_late_code_that_looks_like_an_exponent_does_not_widen_integers(table):
         values(table("1", ["12E3"]))
 
 
+@pytest.mark.ci
 def test_a_late_seventh_digit_gives_nanoseconds(table):
     found = table("1970-01-01T00:00:00.0000000", ["1970-01-01T00:00:00.1234567"])
     times = found.collect(runner="inline").to_arrow()["v"]
     assert [0] * EARLY + [123_456_700] == times.cast("int64").to_pylist()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("early", "late"),
     [(2**53 + 1, 1.5), ("0001-01-01 00:00:00", "2026-01-05 00:00:00.1234567")],
@@ -120,7 +123,7 @@ def test_the_error_in_a_widened_column_names_the_value_that_widened_it(table):
         values(table("1", [2**53 + 1, 1.5]))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_late_values_with_more_digits_than_a_float_cause_a_warning(table):
     with pytest.warns(UserWarning, match="'0.12345678901234567890123' .* more digits"):
         values(table("1.5", ["0.12345678901234567890123"]))

@@ -71,6 +71,17 @@ def texts(table):
     return {name: table[name].cast("string").to_pylist() for name in table.column_names}
 
 
+@pytest.mark.quick("file-nulls alone", "file-blanks")
+@pytest.mark.ci(
+    "file-texts like values",
+    "file-odd names",
+    "file-numbers for names",
+    "file-floats",
+    "file-times",
+    "file-nanoseconds",
+    "folder-nulls alone",
+    "folder-texts like values",
+)
 @pytest.mark.parametrize("name", TABLES)
 def test_a_table_round_trips_through_csv(again, name):
     found = again(table := pa.table(TABLES[name]))
@@ -86,6 +97,7 @@ def test_other_types_come_back_with_their_schema(again):
     assert table.equals(again(table, schema=table.schema))
 
 
+@pytest.mark.ci
 def test_empty_bytes_come_back(again):
     table = pa.table({"n": [1, 2, 3], "b": [b"", None, b"x"]})
     assert table.equals(again(table, schema={"b": bytes}))
@@ -126,13 +138,14 @@ def test_names_that_need_quotes_do_not_make_quoted_numbers_text(tmp_path, header
     assert [[1, 2]] == [list(row.values()) for row in found]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_texts_beyond_the_sample_stay_texts(again, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     table = pa.table({"n": range(30), "a": [None] * 28 + ["1", ""]})
     assert table.to_pylist() == again(table).to_pylist()
 
 
+@pytest.mark.ci
 def test_ordinary_rows_get_no_quotes(tmp_path):
     rows = [{"name": "ada", "n": 1}, {"name": None, "n": 2}]
     from_items(rows).write(tmp_path / "t.csv", runner="inline")
@@ -144,6 +157,7 @@ def test_a_quoted_first_column_name_does_not_make_quoted_numbers_text(tmp_path):
     assert [{"ID": 1, "n": 2}] == list(read(tmp_path / "t.csv").collect(runner="inline"))
 
 
+@pytest.mark.quick
 def test_the_csv_module_and_duckdb_read_a_file_with_type_preserving_quotes(tmp_path):
     rows = [{"zip": "10150", "n": 1}, {"zip": None, "n": None}]
     from_items(rows).write(path := tmp_path / "t.csv", runner="inline")
@@ -152,6 +166,7 @@ def test_the_csv_module_and_duckdb_read_a_file_with_type_preserving_quotes(tmp_p
     assert [(1,), (None,)] == duckdb.sql(f"SELECT n FROM '{path}'").fetchall()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("quoting", [csv.QUOTE_MINIMAL, csv.QUOTE_ALL, csv.QUOTE_NONNUMERIC])
 def test_quotes_and_empty_rows_from_other_writers_are_ignored(tmp_path, quoting):
     with (tmp_path / "t.csv").open("w") as file:

@@ -138,6 +138,7 @@ def test_deleted_rows_stay_deleted_when_files_are_split_and_row_groups_skipped(n
     assert list(sample.collect(split_size=0)) == list(sample.collect(split_size=3000))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("key", "value", "tasks"), [("id", 707, 2), ("part", 0, 1)])
 def test_a_pruned_join_omits_deleted_rows(numbers, key, value, tasks):
     deleted = range(0, 900, 7)
@@ -168,6 +169,7 @@ def test_neither_the_cache_nor_resume_brings_deleted_rows_back(numbers, nodes):
         assert "would not fit" in str(refusal)  # noqa: PT017
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("mapping", "prefix"), [("name", "c"), ("id", "other")])
 def test_mapped_columns_are_found_at_any_depth(tmp_path, mapping, prefix):
     def stored(number, data_type):
@@ -212,6 +214,7 @@ def ids_of(dataset):
     return [number for (number,) in rows_of(dataset.select("id"))]
 
 
+@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore:.*leaves out the columns")
 @pytest.mark.parametrize(("file_format", "has_checkpoint"), [(None, False), ("parquet", True)])
 @pytest.mark.parametrize(
@@ -242,6 +245,7 @@ def test_files_are_read_directly_only_while_the_log_agrees(
     assert [2] == ids_of(earlier)
 
 
+@pytest.mark.quick
 def test_a_table_is_found_from_within_and_from_above(tmp_path, monkeypatch):
     table = tmp_path / "tenant=1"
     for mode in ("append", "overwrite"):
@@ -267,6 +271,7 @@ def test_named_files_and_other_contents_of_a_table_can_be_read(orders):
     assert [9] == ids_of(read(orders / "export"))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("number", "deleted", "reason"), [(None, [0], "rows of .* are deleted"), (1, [], "other names")]
 )
@@ -279,6 +284,7 @@ def test_deletion_vectors_and_renamed_columns_need_the_log(tmp_path, number, del
         read(f"{tmp_path}/*/*.parquet")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("feature", "last_id", "reason"),
     [("teleportation", "1", "uses teleportation"), ("columnMapping", "2", "were dropped")],
@@ -292,6 +298,7 @@ def test_unknown_features_and_dropped_columns_need_the_log(tmp_path, feature, la
         read(f"{tmp_path}/*.parquet")
 
 
+@pytest.mark.quick
 def test_a_pattern_warns_of_partition_columns_that_only_the_log_has(tmp_path):
     create(tmp_path, [field("id"), field("shop", "string")], "timestampNtz", ["shop"])
     parquet.write_table(pa.table({"id": [1]}), tmp_path / "data.parquet")
@@ -300,6 +307,7 @@ def test_a_pattern_warns_of_partition_columns_that_only_the_log_has(tmp_path):
         read(f"{tmp_path}/*.parquet")
 
 
+@pytest.mark.quick
 def test_a_pattern_warns_if_the_log_cannot_be_listed(tmp_path, monkeypatch):
     from fsspec.implementations.memory import MemoryFileSystem
 
@@ -319,6 +327,7 @@ def test_a_pattern_warns_if_the_log_cannot_be_listed(tmp_path, monkeypatch):
         read("memory://lake/t/*.parquet")
 
 
+@pytest.mark.quick
 def test_sidecars_count_and_incomplete_checkpoints_do_not(tmp_path):
     log = tmp_path / "_delta_log"
     (log / "_sidecars").mkdir(parents=True)
@@ -332,6 +341,7 @@ def test_sidecars_count_and_incomplete_checkpoints_do_not(tmp_path):
         read(f"{tmp_path}/*.parquet")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("source", ["a=1/", "a=1/**/*.parquet", "**/*.parquet"])
 def test_an_object_store_is_not_asked_about_each_partition(tmp_path, monkeypatch, source):
     from fsspec.implementations.memory import MemoryFileSystem
@@ -353,12 +363,14 @@ def test_an_object_store_is_not_asked_about_each_partition(tmp_path, monkeypatch
     assert sum(path.endswith("_delta_log") for path in asked) <= 3
 
 
+@pytest.mark.quick
 def test_an_unknown_reader_feature_is_refused(tmp_path):
     create(tmp_path, [field("id")], "teleportation")
     with pytest.raises(BadInput, match="teleportation"):
         read(tmp_path)
 
 
+@pytest.mark.ci
 def test_a_timestamp_partition_column_needs_a_declared_type(tmp_path):
     noon = datetime(2026, 1, 1, 12, tzinfo=UTC)
     write_deltalake(tmp_path, pa.table({"id": [1], "t": [noon]}), partition_by=["t"])

@@ -18,6 +18,7 @@ SORT = Query(
 )
 
 
+@pytest.mark.ci
 def test_a_full_disk_is_not_called_a_lack_of_memory(tmp_path):
     engine = Engine()
     engine.limit(40 << 20, str(tmp_path))
@@ -29,6 +30,7 @@ def test_a_full_disk_is_not_called_a_lack_of_memory(tmp_path):
     assert str(tmp_path) in str(raised.value)
 
 
+@pytest.mark.ci
 def test_running_out_of_memory_raises_memory_error(tmp_path):
     engine = Engine()
     engine.limit(1 << 20, str(tmp_path))

@@ -27,7 +27,7 @@ def names(dataset):
     return dataset.collect(**HERE).schema.names
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_schema_runs_no_job_if_known_and_one_job_if_inferred(monkeypatch):
     jobs, init = [], Run.__init__
     monkeypatch.setattr(Run, "__init__", lambda run, *_: jobs.append(init(run, None, HERE)))
@@ -47,7 +47,7 @@ def test_rename_and_drop_keep_the_places_of_columns(rows):
     assert rows.drop("shop", "x").count(**HERE) == 3
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @KNOWN_OR_LEARNT
 @pytest.mark.parametrize(
     ("step", "problem"),
@@ -71,7 +71,7 @@ def test_a_dropped_key_is_no_longer_what_rows_are_shuffled_by():
     assert [(0, 20), (1, 20)] == sorted(counts.collect(**HERE, partitions=5).rows())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_unnest_makes_rows_of_lists_and_columns_of_structs():
     at = datetime(2026, 1, 1, tzinfo=UTC)
     orders = from_items(
@@ -95,7 +95,7 @@ def test_aggregates_see_the_column_that_a_key_is_named_after(rows):
     assert [(1, 2), (2, 1)] == unordered(tens)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_describe_is_exact():
     table = pa.table(
         {
@@ -132,6 +132,7 @@ def test_batches_have_their_size_across_tasks():
         rows.batches(4, "torch")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("name", "way"),
     [
@@ -151,7 +152,7 @@ def test_method_names_from_other_libraries_get_a_hint(name, way):
         getattr(from_items(SALES), name)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_unambiguous_idioms_of_other_libraries_work_and_others_get_hints(tmp_path):
     (path := tmp_path / "years.csv").write_text("User ID,2025\n2,5\n1,5\n")
     rows = copy.copy(read(path, header=True))

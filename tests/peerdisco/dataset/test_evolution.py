@@ -38,6 +38,9 @@ def parts(folder):
     return {path: path.read_bytes() for path in folder.rglob("*.parquet")}
 
 
+@pytest.mark.ci(
+    "first10-second10-expected10", "first14-second14-expected14", "first15-second15-expected15"
+)
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [
@@ -65,7 +68,7 @@ def test_a_value_that_converts_without_loss_is_accepted(tmp_path, first, second,
     assert (pa.array(first).type, expected) == (column.type, column[1].as_py())
 
 
-@pytest.mark.quick
+@pytest.mark.quick("first0-second0", "first7-second7", "first15-second15", "first17-second17")
 @pytest.mark.parametrize(
     ("first", "second"),
     [
@@ -133,7 +136,7 @@ def test_an_empty_csv_column_takes_its_type_later_and_can_be_filtered(tmp_path):
     assert [{"id": 1, "rating": 10}] == list(best)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_declared_types_of_a_table_without_rows_stay(tmp_path):
     append(tmp_path, from_items([], schema={"id": int, "x": str}))
     append(tmp_path, [{"id": 1, "x": 10115}])
@@ -158,7 +161,7 @@ def test_a_schema_evolves_and_old_files_stay(tmp_path, is_inferred):
     assert expected == duckdb.sql(query).to_arrow_table().to_pylist()
 
 
-@pytest.mark.quick
+@pytest.mark.quick("first0-second0", "first4-second4")
 @pytest.mark.parametrize(
     ("first", "second"),
     [

@@ -18,6 +18,8 @@ from peerdisco.dataset.sources.csv import source as csv_source  # noqa: E402
 from peerdisco.dataset.sources.excel import sheets, source, workbooks  # noqa: E402
 from peerdisco.dataset.sources.excel.cells import convert_number  # noqa: E402
 
+pytestmark = pytest.mark.ci
+
 NOON = datetime(2026, 1, 13, 12, 30, 1, 500_000)  # noqa: DTZ001 - workbooks have no time zones
 COLUMNS = {
     "city": ("General", ['Zürich, "old"\ntown', "NA"]),
@@ -109,13 +111,14 @@ def edit(path, member, pattern, replacement):
             new.writestr(name, data)
 
 
-@pytest.mark.quick
+@pytest.mark.quick("shared strings.xlsx", "old.xls")
 @pytest.mark.parametrize("name", WRITERS)
 def test_every_writer_gives_the_same_values(tmp_path, name):
     WRITERS[name](tmp_path / name)
     assert VALUES == columns(read(tmp_path / name))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("value", "number_format", "text"),
     [
@@ -204,7 +207,6 @@ def test_a_regional_date_format_is_a_date(save):
     assert {"day": [date(2026, 1, 13)]} == columns(read(path))
 
 
-@pytest.mark.quick
 def test_several_sheets_need_a_choice(save):
     path = save(["a"], [1], Empty=[], Costs=[["b"], [2]])
     with pytest.raises(BadInput, match="sheets 'Sheet', 'Costs': choose one, as in sheet='Sheet'"):
@@ -217,6 +219,7 @@ def test_several_sheets_need_a_choice(save):
         read(path, sheet=3)
 
 
+@pytest.mark.quick
 def test_a_data_model_is_pointed_out(save):
     with zipfile.ZipFile(path := save(["About"], ["this"]), "a") as book:
         book.writestr("xl/model/item.data", "")
@@ -236,6 +239,7 @@ def test_titles_totals_and_notes_are_pointed_out(save):
             read(save(*table, last))
 
 
+@pytest.mark.quick
 def test_a_title_above_a_header_of_two_rows_is_pointed_out(save):
     path = save(["Report"], [None, "Sales", None], ["shop", 7, 8], ["north", "a", "b"])
     with pytest.warns(UserWarning, match="most columns have no name"):
@@ -250,6 +254,7 @@ def test_a_sheet_without_a_header_needs_the_header_option(save):
     assert {"s": ["a"], "n": [2]} == columns(read(path, header=["s", "n"], skip=1))
 
 
+@pytest.mark.quick
 def test_text_cells_stay_text_unless_an_option_parses_them(save):
     path = save(["n", "x"], ["6.718", 1.234], ["12", "2.000,5"])
     with pytest.warns(UserWarning, match="in 'n' are read as strings"):
@@ -272,6 +277,7 @@ def test_a_decimal_has_the_digits_that_excel_shows(save):
     assert [Decimal("0.30")] == columns(read(path, schema={"x": "decimal(9, 2)"}))["x"]
 
 
+@pytest.mark.quick
 def test_error_cells_are_null(save):
     path = save(["n", "s"], [1, "#N/A"], ["#DIV/0!", "a"], [-999, "-"])
     with pytest.warns(UserWarning, match=r"#DIV/0! in cells such as A3 is read as null"):
@@ -280,7 +286,6 @@ def test_error_cells_are_null(save):
     assert {"n": [1, None, None], "s": [None, "a", None]} == columns(confirmed)
 
 
-@pytest.mark.quick
 def test_a_formula_needs_a_stored_result(save, tmp_path):
     path = save(["a", "b"], [1, "=A2*2"], [2, 4])
     with pytest.raises(Exception, match="row 2: the formula in B2 has no stored result"):
@@ -306,6 +311,7 @@ def test_merged_rows_and_stray_cells_are_pointed_out(save, monkeypatch):
         assert {"n": [1, 2]} == columns(read(path, skip=0))
 
 
+@pytest.mark.quick
 def test_rows_after_the_sample_widen_a_column(save, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     path = save(["n", "late", "code"], *[[1]] * 6, [1.234, date(2026, 1, 2), "12"])
@@ -320,6 +326,7 @@ def test_a_wrong_size_and_escapes_do_not_damage_cells(save):
     assert {"a": ["one\r\ntwo"], "b": [2]} == columns(read(path))
 
 
+@pytest.mark.quick
 def test_a_folder_may_contain_an_open_workbook(save, tmp_path):
     save(["n"], [1], name="1.xlsx")
     save(["N"], [2.5], name="2.xlsx")
@@ -327,6 +334,7 @@ def test_a_folder_may_contain_an_open_workbook(save, tmp_path):
     assert {"n": [1, 2.5]} == columns(read(tmp_path))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("content", "advice"),
     [
@@ -343,6 +351,7 @@ def test_other_content_is_refused_with_advice(tmp_path, content, advice):
         read(tmp_path / "export.xls")
 
 
+@pytest.mark.quick
 def test_a_workbook_that_cannot_be_read_completely_is_refused(save, monkeypatch):
     path = save(["a"], [1], Lost=[["b"], [2]])
     with pytest.raises(BadInput, match="is an Excel workbook: pass the format 'excel'"):
@@ -358,6 +367,7 @@ def test_a_workbook_that_cannot_be_read_completely_is_refused(save, monkeypatch)
         read(path)
 
 
+@pytest.mark.quick
 def test_a_zero_among_dates_is_pointed_out(tmp_path):
     workbook = openpyxl.Workbook()
     for value in ("day", 45000, 0):

@@ -17,6 +17,8 @@ from peerdisco import BadInput, BadJob, BadQuery, from_items, read  # noqa: E402
 from peerdisco.dataflow.writing import texts  # noqa: E402
 from peerdisco.dataset.sources.csv import source as csv_source  # noqa: E402
 
+pytestmark = pytest.mark.ci
+
 HERE = {"runner": "inline"}
 TABLE = pa.table({"id": [1, 2], "city": pa.array(["Oslo", None]).dictionary_encode()})
 
@@ -52,7 +54,6 @@ def zipped(*names):
     return file.getvalue()
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("width", [1, 3, 11])
 def test_columns_without_a_header_are_named_as_in_duckdb(put, width):
     path = put("a.csv", "".join(",".join([digit] * width) + "\n" for digit in "123"))
@@ -62,6 +63,7 @@ def test_columns_without_a_header_are_named_as_in_duckdb(put, width):
     assert expected == columns(read(path, header=False))
 
 
+@pytest.mark.quick
 def test_without_a_header_all_files_need_the_same_columns(put):
     put("0.csv", "")
     put("1.csv", "title\na;b\n")
@@ -71,7 +73,6 @@ def test_without_a_header_all_files_need_the_same_columns(put):
         columns(read("./*.csv", header=False, skip=1))
 
 
-@pytest.mark.quick
 def test_thousands_settles_ambiguous_numbers(put):
     path = put("a.csv", 'n,day\n"6,718",13.01.2026\n12,14.01.2026\n')
     with pytest.raises(BadQuery, match="pass thousands=','"):
@@ -81,6 +82,7 @@ def test_thousands_settles_ambiguous_numbers(put):
     assert {"n": [6.718, 12], "day": days} == columns(read(path, thousands="."))
 
 
+@pytest.mark.quick
 def test_a_number_that_contradicts_thousands_is_not_guessed(put, monkeypatch):
     path = put("a.csv", "n;m\n" + "1;1\n" * 5 + "1,234;1,234\n1,5;2\n")
     with pytest.warns(UserWarning, match="'n' is read as text"):
@@ -91,7 +93,6 @@ def test_a_number_that_contradicts_thousands_is_not_guessed(put, monkeypatch):
         columns(read(path, thousands=","))
 
 
-@pytest.mark.quick
 def test_null_values_apply_to_all_columns_and_rows(put, monkeypatch):
     path = put("a.csv", "n,name\n" + "1,a\n" * 5 + '2,NA\n - ,"-"\n-999,null\n')
     with pytest.warns(UserWarning, match=r"pass null_values=\['-'\]"):
@@ -104,6 +105,7 @@ def test_null_values_apply_to_all_columns_and_rows(put, monkeypatch):
         columns(read(path))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("options", "advice"),
     [
@@ -133,7 +135,6 @@ def test_the_header_option_of_pandas_is_pointed_out(put):
         assert ["a", "b"] == read(put("a.csv", "a,b\nc,d\n"), header=None).columns
 
 
-@pytest.mark.quick
 def test_a_folder_is_read_at_any_depth_and_listed_for_each_action(put):
     for name in ".DS_Store", "desktop.ini", "__MACOSX/._1.csv", ".git/a.csv":
         put(f"in [2026]/{name}", b"\x00")
@@ -150,6 +151,7 @@ def test_a_folder_is_read_at_any_depth_and_listed_for_each_action(put):
     assert 4 == read("in [2026]", "files").count(**HERE)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("data", "stray"), [("a.csv", "a.csv.bak"), ("a.jsonl", "meta.json")])
 def test_a_stray_file_in_a_folder_is_not_taken_for_data(put, data, stray):
     put(f"in/{data}", "{}\n")
@@ -158,6 +160,7 @@ def test_a_stray_file_in_a_folder_is_not_taken_for_data(put, data, stray):
         read("in")
 
 
+@pytest.mark.quick
 def test_a_query_cannot_write_into_the_folder_that_it_reads(put):
     put("in/a.csv", "n\n1\n")
     with pytest.raises(BadJob, match="its next run would read these rows too"):
@@ -172,6 +175,7 @@ def test_unrelated_tables_in_a_folder_are_pointed_out(put):
     read("shop/*.csv")
 
 
+@pytest.mark.quick
 def test_parquet_in_plain_subfolders(put, tmp_path):
     for month in "01", "02":
         put(f"t/2020/{month}/a.parquet", encode(TABLE, parquet.ParquetWriter))
@@ -186,7 +190,6 @@ def test_parquet_in_plain_subfolders(put, tmp_path):
         read("empty")
 
 
-@pytest.mark.quick
 def test_arrow_files_and_streams_are_told_apart_by_content(put):
     zstd = pa.ipc.IpcWriteOptions(compression="zstd")
     other = pa.table({"ID": [2.5], "tags": pa.array([["a"]], pa.large_list(pa.string_view()))})
@@ -199,6 +202,7 @@ def test_arrow_files_and_streams_are_told_apart_by_content(put):
     assert 0 == read("t/3.ipc").count(**HERE)
 
 
+@pytest.mark.quick
 def test_the_categories_of_polars_are_strings(put):
     names = pa.DictionaryArray.from_arrays([1, None], pa.array(["a", "b"], pa.string_view()))
     path = put("a.ipc", encode(pa.table({"name": names}), pa.ipc.new_file))
@@ -207,6 +211,7 @@ def test_the_categories_of_polars_are_strings(put):
         columns(read(path, schema={"name": int}))
 
 
+@pytest.mark.quick
 def test_arrow_geometries_are_pointed_out(put):
     field = pa.field("shape", "binary", metadata={"ARROW:extension:name": "geoarrow.wkb"})
     path = put("a.arrows", encode(pa.table([[b"1"]], pa.schema([field])), pa.ipc.new_stream))
@@ -215,6 +220,7 @@ def test_arrow_geometries_are_pointed_out(put):
     assert {"shape": [b"1"]} == columns(read(path, schema={"shape": bytes}))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("content", "problem"),
     [
@@ -238,6 +244,7 @@ def test_a_binary_table_needs_no_extension(put, writer):
         read(path, "csv")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("content", "advice"),
     [
@@ -257,7 +264,6 @@ def test_only_text_is_advised_to_be_csv(put, content, advice):
     assert "'csv'" not in str(refusal.value)
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("count", [0, 1, 5])
 def test_json_is_written_as_one_array_in_a_new_folder(put, tmp_path, monkeypatch, count):
     monkeypatch.setattr(texts, "ROWS_MAX", 2)
@@ -267,6 +273,7 @@ def test_json_is_written_as_one_array_in_a_new_folder(put, tmp_path, monkeypatch
     assert rows[:count] == list(read("new").collect(**HERE))
 
 
+@pytest.mark.quick
 def test_a_write_that_cannot_work_is_refused_before_it_runs(put, tmp_path):
     rows = from_items([{"n": 1}]).map(lambda _: 1 / 0)
     with pytest.raises(BadJob, match="pass the format 'jsonl'"):
@@ -275,6 +282,7 @@ def test_a_write_that_cannot_work_is_refused_before_it_runs(put, tmp_path):
         rows.write(f"{put('file', '')}/out.csv", **HERE)
 
 
+@pytest.mark.quick
 def test_a_path_may_start_in_the_home_folder(put, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     from_items([{"n": 1}]).write("~/out.json", **HERE)

@@ -42,14 +42,14 @@ def test_each_row_names_its_file(tmp_path, form, schema):
     assert 5 == files.join(files.select("filename"), "filename").count(runner="inline")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_filename_column_works_for_text_and_files_formats(tmp_path):
     (path := tmp_path / "a.txt").write_text("one\n")
     assert [{"value": "one", "filename": str(path)}] == rows(read(path, filename=True))
     assert [str(path)] == rows(read(path, "files", filename=True).select(value="filename"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("form", ["csv", "json", "parquet"])
 def test_a_column_of_that_name_is_never_replaced(tmp_path, form):
     path = store(tmp_path / f"a.{form}", [{"FileName": "own"}])

@@ -11,7 +11,7 @@ from pyarrow import parquet
 
 from peerdisco import from_items, read
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def sales(folder, *shops):

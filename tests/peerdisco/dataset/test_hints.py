@@ -9,7 +9,7 @@ pytest.importorskip("duckdb")
 
 from peerdisco import BadInput, BadQuery, from_items, read, sql
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 ONE_ROW = [{"n": 6, "day": "2026-03-05"}]
 DATES = ["2026-03-05", "2026-12-15", "2026/3/5", "15/12/2026", "12-15-2026", "05.03.2026"]
@@ -24,6 +24,7 @@ def test_a_date_without_quotes_is_not_computed(text):
             method(loaded=text)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("text", ["n>2026-12-15", "n in (1, 2026/12/15)", "n = 2026-12"])
 def test_a_date_without_quotes_is_refused_in_a_condition(text):
     with pytest.raises(BadQuery, match="looks like a date"):
@@ -50,6 +51,7 @@ def test_arithmetic_and_quoted_dates_are_computed():
     assert list(expected.values()) == list(row.values())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("mistake", "hint"),
     [
@@ -74,6 +76,7 @@ def test_a_header_with_too_few_names_is_refused_with_advice(tmp_path):
     assert 3 == read(path, header=["a", "b", "c"], skip=1).count(runner="inline")
 
 
+@pytest.mark.quick
 def test_postal_codes_are_called_codes_whichever_rows_are_probed(tmp_path, monkeypatch):
     monkeypatch.setattr("peerdisco.dataset.sources.csv.spellings.PROBES", 11)
     (path := tmp_path / "a.csv").write_text("zip\n" + "10115\n01067\n" * 10)

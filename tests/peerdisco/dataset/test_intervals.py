@@ -50,6 +50,7 @@ def test_an_interval_is_a_pair():
         NIGHT.contains("a", zone="Berlin")
 
 
+@pytest.mark.ci("None-None-ns")
 @pytest.mark.parametrize("unit", ["s", "us", "ns"])
 @pytest.mark.parametrize(
     ("own_zone", "zone"), [(None, None), (None, "America/Lima"), ("Asia/Tokyo", "America/Lima")]
@@ -63,7 +64,7 @@ def test_every_type_of_timestamp_is_selected_exactly(unit, own_zone, zone, tmp_p
     assert ids(query(f"from t where {night}", t=read(tmp_path / "events.parquet"))) == INSIDE
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("zone", "change"),
     [
@@ -84,6 +85,7 @@ def test_each_local_time_is_loaded_once_while_the_clocks_change(zone, change):
     assert sorted(loaded) == [(number,) for number in range(len(written))]
 
 
+@pytest.mark.quick
 def test_dates_and_numbers_are_refused():
     rows = from_items(pa.table({"day": [date(2026, 3, 4)], "n": [1]}))
     with pytest.raises(BadQuery, match="can split a day"):
@@ -111,6 +113,7 @@ def test_the_advice_for_strings_works(has_offsets, tmp_path):
         ids(read(path).filter(f"created < '{END.isoformat()}'"))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(("name", "content"), [("a.csv", "id,created\n"), ("a.jsonl", "")])
 def test_an_interval_filter_on_an_empty_file_selects_nothing(name, content, tmp_path):
     (tmp_path / name).write_text(content)
@@ -147,6 +150,7 @@ def test_an_offset_is_respected_or_refused(template):
             ids(attempt())
 
 
+@pytest.mark.ci
 def test_other_ways_to_lose_an_offset_are_refused(tmp_path):
     plain = from_items(events(pa.timestamp("us"))).with_columns(day="created::date")
     plain.write(tmp_path.as_uri(), partition_by="day", runner="inline")

@@ -81,7 +81,7 @@ def test_a_column_with_a_suffix_keeps_its_type():
     assert pa.schema({"t": pa.int64(), "t_r": moments.type}) == joined.collect(**HERE).schema
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_key_of_a_right_join_is_that_of_the_right_side():
     joined = table(k=[1.0], a=[1]).join(table(k=[1, 2**60 + 1, None]), "k", "right")
     assert [(1, 1), (2**60 + 1, None), (None, None)] == unordered(joined)
@@ -124,6 +124,7 @@ def test_a_join_is_checked_at_the_call(options, problem):
         rows.join(rows, **options)
 
 
+@pytest.mark.ci
 def test_a_semi_join_with_inequalities_keeps_the_nulls_of_its_left_side():
     left = pa.table({"a": [0, 1, 2] * 20, "b": [3] * 60, "note": [None, 7, None] * 20})
     right = pa.table({"x": [1, 2, 3] * 20, "y": [0, 1, 2] * 20})

@@ -43,7 +43,7 @@ def test_every_layout_has_the_same_rows(tmp_path, name):
     assert ROWS == sorted(parts[0] + parts[1], key=lambda row: row["id"])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_layouts_and_empty_files_can_be_mixed(tmp_path):
     contents = {"a.json": PRETTY, "b.json": "", "c.json": " [\n] ", "d.jsonl": LINES}
     for name, content in contents.items():
@@ -52,7 +52,7 @@ def test_layouts_and_empty_files_can_be_mixed(tmp_path):
     assert [] == rows(read(tmp_path / "b.json")) == rows(read(tmp_path / "c.json"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_item_that_does_not_fit_is_one_bad_record(tmp_path):
     (path := tmp_path / "a.json").write_bytes(b'[{"n": 1}, {"n": "x"}, {"n": "\xff"}, {"n": 4}]')
     typed = read(path, schema={"n": int})
@@ -61,6 +61,7 @@ def test_an_item_that_does_not_fit_is_one_bad_record(tmp_path):
         rows(typed)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("content", "problem"),
     [
@@ -77,7 +78,7 @@ def test_a_damaged_array_fails_even_if_bad_records_are_allowed(tmp_path, content
         rows(read(path), max_bad_records=10)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_items_are_found_wherever_a_read_ends_and_before_the_file_is_read(monkeypatch):
     values = [-1.5e-30, True, None, "😀" * 9, float("-inf"), 10**40, *ROWS]
     for size in range(1, 60):
@@ -89,7 +90,7 @@ def test_items_are_found_wherever_a_read_ends_and_before_the_file_is_read(monkey
         assert values == [first, *items]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("first_line", [10, 3 * json_documents.START_BYTES])
 @pytest.mark.parametrize("count", [1, 40])
 def test_an_object_may_have_line_breaks_anywhere(tmp_path, first_line, count):
@@ -105,6 +106,7 @@ def test_a_broken_first_line_is_one_bad_record(tmp_path, first):
     assert ROWS == rows(read(path), max_bad_records=1)
 
 
+@pytest.mark.ci
 def test_the_format_json_is_advised_only_to_a_file_that_lacks_it(tmp_path):
     for name in "a.json", "a.jsonl":
         (tmp_path / name).write_text('{"n": 1,}')

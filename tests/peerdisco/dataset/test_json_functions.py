@@ -55,6 +55,7 @@ def changing(change, route, dataset):
 ROUTES = ["map", "pandas", "single rows", "all rows"]
 
 
+@pytest.mark.quick("pandas-documents3")
 @pytest.mark.parametrize("documents", [DOCUMENTS, ['"7"', '"true"'], ["1", "2"], [None, None]])
 @pytest.mark.parametrize("route", ROUTES)
 def test_an_untouched_column_keeps_its_type_and_its_text(route, documents):
@@ -73,6 +74,7 @@ def test_functions_receive_plain_values():
     ]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("tasks", [1, 6])
 @pytest.mark.parametrize("route", ROUTES)
 def test_changed_documents_keep_what_the_function_has_not_changed(route, tasks):
@@ -87,6 +89,7 @@ def test_changed_documents_keep_what_the_function_has_not_changed(route, tasks):
     ]
 
 
+@pytest.mark.quick("map-1", "pandas-2")
 @pytest.mark.parametrize("tasks", [1, 2])
 @pytest.mark.parametrize("route", ROUTES)
 def test_changed_documents_never_receive_the_keys_of_other_rows(route, tasks):
@@ -109,6 +112,7 @@ def test_the_type_of_regular_new_values_is_inferred(route, change, expected):
     assert column(changing(change, route, events(['{"a": 1}', '{"b": 2.5}']))).type == expected
 
 
+@pytest.mark.ci
 def test_cleaning_a_mixed_column_makes_numbers():
     cleaned = changing(lambda size: None if size == "n/a" else size, "map", events(["5", '"n/a"']))
     assert column(cleaned).type == pa.int64()
@@ -122,6 +126,7 @@ def test_a_change_in_place_is_not_undone():
     assert texts(events(DOCUMENTS).map(redact)) == ["{}", *DOCUMENTS[1:4], "{}", "{}"]
 
 
+@pytest.mark.quick
 def test_documents_are_recognized_under_another_name():
     original = events([DOCUMENTS[0], DOCUMENTS[2], None])
     for renamed in (
@@ -131,6 +136,7 @@ def test_documents_are_recognized_under_another_name():
         assert texts(renamed, "copy") == [DOCUMENTS[0], DOCUMENTS[2], None]
 
 
+@pytest.mark.quick
 def test_original_json_text_is_kept_through_limits_filters_and_declared_types():
     kept = (
         events(DOCUMENTS)
@@ -143,6 +149,7 @@ def test_original_json_text_is_kept_through_limits_filters_and_declared_types():
     assert found["doc"].cast(pa.string()).to_pylist() == DOCUMENTS[1:4]
 
 
+@pytest.mark.quick
 def test_null_and_a_missing_value_stay_distinct_when_a_batch_is_reordered():
     reordered = events(DOCUMENTS, tasks=1).map_batches(
         lambda frame: frame[frame["id"] > 0].sort_values("id", ascending=False), format="pandas"
@@ -150,6 +157,7 @@ def test_null_and_a_missing_value_stay_distinct_when_a_batch_is_reordered():
     assert texts(reordered) == DOCUMENTS[1:]
 
 
+@pytest.mark.ci
 def test_a_derived_data_frame_keeps_the_original_json_text(tmp_path):
     frame = events(DOCUMENTS).collect(**INLINE).to_pandas()
     derived = frame[frame["id"] > 0].assign(seen=True).iloc[::-1].reset_index(drop=True)
@@ -160,23 +168,27 @@ def test_a_derived_data_frame_keeps_the_original_json_text(tmp_path):
     assert LONG.encode() not in (tmp_path / "ids.parquet").read_bytes()
 
 
+@pytest.mark.quick
 def test_a_declared_json_column_of_a_data_frame_does_not_become_a_struct_first():
     frame = pd.DataFrame({"id": [0, 1, 2], "doc": [{"a": 1}, {"b": 2.5}, float("nan")]})
     declared = from_items(frame, schema={"id": int, "doc": "json"})
     assert column(declared).to_pylist() == ['{"a":1}', '{"b":2.5}', None]
 
 
+@pytest.mark.quick
 def test_a_document_keeps_its_digits_in_a_string_column():
     declared = events(DOCUMENTS[:3]).map(dict, schema={"id": int, "doc": str})
     assert column(declared).to_pylist() == ['{"items":1}', None, DOCUMENTS[2]]
 
 
+@pytest.mark.ci
 def test_concatenated_frames_lose_the_original_json_text_with_a_warning():
     first, second = (events([text]).collect(**INLINE).to_pandas() for text in ("null", None))
     with pytest.warns(UserWarning, match="the column 'doc' seems to come from a JSON column"):
         assert column(from_items(pd.concat([first, second]))).null_count == 2
 
 
+@pytest.mark.quick
 def test_losing_the_original_json_text_warns_even_after_a_rename():
     frame = events(DOCUMENTS).collect(**INLINE).to_pandas()
     merged = frame.merge(pd.DataFrame({"id": [2]})).rename(columns={"doc": "body"})
@@ -185,6 +197,7 @@ def test_losing_the_original_json_text_warns_even_after_a_rename():
     from_items(pd.DataFrame({"doc": [{"unrelated": 1}, None]}))
 
 
+@pytest.mark.quick
 def test_concatenated_frames_keep_nan_apart_from_null():
     numbers = from_items(pa.table({"id": [0, 1, 2], "x": [float("nan"), None, 1.0]}))
     frame = pd.concat(numbers.collect(**INLINE).batches(2, "pandas"), ignore_index=True)
@@ -201,6 +214,7 @@ def test_one_unchanged_document_keeps_the_type_in_batches_of_any_size(rows):
     assert list(map(json.loads, texts(clamped))) == [{"n": 0}, {"n": 0}, {"n": 3}]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("other", [None, "{}"])
 def test_reordering_json_nulls_without_a_key_causes_a_warning(other):
     rows = events(["null", other], tasks=1).select("doc", weight="id / 2")
@@ -215,12 +229,14 @@ def test_a_batch_without_values_does_not_decide_the_type(route):
     assert column(dumped).type == pa.string()
 
 
+@pytest.mark.quick
 def test_json_passes_from_polars_to_a_row_function():
     pytest.importorskip("polars")
     passed = events(DOCUMENTS).map_batches(lambda frame: frame, format="polars").map(dict)
     assert texts(passed) == DOCUMENTS
 
 
+@pytest.mark.quick
 def test_a_mixed_field_of_a_json_file_can_be_cleaned_by_a_filter(tmp_path):
     (tmp_path / "sizes.jsonl").write_text('{"id": 0, "size": 10}\n{"id": 1, "size": "n/a"}\n')
     known = (

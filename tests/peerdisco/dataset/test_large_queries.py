@@ -16,8 +16,6 @@ from peerdisco import query, read  # noqa: E402
 from peerdisco.dataset.sql.engine import Engine  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts  # noqa: E402
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.fixture(autouse=True)
 def scans(monkeypatch):
@@ -40,6 +38,7 @@ def stored(path, table, **options):
     return read(path.as_uri(), "parquet")
 
 
+@pytest.mark.ci
 def test_a_direct_scan_returns_the_stored_values(tmp_path, scans):
     moment = datetime(1, 2, 3, 4, 5, 6, 7, UTC)
     table = pa.table(
@@ -61,12 +60,14 @@ def test_a_direct_scan_returns_the_stored_values(tmp_path, scans):
     assert scans
 
 
+@pytest.mark.ci
 def test_statistics_do_not_hide_nan(tmp_path, scans):
     numbers = stored(tmp_path / "t", pa.table({"x": [1.0, math.nan, 2.0]}))
     assert numbers.filter("x > 5 or x < 0").count(runner="inline") == 1
     assert scans
 
 
+@pytest.mark.ci
 def test_extremes_come_from_the_rows_and_not_from_the_footer(tmp_path, scans):
     numbers = stored(tmp_path / "t", pa.table({"x": [0.0, 7.0]}))
     extremes = numbers.group_by().agg(low="min(x)", high="max(x)").collect(runner="inline")
@@ -74,6 +75,7 @@ def test_extremes_come_from_the_rows_and_not_from_the_footer(tmp_path, scans):
     assert scans
 
 
+@pytest.mark.quick
 def test_statistics_that_arrow_distrusts_are_not_used(tmp_path, scans):
     path = tmp_path / "t"
     parquet.write_table(pa.table({"text": ["a", "é"]}), path)
@@ -85,6 +87,7 @@ def test_statistics_that_arrow_distrusts_are_not_used(tmp_path, scans):
     assert not scans
 
 
+@pytest.mark.quick
 def test_the_decimal_statistics_of_old_writers_are_ignored(tmp_path):
     path = tmp_path / "t"
     table = pa.table({"x": pa.array([0x4142, 0x4344], pa.decimal128(6))})
@@ -100,6 +103,7 @@ def test_the_decimal_statistics_of_old_writers_are_ignored(tmp_path):
     assert read(path.as_uri(), "parquet").filter(f"x = {0x4142}").count(runner="inline") == 1
 
 
+@pytest.mark.ci
 def test_splits_are_scanned_exactly_once(tmp_path, scans):
     numbers = stored(tmp_path / "t", pa.table({"n": range(5000)}), row_group_size=700)
     rows = numbers.filter("n <> 3").collect(runner="inline", split_size=3000)
@@ -108,6 +112,7 @@ def test_splits_are_scanned_exactly_once(tmp_path, scans):
     assert len(scans) > 3
 
 
+@pytest.mark.quick
 def test_files_with_other_columns_are_left_to_arrow(tmp_path):
     for number in range(8):
         columns = {"a": [1], "b": [2]} if number % 2 else {"B": [2.5], "a": [1]}
@@ -116,6 +121,7 @@ def test_files_with_other_columns_are_left_to_arrow(tmp_path):
     assert list(total.collect(runner="inline", single_task=True)) == [18]
 
 
+@pytest.mark.ci
 def test_a_condition_that_can_fail_sees_only_the_joined_rows(tmp_path, scans):
     rows = pa.table({"k": [1] * 300_000 + [2], "text": ["7"] * 300_000 + ["seven"]})
     joined = stored(tmp_path / "a", rows).join(stored(tmp_path / "b", pa.table({"k": [1, 3]})), "k")
@@ -160,6 +166,7 @@ def test_a_filter_reaches_an_aggregation_unless_its_unmatched_rows_are_kept(chec
     assert ("semi join on sold_in" in plan) == (how in ("inner", "left"))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("results", "is_early"),
     [
@@ -177,6 +184,8 @@ def test_a_left_join_is_aggregated_early_where_that_is_equivalent(check, results
         assert ("agg early 0" in plan) == is_early
 
 
+@pytest.mark.quick("False")
+@pytest.mark.ci
 @pytest.mark.parametrize("is_counted", [False, True])
 def test_the_duplicates_of_a_join_are_dropped_unless_a_step_counts_them(check, is_counted):
     pairs = "select sold_in from sales a join sales b using (sold_in) where a.amount > b.amount + 7"

@@ -15,6 +15,8 @@ from pyarrow import parquet
 from peerdisco import BadInput, from_items, query, read
 from peerdisco.dataset.execution import direct_scans, streams
 
+pytestmark = pytest.mark.ci
+
 
 def rows_of(dataset):
     return list(dataset.collect(runner="inline"))

@@ -77,6 +77,7 @@ def test_a_filter_that_can_raise_sees_no_row_that_the_join_drops(values, conditi
     assert [1] == [row["k"] for row in kept.select("k").collect(**HERE)]
 
 
+@pytest.mark.ci
 def test_a_filter_is_not_pushed_down_to_a_column_of_unknown_type(tmp_path):
     (path := tmp_path / "late.csv").write_text("k,v\n" + "1,\n" * 30_000 + "2,5\n")
     assert 0 == read(path).join(table(k=[3]), "k").filter("v = 'five'").count(**HERE)
@@ -97,6 +98,7 @@ def test_a_filter_after_an_outer_join_sees_null_padded_rows(how, condition, expe
     assert expected == unordered(both.filter(condition))
 
 
+@pytest.mark.quick
 def test_filters_are_not_pushed_past_a_function_or_into_a_shared_dataset():
     seen = table(k=range(9)).filter(counted).join(table(k=range(9)), "k")
     rows = seen.filter("k = 1").union(seen.filter("k > 6")).collect(**HERE)
@@ -108,6 +110,7 @@ def test_a_random_filter_draws_for_each_joined_row():
     assert 150 < both.count(**HERE) < 350
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("broadcast", [None, True, False])
 def test_a_function_gets_all_its_rows_although_the_other_side_is_empty(broadcast):
     none = table(k=[1]).filter("k > 1")
@@ -127,7 +130,7 @@ def test_a_side_is_broadcast_by_its_size_after_its_filters(monkeypatch, moved, l
     assert sum(moved) == 0 if limit == 100 else 20 <= sum(moved) < 40
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("how", ["left", "semi", "anti"])
 def test_a_small_left_side_filters_the_right_side_before_the_shuffle(monkeypatch, moved, how):
     monkeypatch.setattr(joins, "BROADCAST_BYTES", 100)
@@ -151,7 +154,7 @@ def test_joins_with_small_tables_write_nothing_but_the_result(moved):
     assert (100, 0) == (len(unordered(rows)), sum(moved))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_joins_are_reordered_only_for_a_clear_gain_and_without_a_hint(stored):
     many = range(40_000)
     facts, wide = stored("facts", f=many, k=[n % 100 for n in many]), stored("wide", w=many)
@@ -164,6 +167,7 @@ def test_joins_are_reordered_only_for_a_clear_gain_and_without_a_hint(stored):
     assert ["inner join on f = w"] * 2 == [steps(one, "inner")[0] for one in (hinted, whole)]
 
 
+@pytest.mark.quick
 def test_the_sides_of_a_join_may_have_different_encodings(tmp_path):
     for encoding, column in (("latin-1", "a"), ("utf-16", "b")):
         (tmp_path / f"{column}.csv").write_text(f"name,{column}\nZoë,1\n", encoding)
@@ -171,7 +175,7 @@ def test_the_sides_of_a_join_may_have_different_encodings(tmp_path):
     assert [("Zoë", 1, 1)] == unordered(left.join(read(tmp_path / "b.csv"), "name"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_sources_that_are_read_in_different_stages_each_widen_their_types(tmp_path):
     for name, count in (("a", 40_000), ("b", 12_000)):
         lines = "".join(f"{n},1,\n" for n in range(count))
@@ -193,6 +197,7 @@ def test_a_bad_row_counts_once_although_its_file_is_used_twice_and_sorted(tmp_pa
     assert [1] == [job.bad_records().total for job in rows.jobs]
 
 
+@pytest.mark.ci
 def test_a_sort_divides_even_equal_rows_among_its_tasks():
     rows = table(n=[5] * 3000 + [*range(1000, 0, -1)]).sort("n").collect(partitions=4, **HERE)
     assert sorted([5] * 3000 + [*range(1, 1001)]) == [row["n"] for row in rows]
@@ -206,13 +211,15 @@ def test_filters_with_many_parts_move_as_one():
     assert ([(1, 0)], 1) == (unordered(rows), len(steps(rows, "filter")))
 
 
+@pytest.mark.quick
 def test_a_bad_record_fraction_counts_all_rows_of_the_unoptimized_query(stored):
     rows = stored("many", k=range(1000), x=range(1000)).join(table(k=range(10)), "k")
     halves = rows.filter("x < 20").map(lambda row: 1 / row["k"])
     assert 9 == halves.count(max_bad_records=0.005, **HERE)
 
 
-@pytest.mark.quick
+@pytest.mark.quick("lands0")
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "lands", [["de", "fr", "it"], [100, 20_000, 3_000_000], [100, 200, 300], [1, 2, 5000]]
 )
@@ -225,7 +232,7 @@ def test_join_reordering_avoids_a_low_cardinality_key(stored, lands):
     assert "inner join on land" not in steps(rows, "inner")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(("count", "outcome"), [(4, "broadcast"), (8, "shuffled")])
 def test_many_joins_share_one_broadcast_size_limit(monkeypatch, count, outcome):
     monkeypatch.setattr(joins, "BROADCAST_BYTES", 1000)

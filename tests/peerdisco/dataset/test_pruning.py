@@ -20,8 +20,6 @@ from peerdisco.dataset.tables import join_keys  # noqa: E402
 from peerdisco.spec.pruning import find_mark  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts, without_pruning  # noqa: E402
 
-pytestmark = pytest.mark.quick
-
 DAYS = [date(2026, 1, 1) + timedelta(number) for number in range(10)]
 ROWS = 1000
 
@@ -89,6 +87,7 @@ def test_an_empty_side_skips_the_scan_and_later_steps_run(
     assert scanned(total, [(rows,)], single_task=single_task) == read_rows
 
 
+@pytest.mark.ci
 def test_an_empty_side_leaves_one_task_of_a_large_scan(sales):
     joined = sales.join(keys(**NOTHING), "k")
     assert [stage.done for stage in run(joined, split_size=1024)[2]] == [1, 0, 1]
@@ -114,6 +113,7 @@ def test_a_skipped_scan_causes_no_error_in_the_steps_after_it(sales, scanned, ot
     assert (scanned(joined, []) == 0) == is_skipped
 
 
+@pytest.mark.ci
 def test_a_skipped_scan_for_a_small_side_needs_no_task(sales):
     nothing = sales.join(keys(**NOTHING), "k", broadcast=True).select("k")
     joined = keys(1).join(nothing, "k", how="left", broadcast=True)
@@ -121,16 +121,19 @@ def test_a_skipped_scan_for_a_small_side_needs_no_task(sales):
     assert (rows, sum(stage.done for stage in stages)) == ([(1,)], 2)
 
 
+@pytest.mark.ci
 def test_a_scan_that_another_step_reads_is_kept(sales, scanned):
     rows = sales.with_columns(twice="2 * amount")
     assert scanned(rows.join(keys(**NOTHING), "k").union(rows)) == ROWS
 
 
+@pytest.mark.ci
 def test_a_python_function_receives_all_rows(sales, scanned):
     mapped = sales.map(dict, schema={"k": int, "amount": int})
     assert scanned(mapped.join(keys(**NOTHING), "k", broadcast=True), []) == ROWS
 
 
+@pytest.mark.ci
 def test_bad_records_are_reported_beside_an_empty_side(tmp_path):
     parquet.write_table(pa.table({"k": [1, 2], "n": ["1", "two"]}), tmp_path / "t.parquet")
     (tmp_path / "t.csv").write_text("k,n\n1,1\n2,two\n")
@@ -154,11 +157,13 @@ def test_keys_skip_row_groups(monkeypatch, sales, scanned, is_direct, single_tas
     assert "skip what joins rule out by k" in total.explain()
 
 
+@pytest.mark.quick
 def test_many_keys_skip_by_their_range(monkeypatch, sales, scanned):
     monkeypatch.setattr(join_keys, "KEY_ROWS_MAX", 1)
     assert scanned(sales.join(keys(19, 40), "k")) == 400
 
 
+@pytest.mark.ci
 def test_keys_reach_both_sides_of_an_earlier_join(sales, scanned):
     pairs = sales.join(sales.select("k", other="amount"), "k", broadcast=True)
     assert scanned(pairs.join(keys(5), "k", broadcast=True)) <= ROWS + 100
@@ -178,6 +183,7 @@ def test_keys_do_not_pass_steps_that_depend_on_other_rows(sales, scanned, change
     assert scanned(change(sales).join(keys(55), "k", broadcast=True)) >= 900
 
 
+@pytest.mark.ci
 def test_a_shuffled_side_prunes_nothing(monkeypatch, sales, scanned):
     monkeypatch.setattr(joins, "BROADCAST_BYTES", 0)
     assert scanned(sales.join(keys(5), "k")) == ROWS
@@ -209,6 +215,7 @@ def test_keys_are_compared_as_the_join_compares_them(
     assert scanned(joined.select("amount"), [(0,), (1,)]) == (2 if is_pruned else 3)
 
 
+@pytest.mark.ci
 def test_a_key_that_widens_to_a_float_still_matches(tmp_path, scanned):
     (tmp_path / "keys.csv").write_text("k\n1\n")
     small = read(tmp_path / "keys.csv")
@@ -240,17 +247,20 @@ def test_keys_leave_no_tasks_for_other_partitions(by_day, scanned, numbers):
         scanned(joined, expected, single_task=True)
 
 
+@pytest.mark.ci
 def test_no_partition_is_skipped_unless_every_task_reports_its_keys(monkeypatch, by_day):
     monkeypatch.setattr(small_sides, "KEY_ROWS_MAX", 1)
     rows, _, stages = run(by_day.join(calendar(2, 3, 8), "day", broadcast=True).select("amount"))
     assert (rows, stages[-1].done) == ([(2,), (3,), (8,)], 11)
 
 
+@pytest.mark.ci
 def test_a_fraction_of_failures_turns_pruning_off(by_day):
     joined = by_day.join(calendar(2), "day", broadcast=True)
     assert run(joined, max_bad_records=0.5)[2][-1].done == 11
 
 
+@pytest.mark.ci
 def test_pruning_key_hashes_are_stable_across_releases():
     assert [find_mark("Day", key) for key in (7, "é", DAYS[0], AUTUMN[0])] == [
         20351,
@@ -260,6 +270,8 @@ def test_pruning_key_hashes_are_stable_across_releases():
     ]
 
 
+@pytest.mark.quick("shop = 1-shop::tinyint = 2-False")
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("first", "second", "is_pushed"),
     [
@@ -283,6 +295,8 @@ def test_a_shared_query_gets_the_filters_of_all_its_consumers(
     assert ("filter" in dataset.explain().partition("agg ")[0]) == is_pushed
 
 
+@pytest.mark.quick("0")
+@pytest.mark.ci
 @pytest.mark.parametrize("broadcast_bytes", [0, 1 << 20])
 def test_the_small_sides_of_a_stage_share_a_task(monkeypatch, tmp_path, sales, broadcast_bytes):
     monkeypatch.setattr(planning, "_fits_one_task", lambda *_: False)

@@ -41,7 +41,7 @@ def nodes_with(kind, dataset):
     return [node for node in walk(dataset._table) if isinstance(node.step, kind)]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_parameters_are_values_and_stay_out_of_names_and_plans():
     secret = "x' or '1' = '1"
     words = from_items([secret, "x"])
@@ -57,7 +57,7 @@ def test_parameters_are_values_and_stay_out_of_names_and_plans():
     assert "x'" not in str(failure.value)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_function_needs_a_schema_and_is_called_once_per_row(tmp_path):
     log = tmp_path / "calls"
 
@@ -95,6 +95,7 @@ def test_a_guessed_type_is_widened_and_not_rounded(tmp_path, monkeypatch):
         query("select max(x) from (select {e: k::enum('b', 'a')} x from t)", t=guessed)
 
 
+@pytest.mark.quick
 def test_a_column_without_sampled_values_is_not_rounded(tmp_path, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 10)
     monkeypatch.setattr(csv_source, "SAMPLE_BYTES", 100)
@@ -178,11 +179,13 @@ def test_an_error_names_its_cause(tables, text):
         query(text, **tables)
 
 
+@pytest.mark.quick
 def test_the_order_of_a_sorted_table_is_not_lost_silently(tables):
     with pytest.raises(BadQuery, match=r"list\(x ORDER BY y\)"):
         query("select list(id) from t group by a", t=tables["t"].sort("id"))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["peerdisco: key", "Peerdisco: Key"])
 def test_a_column_with_an_internal_name_is_kept_or_refused(name):
     rows = [{"n": 2, name: "a"}, {"n": 1, name: "b"}]
@@ -203,7 +206,7 @@ def test_a_query_with_too_many_steps_is_refused(tables):
         query("from " + "(select a + 1 as a from " * 101 + "t" + ")" * 101, **tables)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_unknown_field_is_refused_in_every_part_of_the_tree():
     statement = statements.parse_statement(
         "with w as (values (1)) select distinct * rename (a as b), sum(a::int) over (order by a) "
@@ -218,6 +221,7 @@ def test_an_unknown_field_is_refused_in_every_part_of_the_tree():
             grammar.check_syntax(changed)
 
 
+@pytest.mark.quick
 def test_binding_cannot_open_files(tmp_path):
     (tmp_path / "a.csv").write_text("n\n1\n")
     text = f"from '{tmp_path}/a.csv'"
@@ -271,6 +275,7 @@ def test_common_queries_become_plain_joins(tables, text):
     assert [] == nodes_with(Distinct, result)
 
 
+@pytest.mark.quick
 def test_conditions_reach_the_scans_of_their_tables(tables):
     text = """
         from t join u on t.id = u.id left join e on e.id = t.id and e.s = 'x'
@@ -288,6 +293,8 @@ BOTH_SORTED = (
 BOTH_UNNESTED = f"{UNNESTED} join (select unnest([a, 9]) a, 7 x from (select 1 a)) using (a)"
 
 
+@pytest.mark.quick("text0-7", "text1-7", "text2-7", "text4-expected4", "text5-7", "text6-7")
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -343,11 +350,14 @@ def attributes(tmp_path_factory):
     return {"facts": read(str(path)), "measures": from_items([{"attribute": "weight", "least": 5}])}
 
 
+@pytest.mark.quick("1", "2", "4", "5", "8", "14")
+@pytest.mark.ci
 @pytest.mark.parametrize("text", GUARDED, ids=range(len(GUARDED)))
 def test_a_condition_that_can_fail_waits_for_its_guard(attributes, text):
     assert [("12",)] == run(query(text, **attributes))
 
 
+@pytest.mark.quick
 def test_a_condition_that_can_fail_still_filters_early_and_still_fails(attributes):
     result = query("from facts, measures where text::int > 5", **attributes)
     assert [True, False] == [bool(node.inputs[0].source) for node in nodes_with(Filter, result)]
@@ -355,18 +365,21 @@ def test_a_condition_that_can_fail_still_filters_early_and_still_fails(attribute
         run(result)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("key", ["t.a + 1", "t.s::int"])
 def test_a_key_that_can_fail_remains_a_key(tables, key):
     text = f"from t join u on {key} = u.id semi join u v on v.a = t.b"
     assert all(node.step.keys[0] for node in nodes_with(Join, query(text, **tables)))
 
 
+@pytest.mark.quick
 def test_arithmetic_does_not_delay_a_join(tables):
     text = "from t, u, u v where u.a = v.a and t.a + 1 = u.id"
     first, _ = nodes_with(Join, query(text, **tables))
     assert ("u.id",) == first.step.keys[1]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("text", "keys"),
     [
@@ -382,6 +395,7 @@ def test_rows_are_numbered_only_as_far_as_their_order_is_observed(tables, text, 
     assert keys == [len(node.step.keys) for node in nodes_with(Numbering, result)]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "value",
     [
@@ -396,12 +410,15 @@ def test_a_value_beyond_the_range_of_arrow_is_refused(value):
         run(query(f"select {value} x"))
 
 
+@pytest.mark.quick
 def test_nested_integers_within_the_range_of_arrow_are_kept():
     assert [({"a": [1, None], "b": -1},)] == run(
         query("select {a: [1::uhugeint, null], b: -1::hugeint}")
     )
 
 
+@pytest.mark.quick("infinity-value::timestamp_ns")
+@pytest.mark.ci
 @pytest.mark.parametrize("result", ["value::timestamp_ns", "[value::timestamp_ns]"])
 @pytest.mark.parametrize("text", ["infinity", "-infinity"])
 def test_an_infinite_timestamp_in_nanoseconds_causes_a_warning(result, text):
@@ -437,6 +454,7 @@ def test_an_infinite_date_within_a_shuffle_key_is_refused():
         result.collect(runner="inline", single_task=False, partitions=2)
 
 
+@pytest.mark.ci
 def test_a_with_query_is_shared_and_a_single_row_is_broadcast(tables):
     text = """
         with w as (select a, count(*) n from t group by a)
@@ -448,6 +466,7 @@ def test_a_with_query_is_shared_and_a_single_row_is_broadcast(tables):
     assert 2 == len(nodes_with(Read, result))
 
 
+@pytest.mark.quick
 def test_a_rollup_starts_from_the_finest_groups(tables):
     result = query("select avg(d), count(*) from t group by rollup (a, b, s)", **tables)
     finest, *merges = nodes_with(Aggregate, result)

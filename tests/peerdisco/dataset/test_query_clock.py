@@ -30,6 +30,7 @@ def query_at(monkeypatch):
     return build
 
 
+@pytest.mark.ci
 def test_each_clock_has_the_value_that_duckdb_gives_it(query_at):
     text = """
         create view v as select now() a, current_date b;
@@ -108,6 +109,7 @@ def test_each_job_of_an_upsert_can_pass_its_time_on(query_at, nodes, monkeypatch
     assert recorded_query_times(last) == recorded_query_times(upsert(MORNING, resume=last.name))
 
 
+@pytest.mark.quick
 def test_each_query_of_a_plan_gets_its_own_time_back(query_at):
     def build(first, second):
         inner = query_at(first, "select now() a, current_date b")

@@ -70,6 +70,7 @@ def check(text, judged=None):
     assert_same_table(result_of(text, **ARGUMENTS), expected)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "text",
     [
@@ -127,6 +128,7 @@ def test_a_script_has_the_result_of_duckdb(text):
     check(text)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "text",
     [
@@ -140,6 +142,7 @@ def test_options_for_headers_thousands_and_nulls_reach_read(text):
     check(text)
 
 
+@pytest.mark.quick
 def test_a_sheet_of_a_workbook_is_chosen_by_name():
     workbook = pytest.importorskip("openpyxl").Workbook()
     for sheet, number in ((workbook.active, 1), (workbook.create_sheet("Second"), 2)):
@@ -162,6 +165,7 @@ def test_a_star_leaves_out_the_partition_columns_of_a_pattern(text):
     check(text.format("*"), text.format("id, n, range" if "range" in text else "id, n"))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "text",
     [
@@ -174,6 +178,7 @@ def test_an_alias_or_other_column_shadows_a_partition_column_with_a_warning(text
         assert [{"year": 6}] == result_of(text).to_pylist()
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*leaves out the columns of folders")
 def test_another_tables_column_adds_no_key_to_a_natural_join():
     text = """
@@ -183,6 +188,7 @@ def test_another_tables_column_adds_no_key_to_a_natural_join():
     assert [{"n": 2}] == result_of(text).to_pylist()
 
 
+@pytest.mark.quick
 def test_names_by_position_need_equal_headers(tmp_path):
     (tmp_path / "1.csv").write_text("a,b\n1,2\n")
     (tmp_path / "2.csv").write_text("b,a\n3,4\n")
@@ -190,6 +196,7 @@ def test_names_by_position_need_equal_headers(tmp_path):
         query(f"from read_csv('{tmp_path}/*.csv', header=true, names=['x', 'y'])")
 
 
+@pytest.mark.ci
 def test_keyword_arguments_become_tables_or_parameters_by_their_use_in_the_query():
     pandas = pytest.importorskip("pandas")
     text = """
@@ -246,12 +253,14 @@ ERRORS = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("text", ERRORS, ids=lambda text: text[:50])
 def test_an_error_names_its_cause(text):
     with pytest.raises(BadQuery, match=re.escape(ERRORS[text])):
         query(text, **ARGUMENTS)
 
 
+@pytest.mark.quick
 def test_an_error_in_a_view_shows_no_parameter():
     with pytest.raises(BadQuery, match="missing") as failure:
         query("create view v as select $key, missing; from v", key="secret")
@@ -264,6 +273,7 @@ def test_a_plan_remembers_the_text_of_its_queries():
     assert texts == list_query_texts(dataset._table)
 
 
+@pytest.mark.ci
 def test_sql_points_to_query_for_a_statement():
     with pytest.raises(BadQuery, match=r"peerdisco\.query"):
         sql("-- All rows\n SELECT 1")

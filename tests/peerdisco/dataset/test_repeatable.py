@@ -29,6 +29,7 @@ STEPS = {
 }
 
 
+@pytest.mark.ci("first-False", "first-True", "map_groups-False", "map_groups-True")
 @pytest.mark.parametrize("is_shuffled", [False, True])
 @pytest.mark.parametrize("step", STEPS)
 def test_each_row_is_in_one_part(step, is_shuffled):
@@ -37,13 +38,14 @@ def test_each_row_is_in_one_part(step, is_shuffled):
     assert list(range(300)) == sorted(values(train, "k", 2) + values(test, "k", 5))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore:.*is random")
 def test_a_random_row_of_each_key_is_in_one_part():
     train, test = from_items(ROWS).distinct("k", keep="random()").split(0.5, 0.5)
     assert list(range(300)) == sorted(values(train, "k", 2) + values(test, "k", 2))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("tasks", [1, 4])
 def test_distinct_keeps_the_first_row_or_else_that_with_the_least_values(tasks):
     rows = from_items(ROWS, tasks=tasks)

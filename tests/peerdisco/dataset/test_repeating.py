@@ -12,7 +12,7 @@ from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes.repeating import is_filtered_by
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize(

@@ -67,6 +67,7 @@ def test_a_repeated_query_reads_no_footer_but_sees_new_parts(whole_node, request
     assert joined.count(single_task=True) == 2
 
 
+@pytest.mark.ci
 def test_a_footer_is_parsed_again_only_after_its_file_has_changed(tmp_path, monkeypatch):
     parsed = []
     parse = statistics.metadata_of
@@ -84,6 +85,7 @@ def test_a_footer_is_parsed_again_only_after_its_file_has_changed(tmp_path, monk
     assert len(parsed) == 2
 
 
+@pytest.mark.ci
 def test_the_file_cache_evicts_the_least_recently_used_entry(monkeypatch):
     monkeypatch.setattr(file_cache, "BYTES_MAX", 2 * (1000 + file_cache.ENTRY_OVERHEAD_BYTES))
     cache = file_cache.FileCache()

@@ -13,6 +13,8 @@ from peerdisco.client.runs.interval import Interval
 from peerdisco.dataset import actions
 from peerdisco.dataset.writes import rewriting
 
+pytestmark = pytest.mark.ci
+
 JANUARY = Interval(*(datetime(2026, month, 1, tzinfo=UTC) for month in (1, 2))).contains("created")
 OLD = "tag://old"
 

@@ -79,6 +79,7 @@ def test_nulls_are_a_group_that_joins_nothing_and_nan_is_one_that_joins(broadcas
     assert [(1.0, 1)] == unordered(counts.join(table(k=[1]), "k", broadcast=broadcast))
 
 
+@pytest.mark.ci
 def test_invalid_joins_are_refused_when_join_is_called():
     with pytest.raises(BadQuery, match="k is int64 and k is string, so they never match"):
         table(k=[7]).join(table(k=["7"]), "k")
@@ -95,6 +96,7 @@ def test_a_join_on_text_keys_can_follow_a_shuffled_join_on_numeric_keys():
     assert [(2, "b", 9)] == unordered(both)
 
 
+@pytest.mark.ci
 def test_an_empty_dataset_keeps_its_columns(jsonl):
     nothing = table(k=[1], x=["a"]).filter("k > 1")
     assert pa.schema({"k": "int64", "x": "string"}) == nothing.collect(**HERE).to_arrow().schema
@@ -121,6 +123,7 @@ def test_a_column_that_no_row_has_is_an_error_and_not_nulls(jsonl):
             rows(misspelt)
 
 
+@pytest.mark.ci
 def test_dictionaries_are_not_compared_while_the_order_of_their_keys_is_unknown(jsonl):
     found = jsonl([{"x": {"a": 1, "b": 2}}], [{"x": {"b": 1, "a": 2}}])
     with pytest.raises(BadQuery, match="order their keys in schema="):
@@ -149,7 +152,7 @@ def test_a_declared_type_changes_no_value(kind, good, bad):
     assert [{"x": good}] == rows(given, max_bad_records=1)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_parquet_files_and_unions_are_matched_by_name(tmp_path):
     parquet.write_table(pa.table({"a": [1], "b": ["x"]}), tmp_path / "1.parquet")
     parquet.write_table(pa.table({"c": [True], "a": [0.5]}), tmp_path / "2.parquet")
@@ -219,7 +222,7 @@ def test_parameter_values_and_column_names_cannot_inject_sql():
     assert text not in ordered.explain()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_pandas_idioms_that_would_give_different_rows_are_refused(tmp_path):
     pytest.importorskip("pandas")
     ordered = table(k=[1], t=[2]).sort("t").filter("t > 0")
@@ -273,6 +276,7 @@ def test_a_row_is_as_it_was_when_it_was_yielded():
     assert [([0, 1, 2],), ([0, 1],), ([0],)] == unordered(from_items([3]).flat_map(growing))
 
 
+@pytest.mark.ci
 def test_functions_cannot_end_or_split_their_input_by_mistake():
     with pytest.raises(RuntimeError, match="StopIteration"):
         rows(from_items([1]).map(lambda _: next(iter(()))))
@@ -282,6 +286,7 @@ def test_functions_cannot_end_or_split_their_input_by_mistake():
         rows(from_items([1]).map(lambda n: {"b": n}, schema={"a": int}))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("form", ["arrow", "pandas", "polars", "numpy", "rows"])
 def test_batches_come_back_unchanged_in_every_format(form):
     pytest.importorskip(form if form.startswith("p") else "numpy")
@@ -321,7 +326,7 @@ def test_take_reads_one_file_then_eight(jsonl):
     assert [0, *range(8)] == seen
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_take_keeps_the_columns_of_folders(tmp_path):
     parquet.write_to_dataset(pa.table({"x": [1, 2], "year": [2025, 2026]}), tmp_path, ["year"])
     assert [{"x": 1, "year": 2025}] == read(tmp_path).take(1, **HERE)
@@ -388,7 +393,7 @@ def test_only_needed_columns_and_row_groups_are_read(
     assert [(groups, False)] == [(some, "unused" in names) for some, names in asked]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_bad_rows_are_set_aside_with_their_places(tmp_path):
     def inverse(row):
         yield "begun"
@@ -404,7 +409,7 @@ def test_bad_rows_are_set_aside_with_their_places(tmp_path):
         assert places == [(one.line, one.row) for one in found.jobs[-1].bad_records()]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_failed_batch_loses_only_its_bad_rows():
     def divide(numbers):
         increment_counter("seen", len(numbers))
@@ -415,6 +420,7 @@ def test_a_failed_batch_loses_only_its_bad_rows():
     assert ([20, 10, 5, 4], {"seen": 5}) == (list(found), found.jobs[-1].counters())
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(("bad", "sent_max", "calls_max"), [(300, 750, 330), (60, 550, 100)])
 def test_batches_are_not_halved_while_most_rows_fail(bad, sent_max, calls_max, tmp_path):
     log = tmp_path / "sizes"
@@ -431,6 +437,7 @@ def test_batches_are_not_halved_while_most_rows_fail(bad, sent_max, calls_max, t
     assert len(sizes) <= calls_max
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("method", ["map", "map_batches"])
 def test_a_function_that_needs_several_rows_recovers_from_a_run_of_bad_rows(method):
     def check(numbers):
@@ -452,6 +459,7 @@ def test_a_group_stays_whole_after_many_groups_have_failed():
     assert [{"rows": 2}] * 4 == rows(counts, max_bad_records=36)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("version", ["V1", "V2", "NONE"])
 def test_a_geometry_column_is_read_as_bytes_with_a_warning(version, tmp_path):
     path = tmp_path / "places.parquet"
@@ -466,6 +474,7 @@ def test_a_geometry_column_is_read_as_bytes_with_a_warning(version, tmp_path):
     assert expected == rows(read(path, schema={"shape": bytes}))
 
 
+@pytest.mark.quick
 def test_text_and_files_formats_read_lines_and_whole_files(tmp_path):
     (path := tmp_path / "notes").write_bytes(b"one\r\n\r\ntwo")
     assert ["one", "", "two"] == rows(read(path, "text"))
@@ -474,13 +483,14 @@ def test_text_and_files_formats_read_lines_and_whole_files(tmp_path):
         read(path)
 
 
+@pytest.mark.ci
 def test_a_result_shows_its_first_rows():
     shown = table(name=["<b>"] * 11).collect(**HERE)
     assert "<Records: the first 10 rows>\nname\n<b>\n" in repr(shown)
     assert 10 == shown._repr_html_().count("<td>&lt;b&gt;</td>")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_longest_chain_runs_and_a_longer_one_is_refused():
     chain = table(n=[0])
     for _ in range(99):

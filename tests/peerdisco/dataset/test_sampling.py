@@ -54,6 +54,7 @@ SOURCES = {
 }
 
 
+@pytest.mark.ci("union")
 @pytest.mark.parametrize("source", SOURCES)
 def test_parts_never_overlap_whatever_the_tasks_and_the_later_steps(tmp_path, source):
     train, test = SOURCES[source](tmp_path, 2).split(0.8, 0.2, seed=1)
@@ -75,7 +76,7 @@ def test_an_earlier_filter_does_not_change_which_rows_are_sampled(tmp_path):
     assert drawn == ids(rows.filter("id >= 1450").rename(y="x").sample(0.5, seed=2))
 
 
-@pytest.mark.quick
+@pytest.mark.quick("function")
 @pytest.mark.parametrize("source", ["function", "join"])
 def test_row_wise_steps_do_not_change_a_sample_and_a_sort_is_kept(source):
     rows = SOURCES[source](None, 3).with_columns(n="count(*) over (partition by k)")
@@ -107,7 +108,7 @@ def test_tiny_float_differences_do_not_change_a_sample():
     assert drawn(0) == drawn(1e-9)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_each_seed_is_fair_to_each_row():
     rows = from_items(range(50), tasks=1)
     parts = [rows.sample(0.3, seed=seed) for seed in range(60)]
@@ -121,7 +122,7 @@ def test_an_unseeded_sample_is_stable_but_differs_between_calls():
     assert ids(one) == ids(one) != ids(other)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_sample_of_json_has_the_types_of_all_rows(tmp_path):
     (path := tmp_path / "a.jsonl").write_text('{"id": 1}\n' * 999 + '{"id": 1.5, "rare": "x"}\n')
     parts = read(path).split(0.5, 0.5, seed=1)
@@ -131,7 +132,7 @@ def test_a_sample_of_json_has_the_types_of_all_rows(tmp_path):
     assert {1} <= set(parts[0].map(len).collect(**HERE)), "functions get the lines as they are"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("call", "problem"),
     [

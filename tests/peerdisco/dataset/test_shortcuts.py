@@ -17,8 +17,6 @@ from peerdisco.messages import FileGroups, Input, Split
 from peerdisco.spec.file_groups import group_files
 from tests.differential.shortcuts import eager_shortcuts
 
-pytestmark = pytest.mark.quick
-
 SMALL = {"runner": "inline", "single_task": True}
 
 
@@ -49,6 +47,7 @@ def write_files(folder, suffix, texts):
     return str(folder / f"*.{suffix}")
 
 
+@pytest.mark.ci
 def test_samples_and_file_names_are_those_of_each_file(tmp_path):
     for number in range(8):
         table = pa.table({"n": range(100 * number, 100 * number + 50)})
@@ -58,6 +57,7 @@ def test_samples_and_file_names_are_those_of_each_file(tmp_path):
     assert all(row["filename"].endswith(f"{row['n'] // 100}.parquet") for row in rows)
 
 
+@pytest.mark.ci
 def test_bad_records_keep_their_files_and_lines(tmp_path):
     pattern = write_files(tmp_path, "csv", ["a,b\n1,2\nx,3\n4,5\n"] * 8)
     total = read(pattern, schema={"a": int}).group_by().agg(total="sum(a)")
@@ -66,12 +66,14 @@ def test_bad_records_keep_their_files_and_lines(tmp_path):
     assert [(file[-6:], line) for file, line, _ in bad] == [(f"0{n}.csv", 3) for n in range(8)]
 
 
+@pytest.mark.quick
 def test_the_widest_json_file_decides_the_order_of_the_columns(tmp_path):
     rows = [{"b": 1}] * 7 + [{"a": "x", "b": 2.5}]
     schema, _, _ = in_every_way(read(write_files(tmp_path, "jsonl", map(json.dumps, rows))))
     assert schema == pa.schema({"a": pa.string(), "b": pa.float64()})
 
 
+@pytest.mark.ci
 def test_one_task_widens_the_types_of_two_sources(tmp_path):
     for name in "ab":
         (tmp_path / f"{name}.csv").write_text(f"k,{name}\n1,1\n")
@@ -82,11 +84,13 @@ def test_one_task_widens_the_types_of_two_sources(tmp_path):
     assert (tasks(rows), list(rows.rows())) == ([1], [(1, 1, 1), (2, 2.5, 2.5)])
 
 
+@pytest.mark.ci
 def test_a_source_without_rows_still_reaches_the_later_steps(tmp_path):
     (tmp_path / "empty.txt").touch()
     assert read(tmp_path / "empty.txt").count(**SMALL) == 0
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("change", "options"),
     [
@@ -102,11 +106,13 @@ def test_some_steps_and_options_keep_the_usual_tasks(change, options):
     assert tasks(change(numbers).collect(**SMALL, **options)) == [4]
 
 
+@pytest.mark.ci
 def test_stored_rows_keep_their_parts_for_later_functions():
     stored = from_items(pa.table({"n": range(8)}), tasks=4).filter("n > 0").persist(**SMALL)
     assert tasks(stored.map(dict, schema={"n": int}).collect(**SMALL)) == [4]
 
 
+@pytest.mark.quick("0-0", "1048576-0")
 @pytest.mark.parametrize("broadcast_bytes", [0, 1 << 20])
 @pytest.mark.parametrize("handed_bytes", [0, 1 << 20])
 def test_small_data_skips_the_remaining_stages(monkeypatch, handed_bytes, broadcast_bytes):
@@ -136,6 +142,7 @@ def groups_of(files, **rule):
     return [tuple(files[number] for number in numbers) for numbers in ranges]
 
 
+@pytest.mark.ci
 def test_a_new_file_changes_few_groups_wherever_it_is_listed():
     files = [Input((f"file:///{number}",), name="a") for number in range(1000)]
     before = groups_of(files)
@@ -147,6 +154,7 @@ def test_a_new_file_changes_few_groups_wherever_it_is_listed():
         assert len(set(after) - set(before)) <= 4
 
 
+@pytest.mark.quick
 def test_large_files_splits_and_other_inputs_are_not_grouped():
     small = Input(("file:///small",), name="a")
     for other in (

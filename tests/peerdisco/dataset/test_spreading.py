@@ -104,6 +104,7 @@ def test_rows_types_counters_bad_records_and_calls_stay_the_same(numbers, name):
     assert sent
 
 
+@pytest.mark.quick
 def test_json_that_a_function_passes_on_stays_as_it_was(tmp_path):
     path = tmp_path / "documents.jsonl"
     path.write_text("".join(f'{{"n": {n}, "d": {{"x": 1.10}}}}\n' for n in range(9)))
@@ -114,6 +115,7 @@ def test_json_that_a_function_passes_on_stays_as_it_was(tmp_path):
     assert sent
 
 
+@pytest.mark.ci
 def test_an_error_keeps_its_class_cause_frames_and_place(numbers):
     def fail(row):
         try:
@@ -133,6 +135,7 @@ def test_an_error_keeps_its_class_cause_frames_and_place(numbers):
     assert texts[0] == texts[1]
 
 
+@pytest.mark.quick
 def test_an_outage_behind_an_error_is_no_bad_record(numbers):
     def fail(row):
         if row["n"] == 30:
@@ -151,6 +154,7 @@ STAYING = {
 }
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", STAYING)
 def test_some_calls_stay_in_their_task(numbers, name):
     with eager_spreading() as sent:
@@ -306,6 +310,7 @@ STATEFUL = {
 }
 
 
+@pytest.mark.ci("a data frame", "a cached list", "a generator")
 @pytest.mark.filterwarnings("ignore:.*generator", "ignore:unclosed database")
 @pytest.mark.parametrize("name", STATEFUL)
 def test_a_function_with_state_stays_in_its_task(numbers, name):
@@ -352,6 +357,7 @@ def test_a_function_that_only_reads_its_variables_is_spread(numbers, name):
     assert len(sent) == ROWS - 2
 
 
+@pytest.mark.quick
 def test_a_function_that_prints_is_spread(numbers):
     query = numbers.map(per_process(lambda: partial(print, file=sys.stderr)))
     with eager_spreading() as sent:
@@ -359,6 +365,7 @@ def test_a_function_that_prints_is_spread(numbers):
     assert sent
 
 
+@pytest.mark.ci
 def test_a_package_that_seeds_when_it_is_imported_stays_in_its_task(numbers, tmp_path, monkeypatch):
     source = "import random\nrandom.seed(1)\ndef draw(row):\n    return random.random()\n"
     (tmp_path / "seeded_at_import.py").write_text(source)
@@ -370,6 +377,7 @@ def test_a_package_that_seeds_when_it_is_imported_stays_in_its_task(numbers, tmp
     assert not sent
 
 
+@pytest.mark.ci
 def test_comparing_large_state_counts_as_the_cost_of_moving_a_row():
     assert spreading.Pace(rows=10, seconds=0.1).is_slow
     assert not spreading.Pace(rows=10, seconds=0.1, state_size=STATE_BYTES_MAX).is_slow
@@ -389,6 +397,7 @@ def test_an_unchanged_object_for_each_process_has_no_state(numbers):
     assert sent
 
 
+@pytest.mark.quick
 def test_a_call_that_reads_task_state_stops_spreading_and_runs_in_its_task(numbers):
     query = numbers.map(lambda row: len(Task.side_results) if row["n"] == 30 else -1)
     with eager_spreading() as sent, pytest.warns(match="stopped using other slots"):
@@ -396,6 +405,7 @@ def test_a_call_that_reads_task_state_stops_spreading_and_runs_in_its_task(numbe
     assert sent
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("seconds", "first_sent"),
     [
@@ -429,12 +439,14 @@ def test_repartition_deals_out_the_rows_evenly(numbers, tasks):
     assert max(found) - min(found) <= 1
 
 
+@pytest.mark.quick
 def test_repartition_survives_the_shortcuts_and_an_empty_input(numbers, tmp_path):
     numbers.repartition(3).write((tmp_path / "out").as_uri(), single_task=True, **INLINE)
     assert len(list((tmp_path / "out").glob("part-*"))) == 3
     assert numbers.filter("n < 0").repartition(3).collect(**INLINE).schema.names == ["n"]
 
 
+@pytest.mark.quick
 def test_repartition_refuses_invalid_counts_and_a_sort_that_it_would_lose(numbers):
     for tasks in (0, 10**6):
         with pytest.raises(ValueError, match="tasks"):

@@ -34,6 +34,7 @@ def count_in_duckdb(folder, name, condition):
     return duckdb.sql(f"select count(*) from '{path}' where {condition}").fetchall()[0][0]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("name", "condition"),
     [
@@ -64,6 +65,7 @@ def test_other_comparisons_agree_with_duckdb_and_do_not_warn(folder, name, condi
     assert count_in_duckdb(folder, name, condition) == rows.count(runner="inline")
 
 
+@pytest.mark.quick
 def test_the_sample_is_read_once_for_many_comparisons(folder):
     logins = read(str(folder / "logins.jsonl"))
     times = ", ".join(f"'2026-01-{day}T00:00:00'" for day in range(10, 30))
@@ -72,6 +74,7 @@ def test_the_sample_is_read_once_for_many_comparisons(folder):
     assert 1 == reader.call_count
 
 
+@pytest.mark.quick
 def test_the_column_is_followed_through_a_query(folder):
     sales = read(str(folder / "sales"))
     start = "2026-01-05 00:00:00"

@@ -42,7 +42,7 @@ def jsonl(tmp_path):
     return write
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_mixed_type_field_can_be_accessed_but_not_compared(jsonl):
     found = jsonl([{"x": 10}, {"x": False}], [{"x": "n/a"}, {"x": {"a": 9}}])
     assert "[10, False, 'n/a', {'a': 9}]" == repr(rows(found.select(value="x")))
@@ -56,6 +56,7 @@ def test_a_mixed_type_field_can_be_accessed_but_not_compared(jsonl):
             rows(wrong)
 
 
+@pytest.mark.ci
 def test_objects_with_many_distinct_keys_round_trip_and_can_be_queried(jsonl):
     given = [{"items": {f"p{n}": n}} for n in range(240)]
     found = jsonl(given[:60], given[60:])
@@ -86,6 +87,7 @@ def test_declared_decimals_keep_all_digits_of_json(jsonl):
     assert ["12345678901234567890.12", "0.5"] == rows(found)
 
 
+@pytest.mark.ci
 def test_a_column_without_a_name_passes_through_sql(jsonl):
     given = [{"": 1, "v0": 7}]
     assert given == rows(jsonl(given).filter("v0 > 0").distinct().with_columns(v0="v0").sort("v0"))
@@ -186,7 +188,7 @@ def test_a_missing_column_is_not_resolved_as_a_sql_function():
     assert [{"user": "ada", "x": "ada", "y": ["ada"]}] == rows(made)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_lists_of_floats_join_alike_with_and_without_a_broadcast():
     left = table(value=[[2**24 + n] for n in range(9)])
     right = table(value=pa.array([[2.0**24 + 4]], pa.list_(pa.float32())))
@@ -194,6 +196,7 @@ def test_lists_of_floats_join_alike_with_and_without_a_broadcast():
         assert [[2**24 + 4]] == rows(left.join(right, "value", broadcast=broadcast), partitions=4)
 
 
+@pytest.mark.quick
 def test_a_random_order_favours_no_task():
     both = table(value=["large"] * 20_000).union(table(value=["small"] * 200))
     assert Counter(both.sort("random()").take(200, **HERE))["small"] < 30
@@ -220,7 +223,7 @@ def test_reevaluating_a_random_column_warns_unless_it_was_persisted():
         drawn.filter("r < 0.8").count(**HERE)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("form", ["numpy", "pandas"])
 def test_nulls_and_nan_stay_apart_in_a_filtered_batch(form):
     pytest.importorskip(form)
@@ -246,12 +249,13 @@ def test_nulls_stay_in_whatever_form_a_column_comes_back(form, function):
     assert "[{'x': None}, {'x': nan}]" == repr(rows(made))
 
 
+@pytest.mark.ci
 def test_a_filter_that_raises_stop_iteration_fails():
     with pytest.raises(RuntimeError, match="StopIteration"):
         rows(table(x=[1, 2, 3]).filter(lambda row: next(iter([True] * (row["x"] != 2)))))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_short_decimals_keep_their_type_if_only_the_nodes_can_open_their_file(
     tmp_path, monkeypatch
 ):
@@ -271,6 +275,7 @@ class FrameLikeDasks:
         return iter(self.columns)
 
 
+@pytest.mark.ci
 def test_a_lazy_frame_is_not_mistaken_for_its_column_names():
     with pytest.raises(TypeError, match=r"cannot take the rows .* compute\(\) or collect"):
         from_items(FrameLikeDasks())

@@ -92,7 +92,7 @@ def test_the_order_lasts_through_stages_that_only_carry_the_rows():
         assert unordered(expected) == unordered(rows_of(found, 2))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_order_dependent_window_functions_need_ordered_rows():
     with pytest.raises(BadQuery, match="rows have no order"):
         shuffled(from_items(TABLE)).with_columns(y="lag(x) over (partition by k)")
@@ -120,7 +120,7 @@ def test_a_sort_that_a_shuffle_has_undone_is_not_relied_on():
     assert judged("SELECT x FROM given ORDER BY x DESC OFFSET 2") == rows_of(rest)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_equal_rows_stay_in_their_session():
     clicks = shuffled(from_items([{"user": 1, "t": t} for t in (1, 2, 50, 99)]))
     over = "over (partition by user order by t rows unbounded preceding)"
@@ -132,6 +132,7 @@ def test_equal_rows_stay_in_their_session():
     assert sessions.explain().count("shuffle by user") == 1
 
 
+@pytest.mark.ci
 def test_a_window_sees_the_input_and_not_the_result_that_replaces_a_column():
     rows = from_items([{"x": 1}, {"x": 2}])
     assert [(10, 3), (20, 3)] == rows_of(rows.with_columns(x="x * 10", y="sum(x) over ()"))
@@ -149,7 +150,7 @@ def test_top_k_per_group_is_applied_before_the_shuffle(moved, rank):
     assert sum(moved) < 50
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_small_groups_skip_the_top_k_step_before_the_shuffle(moved):
     rows = from_items(TABLE, tasks=1).with_columns(pair="place // 3")
     best = rows.filter("row_number() over (partition by pair order by place) <= 2").select("place")
@@ -157,7 +158,7 @@ def test_small_groups_skip_the_top_k_step_before_the_shuffle(moved):
     assert sum(moved) == len(TABLE)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "query",
     [
@@ -174,7 +175,7 @@ def test_top_k_is_not_pushed_down_if_other_steps_need_all_rows(moved, query):
     assert sum(moved) == len(TABLE)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_explain_warns_of_a_single_task_window_and_hides_parameter_values():
     rows = from_items(TABLE).with_columns(
         a="sum(x) over ()", b=sql("count(*) over (partition by x > $secret)", secret=777)

@@ -123,6 +123,7 @@ def test_a_first_write_without_rows_or_types_fixes_no_columns(tmp_path):
     assert days((0, 1)) == list(read(tmp_path).collect(**INLINE))
 
 
+@pytest.mark.ci
 def test_appended_rows_are_converted_to_the_schema_of_the_target(tmp_path):
     write([{"day": DAYS[0], "n": 0.5, "note": "a"}], tmp_path)
     write([{"note": None, "N": 2, "day": DAYS[1]}], tmp_path, mode="append")
@@ -130,6 +131,7 @@ def test_appended_rows_are_converted_to_the_schema_of_the_target(tmp_path):
     assert [0.5, 2.0] == numbers(tmp_path)
 
 
+@pytest.mark.ci
 def test_types_that_parquet_changes_fit_as_written_and_as_read(tmp_path):
     times = {"s": pa.array([1], pa.timestamp("s")), "d": pa.array([0], pa.date64())}
     table = pa.table({"day": pa.array(["a"]).dictionary_encode(), "n": [1], "l": [[1]], **times})
@@ -139,7 +141,7 @@ def test_types_that_parquet_changes_fit_as_written_and_as_read(tmp_path):
     assert [1, 1, 1] == numbers(tmp_path)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_parts_that_were_copied_into_a_folder_are_not_hidden_by_an_append(tmp_path):
     write(days((0, 1)), tmp_path / "t")
     shutil.copytree(tmp_path / "t/day=2026-01-01", tmp_path / "copy/day=2026-01-01")
@@ -182,7 +184,7 @@ def test_a_write_is_refused_if_the_target_has_got_other_columns_meanwhile(tmp_pa
     assert [0.5] == numbers(tmp_path / "t") == seen_by_others(tmp_path / "t")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("target", "options", "words"),
     [
@@ -218,6 +220,7 @@ def test_a_folder_of_another_program_is_not_touched(tmp_path):
             write(days((0, 1)), tmp_path, mode=mode)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("module", "count"), [("worker.output.commit", 3), ("dataset.execution.folders", 25)]
 )
@@ -300,6 +303,7 @@ def test_parts_without_a_commit_are_left_out_and_foreign_files_refused(tmp_path)
 HOUR = dt.datetime.fromisoformat("2026-01-01 05:00")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("value", "spelled", "in_0_5"),
     [
@@ -339,6 +343,7 @@ def test_date_folders_of_other_programs_are_converted_and_skipped(tmp_path):
     assert days((2, 2)) == list(rows.collect(**INLINE))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["t.parquet", "t.csv"])
 def test_columns_that_change_after_read_are_reported(tmp_path, name):
     from_items([{"n": 1, "old": 1}]).write(tmp_path / name, **INLINE)

@@ -9,14 +9,16 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.host.processes.deployer import host_deployer
 from peerdisco.security.host_names import BadHost, allowed, parse_host, parse_patterns
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("text", ["node1", "ada@node1.example:2222", "[fd00::4]", "a.b@10.0.0.1"])
 def test_a_parsed_host_prints_as_it_was_typed(text):
     assert str(parse_host(text)) == text
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "text",
     [
@@ -40,6 +42,7 @@ def test_a_host_is_never_an_option_or_a_command(text):
         parse_host(text)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("patterns", "host", "expected"),
     [
@@ -61,6 +64,7 @@ def test_patterns_allow_only_what_they_name(patterns, host, expected):
     assert (found and str(found)) == expected
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("words", "message"),
     [
@@ -84,6 +88,7 @@ def test_wrong_usage_reaches_no_host(words, message, monkeypatch):
     assert message in result.output
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("key", "patterns"), [(__file__, ""), ("", "a"), ("/no/such/key", "a")])
 def test_a_node_needs_both_a_deploy_key_and_host_patterns(key, patterns, tmp_path):
     with pytest.raises(ConfigurationError), host_deployer(tmp_path, key, patterns):

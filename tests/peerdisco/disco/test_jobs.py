@@ -67,7 +67,7 @@ def test_the_reader_of_a_reduce_gets_what_the_map_wrote(master):
     assert [("aa", 1)] == records(job)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_streams_without_the_usual_first_one_open_their_inputs_themselves(master):
     def rows(stream, size, url, params):
         return io.StringIO(url.removeprefix("rows://")), size, url
@@ -83,7 +83,7 @@ def test_a_raw_url_is_text_for_every_reader(master):
         assert ["a"] == list(master.result_iterator(["raw://a"], reader=reader))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_job_without_functions_returns_its_inputs(master):
     master.ddfs.tag("some", [["raw://c"]])
     job = Job(master=master).run(input=["raw://a", ["raw://b", "raw://B"], "tag://some"])
@@ -92,6 +92,7 @@ def test_a_job_without_functions_returns_its_inputs(master):
     assert [] == Job(master=master).run().wait()
 
 
+@pytest.mark.ci
 def test_the_pack_of_a_job_is_submitted_again_as_it_is(master):
     job = Job(master=master).run(input=["raw://a"], map=once)
     job.wait()
@@ -104,7 +105,7 @@ def test_the_pack_of_a_job_is_submitted_again_as_it_is(master):
         master.submit(pack.dumps())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_dir_url_without_a_port_is_resolved_through_the_jobs_cluster(master):
     job = Job(master=master).run(input=["raw://a"], map=once)
     job.wait()
@@ -117,7 +118,7 @@ def test_a_dir_url_without_a_port_is_resolved_through_the_jobs_cluster(master):
     assert [("a", 1)] == list(master.result_iterator([index]))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_reserved_attribute_is_not_found(master):
     master.ddfs.tag("some", [["raw://c"]])
     master.ddfs.setattr("some", "own", "1")
@@ -134,7 +135,7 @@ def test_functions_find_the_helpers_for_text_and_errors_without_an_import(master
     assert [("a", "DataError")] == records(job)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_plain_request_returns_its_response_or_raises_with_the_status(master):
     with comm.request("GET", f"{master.master}/disco/version") as response:
         assert (200, b'"0.5.4"') == (response.status, response.read())
@@ -143,6 +144,7 @@ def test_a_plain_request_returns_its_response_or_raises_with_the_status(master):
     assert 404 == raised.value.code
 
 
+@pytest.mark.ci
 def test_a_plain_request_bypasses_proxies(master, monkeypatch):
     with socket.socket() as proxy:
         proxy.bind(("127.0.0.1", 0))  # it refuses connections
@@ -152,14 +154,14 @@ def test_a_plain_request_bypasses_proxies(master, monkeypatch):
             assert 200 == response.status
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_request_takes_and_returns_text(master):
     assert '"0.5.4"' == master.request("/disco/version")
     assert b'"0.5.4"' == master.request("/disco/version", as_bytes=True)
     assert "unknown job" in master.request("/disco/ctrl/get_results", '[0, ["none@1"]]')
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_file_system_returns_what_disco_s_did(master):
     DDFS(master.ddfs.master).put("shapes", [["raw://a"], ["raw://b"]])
     tag, blobs = master.ddfs.get("shapes"), master.ddfs.blobs("shapes")
@@ -169,7 +171,7 @@ def test_the_file_system_returns_what_disco_s_did(master):
     assert "deleted" == master.ddfs.delattr("shapes", "none") == master.ddfs.delete("shapes")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_job_may_use_the_names_of_peerdisco_s_own_attributes(master):
     class Own(Job):
         status = "nightly"
@@ -187,7 +189,7 @@ def test_a_job_may_use_the_names_of_peerdisco_s_own_attributes(master):
     assert ([], "ready") == (job.oob_list(), job.jobinfo()["active"])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_raw_url_is_not_decoded_and_an_empty_one_has_no_entry(master):
     texts = ["100%25", "a%2Fb"]
     urls = [f"raw://{text}" for text in texts]
@@ -213,7 +215,7 @@ def test_a_stage_needs_no_process(master):
     assert [("a", 1)] == records(job)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_cleaned_job_is_unknown_but_its_results_stay(master):
     job = Job(master=master).run(input=["raw://a"], map=once)
     urls = job.wait(clean=True)
@@ -250,7 +252,7 @@ def test_an_output_stream_needs_no_close(master):
     assert [b"a=1\n"] == list(result_iterator(job.wait(), reader=None))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_each_loop_of_a_stage_sees_its_whole_input(master, tmp_path):
     def process(interface, state, label, entries):
         first = next(iter(entries))
@@ -267,7 +269,7 @@ class Uninstalled:
         return __import__, ("installed_nowhere",)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_module_that_no_node_has_does_not_use_up_a_hundred_retries(master):
     job = Job(master=master).run(input=["raw://a"], map=once, params=Uninstalled())
     with pytest.raises(DiscoError, match="installed_nowhere"):
@@ -275,7 +277,7 @@ def test_a_module_that_no_node_has_does_not_use_up_a_hundred_retries(master):
     assert job.jobinfo()["pipeline"][0][5] < 10
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_discos_client_gets_a_text_chunk_in_discos_format(master, nodes, tmp_path):
     """It is read here as Disco's `chain_reader` does: by struct, zlib and pickle."""
     lines = [b"line %d \xc3\xa4\n" % number for number in range(30_000)]

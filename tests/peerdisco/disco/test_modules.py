@@ -34,7 +34,7 @@ from peerdisco.disco.worker.pipeline import worker as pipeline
 from peerdisco.disco.worker.stages import overridden, own_items
 from peerdisco.errors import NoCluster
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 MODULES = """
 core job util ddfs error func settings compat task test schemes schemes.scheme_http comm worker
@@ -77,6 +77,7 @@ for name in {MODULES.replace("schemes.scheme_http", "nodes").split()!r}:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.quick
 def test_urls_are_taken_apart_as_in_disco():
     assert ("http", ("host", "8989"), "path") == util.urlsplit("disco://host/path")
     assert ("tag", ("", ""), "t") == util.urlsplit("tag://t")
@@ -87,12 +88,14 @@ def test_urls_are_taken_apart_as_in_disco():
     assert ("token", None) == (util.urltoken("tag://u:token@h/t"), util.urltoken("tag://h/t"))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("peer", ["h", "h:8989", "h,i:1", "http://h:8989/", "disco://h"])
 def test_a_tag_resolves_to_http_however_the_cluster_is_named(monkeypatch, peer):
     monkeypatch.setenv("PEERDISCO", peer)
     assert "http://h:8989/ddfs/tag/t" == util.urlresolve("tag://t")
 
 
+@pytest.mark.quick
 def test_helpers_do_what_disco_s_did(tmp_path):
     assert ([2, 3], [1]) == util.partition([1, 2, 3], lambda number: number > 1)
     assert [1, 2, 3, 4, 5] == list(util.dsorted([5, 3, 1, 4, 2], 2, tmp_path))
@@ -109,11 +112,13 @@ def test_helpers_do_what_disco_s_did(tmp_path):
         util.jobname("blob:b3-0")
 
 
+@pytest.mark.quick
 def test_a_chain_reader_reads_lines_as_bytes():
     assert [b"a\r\n", b"b"] == list(chain_reader(io.BytesIO(b"a\r\nb")))
     assert [(b"a",), (b"b",)] == list(re_reader(b"(.);", io.BytesIO(b"a;b;"), 4, "x"))
 
 
+@pytest.mark.quick
 def test_records_are_written_and_read_in_disco_s_format(tmp_path):
     records = [("word", number) for number in range(3000)]
     whole = [part for size in (1, 10**9) for part in Chunker(size).chunks(records)]
@@ -140,6 +145,7 @@ def test_records_are_written_and_read_in_disco_s_format(tmp_path):
     assert lines.getvalue() == b"3 key 1 7\n"
 
 
+@pytest.mark.quick
 def test_an_archive_holds_files_and_modules(tmp_path):
     (tmp_path / "deep").mkdir()
     for name in ("a.txt", "deep/b.txt", "deep/c.pyc"):
@@ -154,6 +160,7 @@ def test_an_archive_holds_files_and_modules(tmp_path):
     ]
 
 
+@pytest.mark.quick
 def test_a_job_pack_has_disco_s_format():
     pack = JobPack(2, {"prefix": "x"}, {"A": "b"}, b"zip", b"data")
     data = pack.dumps()
@@ -163,6 +170,7 @@ def test_a_job_pack_has_disco_s_format():
         JobPack.load(io.BytesIO(b"\0" * 200))
 
 
+@pytest.mark.quick
 def test_errors_have_disco_s_names():
     assert "Job x failed: died" == str(JobError(Job("x"), "died"))
     assert issubclass(NoCluster, CommError)
@@ -170,6 +178,7 @@ def test_errors_have_disco_s_names():
     assert "Unable to access resource (http://x): gone (404)" == str(error)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("error", "told", "code"),
     [
@@ -188,6 +197,7 @@ def test_any_failure_of_communication_is_a_data_error(error, told, code):
         assert ("gone", code, told) == (one.msg, one.code, str(one))
 
 
+@pytest.mark.quick
 def test_modules_that_functions_only_name_are_found():
     def function(entry, params):
         return [(math.ceil(entry), lambda: base64.b64encode(params.re))]  # noqa: F821
@@ -195,6 +205,7 @@ def test_modules_that_functions_only_name_are_found():
     assert ["math", "base64"] == list(named_modules([function]))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("usual", [classic.Worker, pipeline.Worker])
 def test_overridden_worker_methods_and_custom_items_are_detected(usual):
     class Own(usual):
@@ -208,6 +219,7 @@ def test_overridden_worker_methods_and_custom_items_are_detected(usual):
     assert own_items(Own(partitions=3)).items() >= {"more": 1, "partitions": 3}.items()
 
 
+@pytest.mark.quick
 def test_local_modules_are_found_with_their_files(tmp_path, monkeypatch):
     (tmp_path / "nearby.py").write_text("")
     monkeypatch.syspath_prepend(tmp_path)
@@ -241,6 +253,7 @@ for fail in (lambda: err("no"), lambda: data_err("gone", "raw://x")):
     ], done.stderr
 
 
+@pytest.mark.quick
 def test_hdfs_output_and_redis_input_are_refused_with_alternatives():
     with pytest.raises(DiscoError, match="under a tag"):
         adapted({}, {"save_info": "hdfs,node:1,user,/dir/"}.get)
@@ -248,6 +261,7 @@ def test_hdfs_output_and_redis_input_are_refused_with_alternatives():
         adapted({"input": ["raw://x", ["redis://host:1:0"]]}, {}.get)
 
 
+@pytest.mark.quick
 def test_required_modules_accept_a_directory_and_max_cores_accepts_a_string(tmp_path):
     (tmp_path / "__init__.py").write_text("LIMIT = 7")
     given = dict.fromkeys(PARAMETERS) | {"input": [], "required_files": {}, "retry_on": ()}
@@ -260,17 +274,20 @@ def test_required_modules_accept_a_directory_and_max_cores_accepts_a_string(tmp_
         adapted(given, {}.get)
 
 
+@pytest.mark.quick
 def test_inputs_with_replicas_may_be_partitioned():
     assert util.ispartitioned([["dir://a/x", "dir://b/x"], "dir://c/y"])
     assert not util.ispartitioned([["dir://a/x"], ["raw://x"]])
     assert not util.ispartitioned([])
 
 
+@pytest.mark.quick
 def test_several_tags_are_named_at_once():
     assert ["tag://a", "tag://b"] == ddfs.canonizetags(["a", "tag://b"])
     assert ["tag://a"] == ddfs.relativizetags("a", "tag://host/parent")
 
 
+@pytest.mark.quick
 def test_check_results_tells_whether_to_poll_again(monkeypatch):
     answers = iter(
         [NoCluster("away"), ("active", []), ("active", []), ("dead", []), ("ready", ["x"])]
@@ -294,6 +311,7 @@ def test_check_results_tells_whether_to_poll_again(monkeypatch):
     assert ["x"] == disco.check_results("x", 0, 1, 0)
 
 
+@pytest.mark.quick
 def test_raw_events_are_lines_of_json(monkeypatch):
     events = [
         (1, ("2026/01/01 00:00:00", "n1", 'say "x"')),
@@ -304,6 +322,7 @@ def test_raw_events_are_lines_of_json(monkeypatch):
     assert '["2026/01/01 00:00:01","n2","b"]\n' == told
 
 
+@pytest.mark.quick
 def test_all_of_disco_s_settings_have_a_value(monkeypatch):
     monkeypatch.setenv("DISCO_ROOT", "/srv/{disco}")
     settings = DiscoSettings(DISCO_PORT=1)
@@ -316,6 +335,7 @@ def test_all_of_disco_s_settings_have_a_value(monkeypatch):
         settings["DISCO_NOTHING"]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("version", [0, 1])
 def test_an_output_stream_leaves_its_file_open(version):
     file = io.BytesIO()
@@ -325,11 +345,13 @@ def test_an_output_stream_leaves_its_file_open(version):
     assert file.getvalue()
 
 
+@pytest.mark.quick
 def test_urls_may_be_bytes_as_the_lines_of_a_map_are():
     assert ["raw", "a"] == util.schemesplit(b"raw://a")
     assert ("http", ("host", "1"), "path") == util.urlsplit(b"http://host:1/path")
 
 
+@pytest.mark.quick
 def test_an_atomic_file_appears_only_when_it_is_closed(tmp_path):
     path = tmp_path / "new" / "file"
     AtomicFile(str(path)).write(b"abandoned")
@@ -340,11 +362,13 @@ def test_an_atomic_file_appears_only_when_it_is_closed(tmp_path):
         assert (5, f"file://{path}", b"whole") == (len(file), file.url, file.read())
 
 
+@pytest.mark.quick
 def test_the_persistent_hash_and_the_active_task_are_disco_s():
     assert 0x0CC175B9C0F1B6A831C399E269772661 == compat.persistent_hash("a")
     assert worker.active_task is Task
 
 
+@pytest.mark.quick
 def test_modules_are_found_with_what_they_import_and_a_missing_one_is_an_error(
     tmp_path, monkeypatch
 ):
@@ -359,6 +383,7 @@ def test_modules_are_found_with_what_they_import_and_a_missing_one_is_an_error(
         modutil.find_modules([lambda: misspelt.x])  # noqa: F821
 
 
+@pytest.mark.quick
 def test_host_and_port_settings_are_the_fallback_for_the_master(monkeypatch):
     for name in ("PEERDISCO", "DISCO_MASTER"):
         monkeypatch.delenv(name, raising=False)
@@ -371,6 +396,7 @@ def test_host_and_port_settings_are_the_fallback_for_the_master(monkeypatch):
     assert "http://given:7" == Disco(settings=DiscoSettings(DISCO_MASTER_HOST="given")).master
 
 
+@pytest.mark.quick
 def test_a_chain_reader_tells_netstrings_from_lines_that_begin_with_a_number():
     data = b"3 a b 600 " + b"x" * 600 + b"\n0  2 \n!\n"
     assert [("a b", "x" * 600), ("", "\n!")] == list(chain_reader(io.BytesIO(data)))

@@ -20,7 +20,7 @@ def test_a_program_counts_words_as_in_disco(disco):
     assert len(set(headings)) == len(headings), "each job is watched once"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_classes_of_jobs_form_chains(disco):
     assert disco("chains.py").stdout.splitlines() == [
         "[(4, ''), (4, '')]",
@@ -32,7 +32,7 @@ def test_classes_of_jobs_form_chains(disco):
     ]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_tasks_provide_the_environment_that_disco_documents(disco):
     assert disco("insides.py").stdout.splitlines() == [
         "[(b'red:ba1', ''), (b'red:ba2', '')]",
@@ -46,7 +46,7 @@ def test_tasks_provide_the_environment_that_disco_documents(disco):
     ]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_custom_worker_classes_control_how_jobs_are_sent_and_run(disco):
     assert disco("tallies.py").stdout.splitlines() == [
         "Tally [('a', 4), ('b', 4), ('red', 'boo')]",
@@ -55,6 +55,7 @@ def test_custom_worker_classes_control_how_jobs_are_sent_and_run(disco):
     ]
 
 
+@pytest.mark.ci
 def test_the_config_table_removes_and_restores_nodes_and_sets_slots(disco):
     *done, unknown, slots = disco("table.py").stdout.splitlines()
     assert done == ["True True", "True", "True False", "True True", "True", "True"]
@@ -62,6 +63,7 @@ def test_the_config_table_removes_and_restores_nodes_and_sets_slots(disco):
     assert "may have 0 to 1024 slots; got '-1'" in slots
 
 
+@pytest.mark.ci
 def test_pipelines_read_files_of_ddfs(disco):
     counted = [("It", 1), ("best", 1), ("it", 1), ("of", 2), ("the", 2), ("times", 2)]
     counted = [(word.encode(), number) for word, number in [*counted, ("was", 2), ("worst", 1)]]
@@ -80,5 +82,6 @@ def test_pipelines_read_files_of_ddfs(disco):
     ]
 
 
+@pytest.mark.ci
 def test_disco_test_cases_run(disco):
     assert "Ran 2 tests" in disco("-m", "unittest", "cases").stderr

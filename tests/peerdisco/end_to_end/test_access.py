@@ -172,7 +172,7 @@ def test_two_nodes_form_a_cluster_over_ipv6(nodes, peerdisco, until):
     cluster.session.close()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6 loopback")
 def test_all_interfaces_include_ipv4_and_ipv6(nodes, until):
     """`[::]` also accepts IPv4, which the node announces to others."""

@@ -113,12 +113,14 @@ def test_an_output_is_written_replaced_read_and_saved(place):
     assert b"x\t1\n" == place.contents()["x.txt"]
 
 
+@pytest.mark.ci
 def test_a_backup_is_made_and_listed(place, cluster):
     DDFS(cluster).put(tag := uuid.uuid4().hex, ["raw://a"])
     Backups(place.url).create(tag, peer=cluster)
     assert 1 == len(Backups(place.url).list())
 
 
+@pytest.mark.ci
 def test_a_late_attempt_does_not_copy_over_a_part(place):
     for name, data in {"out/first": b"rows", "out/late": b"late"}.items():
         place.container.upload_blob(name, data)
@@ -134,6 +136,7 @@ def test_a_ready_job_has_its_rows_although_copies_take_time(place, copies):
     assert [b"ada\t1\n"] == list(place.contents().values())[1:]
 
 
+@pytest.mark.ci
 def test_a_copy_that_fails_leaves_no_part_and_fails_the_job(place, copies):
     copies.ending = "failed"
     with pytest.raises((JobError, WorkerFailed), match=r"the copy to .* has failed"):

@@ -147,7 +147,7 @@ def test_a_killed_backup_harms_no_other(files, own, backups, three, tmp_path, mo
     assert 2 == backups.verify().tags
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("form", ["memory://{own}/kept", "simplecache::memory://{own}/kept"])
 def test_an_fsspec_url_serves_as_a_folder_does(files, own, form):
     fsspec = pytest.importorskip("fsspec")
@@ -179,7 +179,7 @@ def test_some_tags_are_restored_under_a_prefix_with_their_inner_ones(files, own,
         backups.restore(["*outer", "typo"], backup=chosen, peer=files.cluster)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_tag_that_differs_is_overwritten_only_when_asked(files, own, backups, peerdisco, three):
     push(files, own + "a", b"then")
     push(files, own + "b", b"gone")
@@ -194,6 +194,7 @@ def test_a_tag_that_differs_is_overwritten_only_when_asked(files, own, backups, 
     assert ([b"then"], {}) == (read(files, own + "a"), files.attrs(own + "a"))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("call", ["append", "set_token", "set_attribute"])
 def test_a_restore_that_was_broken_off_continues(files, own, backups, monkeypatch, call):
     push(files, own, b"1", b"2", b"3")
@@ -284,6 +285,7 @@ def test_data_that_is_not_copied_is_named(files, own, backups):
     assert {own + "kept", own + "index"} == found.keys()
 
 
+@pytest.mark.ci
 def test_a_tag_that_cannot_be_read_does_not_prevent_a_backup(files, own, backups, monkeypatch):
     push(files, own + "good", b"good")
     [[away, _]] = push(files, own + "away", b"on a node that is down")
@@ -299,6 +301,7 @@ def test_a_tag_that_cannot_be_read_does_not_prevent_a_backup(files, own, backups
     assert [own + "good"] == [tag.name for tag in backups.tags()]
 
 
+@pytest.mark.ci
 def test_blobs_that_tags_share_are_restored_once(files, own, backups):
     urls = push(files, own, b"1", b"2", b"3")
     for number in range(10):
@@ -307,6 +310,7 @@ def test_blobs_that_tags_share_are_restored_once(files, own, backups):
     assert 3 == backups.restore(prefix="r", peer=files.cluster).blobs
 
 
+@pytest.mark.quick
 def test_a_backup_of_some_tags_is_not_taken_for_one_of_all(files, own, backups):
     for name in "ab":
         push(files, own + name, b"x")
@@ -317,6 +321,7 @@ def test_a_backup_of_some_tags_is_not_taken_for_one_of_all(files, own, backups):
             call()
 
 
+@pytest.mark.ci
 def test_the_tags_of_jobs_are_copied_only_when_asked(files, own, backups):
     for prefix in ("disco:input:", "disco:job:oob:"):
         push(files, prefix + own, b"x")
@@ -326,7 +331,7 @@ def test_the_tags_of_jobs_are_copied_only_when_asked(files, own, backups):
         files.delete(prefix + own, now=True)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_incomplete_or_empty_listing_makes_no_backup(files, own, backups, monkeypatch, tmp_path):
     with pytest.raises(BadInput, match="no tags that match"):
         backups.create(own + "*", peer=files.cluster)
@@ -363,6 +368,7 @@ def forge(backups, **fields):
     manifest_of(backups).write_bytes(gzip.compress(head + b"\n" + line + b"\n"))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "fields",
     [
@@ -403,6 +409,7 @@ def test_a_prune_spares_the_last_complete_backup_of_each_selection(files, own, b
     assert {b"other", b"2"} == {path.read_bytes() for path in blob_files(tmp_path)}
 
 
+@pytest.mark.ci
 def test_two_clusters_share_a_target(files, own, nodes, connect_to, peerdisco, three, tmp_path):
     target, other = str(tmp_path / "backups"), nodes("other")
     push(files, own + "payroll", b"full of data")
@@ -422,6 +429,7 @@ def test_two_clusters_share_a_target(files, own, nodes, connect_to, peerdisco, t
     assert "name one with --cluster" in peerdisco("restore", target, peer=new.http, code=2).stderr
 
 
+@pytest.mark.quick
 def test_a_prune_beside_a_backup_leaves_it_its_blobs(files, own, backups):
     push(files, own, b"only the first backup has this")
     first = backups.create(own, peer=files.cluster).backup
@@ -445,6 +453,7 @@ def test_a_backup_waits_for_a_prune(files, own, backups, tmp_path, monkeypatch):
     assert [] == blob_files(tmp_path)
 
 
+@pytest.mark.ci
 def test_a_missing_disk_is_not_replaced_by_a_folder(files, own, tmp_path):
     push(files, own, b"x")
     with pytest.raises(BadInput, match="mount its disk"):
@@ -493,6 +502,7 @@ def test_pull_makes_names_harmless(files, own, tmp_path):
     assert expected == contents(tmp_path)
 
 
+@pytest.mark.ci
 @pytest.mark.filterwarnings("error")
 def test_pull_gives_a_partitioned_table_back_without_warnings(files, own, tmp_path):
     files.push(own, [(io.BytesIO(b"x"), "./y=1/part-0.parquet")])

@@ -100,12 +100,13 @@ print(len(list(result_iterator(job.wait()))))
 """
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_program_for_disco_may_use_the_cache(run):
     assert ("1", {"mapped"}) == run(DISCO_PROGRAM, "cache", "a")
     assert ("1", set()) == run(DISCO_PROGRAM, "cache", "a")
 
 
+@pytest.mark.ci
 def test_the_command_line_and_a_rerun_use_the_cache(three, cluster, peerdisco, tmp_path):
     calls, program, peer = tmp_path / "calls", tmp_path / "lines.py", three[0].http
     program.write_text(f"def map(line, params): yield line, open({str(calls)!r}, 'a').write('x')")

@@ -47,7 +47,7 @@ def test_parts_and_split_files_have_their_names(cluster, tmp_path):
     assert stage.done > 1
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_url_is_named_without_its_credentials(cluster, tmp_path):
     (tmp_path / "a.json").write_text(json.dumps(ROWS))
     handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
@@ -104,6 +104,7 @@ def test_new_options_and_formats_are_cached_apart_and_need_new_nodes(cluster, tm
         assert ("sheet" in options) == any(one.module == "openpyxl" for one in spec.libraries)
 
 
+@pytest.mark.ci
 def test_resume_refuses_other_options_of_read(cluster, tmp_path):
     def check(row):
         assert row["v"] != 10 or (tmp_path / "fixed").exists()

@@ -92,6 +92,7 @@ def test_a_query_does_not_resume_with_other_items(cluster):
         counted([2], str, resume=failed.value.__cause__.job)
 
 
+@pytest.mark.ci
 def test_a_query_with_a_broadcast_and_a_sort_is_one_job(cluster, tmp_path):
     (tmp_path / "t.csv").write_text("k;x\n" + "".join(f"{n};{n},5\n" for n in range(5000)))
     DDFS(cluster).chunk("datasets:chunks", [tmp_path / "t.csv"], chunk_size=20_000)

@@ -145,6 +145,7 @@ def test_blobs_are_pushed_and_pulled_in_ranges(old, three):
         assert (int(headers["content-length"]), nothing) == (len(data), b"")
 
 
+@pytest.mark.ci
 def test_excluding_all_nodes_is_an_error(old):
     """Otherwise Disco's client would ask for a node for ever."""
     place = "/ddfs/new_blob/x?exclude=127.0.0.1%2Clocalhost&replicas=1"

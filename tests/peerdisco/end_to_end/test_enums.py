@@ -13,8 +13,9 @@ import yarl
 
 import peerdisco
 
+pytestmark = pytest.mark.ci
 
-@pytest.mark.quick
+
 def test_members_keep_their_aliases_attributes_and_overrides(cluster):
     class Color(str, enum.Enum):  # noqa: UP042 - its metaclass would set another `__str__`
         RED = CRIMSON = "r"

@@ -76,6 +76,7 @@ def test_downloads_have_the_records_that_a_program_reads(cluster, web):
     assert objects == web.parquet(f"{results}/download")
 
 
+@pytest.mark.ci
 def test_any_value_is_shown_and_no_code_is_run(cluster, web, tmp_path):
     @dataclass
     class Point:
@@ -121,6 +122,7 @@ def test_empty_and_temporary_results_and_bad_requests(cluster, web):
     assert [] == web.parquet(f"{results}/download")
 
 
+@pytest.mark.ci
 def test_failed_and_lost_items_are_rows(cluster, web):
     def call(number):
         return os._exit(1) if number == 2 else 6 // number
@@ -133,7 +135,6 @@ def test_failed_and_lost_items_are_rows(cluster, web):
     assert [True, False, True, False] == [bool(row["error"]) for row in rows]
 
 
-@pytest.mark.quick
 def test_tables_keep_their_columns(cluster, web):
     pa, np = pytest.importorskip("pyarrow"), pytest.importorskip("numpy")
     tables = pa.table({"city": ["a"], "n": [1]}), pa.table({"n": [None, 2.5], "city": ["b", "c"]})
@@ -165,7 +166,6 @@ def test_a_written_output_is_one_table(cluster, web, form):
     assert f"shown-out.{form}" == web.saved_as
 
 
-@pytest.mark.quick
 def test_chunks_download_as_the_file_that_was_stored(cluster, web, tmp_path):
     text = b"id;note\n" + b"".join(b'%d;"a\nb"\n' % number for number in range(3000))
     (tmp_path / "notes.csv.gz").write_bytes(gzip.compress(text))
@@ -203,7 +203,7 @@ def test_records_of_a_tag_get_the_columns_of_all(cluster, web, tmp_path):
     assert "events.log.csv" == web.saved_as
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_only_raster_images_are_shown_and_tokens_protect(cluster, web):
     svg = b"<svg><script>alert(1)</script></svg>"
     given = {"a.svg": PNG, "b.png": svg, "c.jsonl.gz": gzip.compress(b'{"a": [true]}\n')}
@@ -235,7 +235,7 @@ def test_a_failure_after_the_first_byte_breaks_the_connection(cluster, web):
             response.read()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_downloads_are_limited_and_only_writers_trigger_recomputation(nodes, peerdisco):
     """Downloads take no slot, end with their clients, and recompute only for writers."""
     limits = ("downloads_max=1", "queue_timeout_s=0.2")

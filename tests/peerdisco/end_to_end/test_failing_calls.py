@@ -64,7 +64,6 @@ def test_a_batch_has_a_list_for_each_iterable_and_needs_all_results(cluster):
             list(pd.map(wrong, "ab", batch_size=2, peer=cluster))
 
 
-@pytest.mark.quick
 def test_a_dataset_skips_only_the_bad_row_of_a_batch(rows, server):
     server.refuse = lambda text: (400, {}) if "7" in text.split(",") else None
     ask = partial(fetch_all, server.url)
@@ -78,7 +77,7 @@ def test_a_dataset_skips_only_the_bad_row_of_a_batch(rows, server):
         rows.map_batches(str, rate="1/s")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_max_failures_ends_a_map_that_can_then_be_resumed(cluster, server):
     server.refuse = lambda _: (401, {}) if len(server.calls) > 20 else None
     ask = partial(pd.map, partial(fetch, server.url), range(300), concurrency=4, max_failures=5)
@@ -107,6 +106,7 @@ def test_an_expired_key_fails_a_query_that_can_then_be_resumed(rows, server):
     assert 40 == len(server.calls)
 
 
+@pytest.mark.ci
 def test_only_rows_that_keep_failing_are_skipped(rows, server):
     statuses = {"1": [404], "2": [500, 500], "3": [502]}
     server.refuse = lambda text: (statuses[text].pop(), {}) if statuses.get(text) else None
@@ -142,7 +142,7 @@ def test_a_dataset_raises_the_error_of_requests(rows, server):
     assert "dummy-key" not in f"{raised.value} {raised.value.__cause__}"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_used_up_quota_is_shown_and_not_retried(cluster, server, capsys):
     server.refuse = lambda _: (402, {})
     with pytest.raises(HTTPError):
@@ -165,7 +165,7 @@ def test_a_lambda_around_an_async_def_is_explained(cluster, rows):
         rows.map(lambda _: asyncio.sleep(0)).collect()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_threads_have_room_for_their_stacks_and_connections(cluster):
     class Meeting:
         def __init__(self):

@@ -121,7 +121,7 @@ def test_a_job_that_waits_for_a_web_server_says_so(cluster, until):
     job.kill()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_job_of_another_python_version_is_refused_before_unpickling(cluster):
     spec = JobSpec(
         name="foreign@1:2:3",

@@ -75,7 +75,7 @@ def test_bad_records_count_once(run):
     assert (1, ["x"]) == (job.bad_records().total, [one.text for one in job.bad_records()])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_report_in_the_second_round_is_an_error_and_no_bad_record(run):
     def insist(word, params):
         report_finding("more", b"")

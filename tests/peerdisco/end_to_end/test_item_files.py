@@ -10,6 +10,8 @@ from peerdisco.client.errors import NotFound
 from peerdisco.spec.warning_texts import FILES_LEFT
 from peerdisco.worker.process.shell import Shell
 
+pytestmark = pytest.mark.ci
+
 
 def write(name):
     os.makedirs("out", exist_ok=True)
@@ -20,7 +22,6 @@ def read(name):
     return Path(name).read_text()
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("isolated", [False, True])
 def test_files_that_a_map_leaves_give_one_warning(cluster, capsys, isolated):
     names = [f"{number}.txt" for number in range(6)]
@@ -68,6 +69,7 @@ def test_a_purged_map_has_no_results(cluster):
             reading(results)
 
 
+@pytest.mark.quick
 def test_common_api_mistakes_get_hints():
     class Model:
         def __call__(self, item):

@@ -189,6 +189,7 @@ def test_an_item_that_ends_its_process_fails_alone(mapped):
     assert "item 1 of job" in str(lost.exception)
 
 
+@pytest.mark.ci
 def test_an_item_is_retried_only_as_the_options_say(mapped, tmp_path):
     def flaky(name, failures):
         with open(tmp_path / name, "a") as file:
@@ -203,6 +204,7 @@ def test_an_item_is_retried_only_as_the_options_say(mapped, tmp_path):
     assert [(tmp_path / name).read_text() for name in "abc"] == ["xxx", "xxx", "x"]
 
 
+@pytest.mark.ci
 def test_a_call_that_cannot_be_pickled_fails_alone(calls):
     with open(__file__, "rb") as file:
         given = [(abs, -1), (id, threading.Lock()), (lambda: file,), (abs, Unloadable()), (abs, -2)]
@@ -330,7 +332,7 @@ def test_shared_objects_within_an_item_keep_their_identity(cluster, mapped, call
     assert mapped(lambda one, other: find(one, other[0]), [rows] * 2, [others] * 2) == [11_999] * 2
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_nothing_is_left_of_a_map_that_is_refused(cluster, mapped, monkeypatch):
     monkeypatch.setattr(blocks, "ITEMS_MAX", 10_000)
     monkeypatch.setattr("peerdisco.client.items.item_job.UNLISTED_BLOBS_MAX", 1)
@@ -347,7 +349,7 @@ def test_nothing_is_left_of_a_map_that_is_refused(cluster, mapped, monkeypatch):
     assert {one.name for one in cluster.jobs().jobs} <= {one.name for one in before[1]}
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_other_readers_get_numbered_records_and_only_safe_values(
     cluster, three, mapped, jobs, peerdisco
 ):
@@ -400,7 +402,7 @@ def read():
 """
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_results_with_custom_classes_can_be_read_without_their_package(
     cluster, three, jobs, tmp_path
 ):

@@ -97,6 +97,7 @@ def test_a_mistyped_option_is_refused(configured):
         Parallel(gpu=1)([delayed(abs)(1)])
 
 
+@pytest.mark.ci
 def test_an_error_stops_the_calls_of_its_own_loop_only(configured, tmp_path, until):
     def hang(path):
         path.with_suffix(".new").write_text(str(os.getpid()))

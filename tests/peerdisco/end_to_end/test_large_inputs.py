@@ -95,6 +95,7 @@ def test_a_parquet_file_is_split_however_it_is_named(cluster, table, web, way):
     assert [pair for pair in job.result() if pair[1] == 1] == list(job.debug("map:1"))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("lacks", ["has_ranges", "has_etag"])
 def test_a_file_of_a_plain_server_is_one_task(cluster, table, web, lacks):
     web.data = table.read_bytes()
@@ -102,7 +103,6 @@ def test_a_file_of_a_plain_server_is_one_task(cluster, table, web, lacks):
     assert tasks_of(run(cluster, web.url)) == 1
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("size", ["10M", 0])
 def test_only_the_wanted_columns_are_fetched_from_the_web(cluster, table, web, size):
     web.data = table.read_bytes()
@@ -141,7 +141,7 @@ def lines(cluster, web):
     return "".join(line for line, _ in job.result()).encode()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_signed_url_is_fetched_at_once(cluster, table, web):
     """It might have expired by the time of a later request."""
     web.url += "?signature=1"
@@ -158,6 +158,8 @@ def test_a_text_comes_from_any_server(cluster, web, lacks):
     assert web.sent < len(TEXT) * 1.2
 
 
+@pytest.mark.quick("3031895", "3031890")
+@pytest.mark.ci
 @pytest.mark.parametrize("later", [TEXT + b"more\n", TEXT.upper(), TEXT[:9] + b"\n"], ids=len)
 def test_a_text_that_changes_meanwhile_is_read_in_one_version(cluster, web, later):
     web.later, web.changes_at = later, 1 << 18

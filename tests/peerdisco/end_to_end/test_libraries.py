@@ -151,7 +151,6 @@ def test_an_import_inside_a_function_may_be_optional_and_else_gets_advice(site):
         assert "cannot import gamma (package py-gamma). Install it there" in line
 
 
-@pytest.mark.quick
 def test_later_calls_of_an_executor_bring_their_own_libraries(site):
     site.install("delta", client="1.0", two="1.1")
     site.install("epsilon", client="1.0")

@@ -83,6 +83,7 @@ def test_the_concurrency_limit_applies_to_the_whole_job(cluster, server, is_asyn
     assert {"asked": 100} == results.job.counters()
 
 
+@pytest.mark.ci
 def test_sessions_are_closed(cluster, server, tmp_path, until):
     class Opener(Asker):
         def __init__(self, *arguments):
@@ -93,7 +94,7 @@ def test_sessions_are_closed(cluster, server, tmp_path, until):
     until(lambda: {one.read_text() for one in tmp_path.iterdir()} == {"closed"}, "closing")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_slow_calls_hold_no_others_up_and_show_their_stack(cluster, tmp_path, until, request):
     request.addfinalizer((tmp_path / "go").touch)
 
@@ -144,6 +145,7 @@ def test_each_call_fails_is_retried_and_times_out_by_itself(cluster, tmp_path, i
     assert dict.fromkeys({*hows} - {"hangs"}, 1) == results.job.counters()
 
 
+@pytest.mark.ci
 def test_a_retry_gets_its_arguments_as_they_were_sent(cluster, tmp_path):
     def ask(chat):
         chat.said.append("question")
@@ -176,7 +178,6 @@ def test_a_429_pauses_the_job_and_is_retried(cluster, server):
     assert sum(refused_at < at < refused_at + 2 for at, _ in server.calls) < 9
 
 
-@pytest.mark.quick
 def test_a_map_ends_at_its_cap_and_goes_on_with_a_higher_one(cluster, server):
     ask, job = per_process(Asker, server.url, 0.02), None
     for cap in (40, 70):
@@ -244,6 +245,7 @@ def test_objects_are_arguments_and_results(cluster, name, tmp_path):
     assert len(items) == len((tmp_path / "calls").read_text())
 
 
+@pytest.mark.quick
 def test_another_tag_is_left_alone(cluster, name):
     cluster.append(name, [[cluster.put_blob(b"mine").url]])
     with pytest.raises(BadJob, match="has other data"):
@@ -274,7 +276,7 @@ def test_results_outlast_a_killed_program_without_a_cluster(server, tmp_path, un
     assert 1 == server.asked[server.calls[0][1]]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_commands_are_remembered_unless_they_fail(peerdisco, three, name, tmp_path):
     options = ("map", "-k", "--remember", name, "--concurrency", "9", "--rate", "100/s")
     words = (f"echo {{}} >> {tmp_path}/log; echo {{}}; test {{}} != b", ":::", "a", "b", "c")
@@ -313,6 +315,7 @@ class TestDatasets:
         shown = pd.read(f"tag://{name}", peer=rows._peer).sort("argument.n").take(1)
         assert [{"argument": {"n": 0, "text": "t0"}, "result": ["T0", "T0"]}] == shown
 
+    @pytest.mark.quick
     def test_a_bad_record_has_its_own_line(self, rows):
         async def check(row):
             await asyncio.sleep(0.01)
@@ -322,6 +325,7 @@ class TestDatasets:
         assert 58 == len(list(checked))
         assert [12, 22] == [one.line for one in checked.jobs[0].bad_records()]
 
+    @pytest.mark.ci
     def test_take_limits_calls_and_max_calls_holds(self, rows, server):
         ask = partial(fetch, server.url, 0)
         answers = rows.map(lambda row: ask(row["text"]), max_calls=20, concurrency=10)
@@ -335,6 +339,7 @@ class TestDatasets:
         assert 20 == len(server.calls)
         assert 60 == rows.map(lambda row: ask(row["text"]), concurrency=10).count(runner="inline")
 
+    @pytest.mark.quick
     @pytest.mark.parametrize(
         "form",
         ["csv", *(pytest.param(one, marks=pytest.mark.slow) for one in ("gz", "parquet", "items"))],
@@ -385,6 +390,7 @@ class TestDatasets:
 
         assert [*range(60)] == [one["n"] for one in rows.map(fill, rate="9999/s").collect()]
 
+    @pytest.mark.ci
     @pytest.mark.slow
     def test_results_do_not_pile_up_behind_a_slow_call(self, rows, tmp_path):
         async def large(row):
@@ -405,6 +411,7 @@ class TestDatasets:
         found = rows.map(lambda row: repr(row["n"]), max_calls=51).collect()
         assert [*map(repr, map(float, range(50))), "0.5"] == list(found)
 
+    @pytest.mark.ci
     @pytest.mark.slow
     def test_a_call_that_never_succeeds_does_not_repeat_the_others(self, rows, server):
         server.refuse = lambda text: (500, {}) if text == "t59" else None
@@ -413,7 +420,7 @@ class TestDatasets:
             rows.map(lambda row: ask(row["text"]), concurrency=10).count(retries=1)
         assert Counter([*texts(60), "t59"]) == server.asked
 
-    @pytest.mark.quick
+    @pytest.mark.ci
     def test_a_call_that_cancels_all_tasks_fails_the_query(self, rows):
         async def tidy_up(row):
             for task in asyncio.all_tasks() - {asyncio.current_task()} if row["n"] == 30 else ():
@@ -422,7 +429,7 @@ class TestDatasets:
         with pytest.raises(Exception, match="has cancelled other tasks"):
             rows.map(tidy_up, concurrency=1).count()
 
-    @pytest.mark.quick
+    @pytest.mark.ci
     def test_a_filter_that_is_not_awaited_is_an_error(self, rows):
         with pytest.raises(pd.BadQuery, match="pass concurrency="):
             rows.filter(lambda _: asyncio.sleep(0, False)).count()
@@ -438,6 +445,7 @@ class TestDatasets:
         with pytest.raises(pd.BadInput, match="do not tell one format"):
             pd.read(tmp_path / "a.remembered", peer=cluster)
 
+    @pytest.mark.quick
     def test_the_results_are_not_overwritten(self, rows, name):
         with pytest.raises(BadJob, match="would replace the remembered results"):
             rows.map(repr, remember=name).write(f"tag://{name}")

@@ -15,6 +15,8 @@ from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.util import kvgroup
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 
+pytestmark = pytest.mark.quick
+
 Connect = Callable[[DaemonProcess], Cluster]
 Until = Callable[..., None]
 TASKS = 12
@@ -35,7 +37,6 @@ def impatient(node):
     return Cluster(Session(parse_target(node.http), retry_timeout_s=3.0))
 
 
-@pytest.mark.quick
 def test_a_cluster_survives_one_loss_and_reads_survive_two(tmp_path, connect_to, until):
     """One test, since a cluster of its own takes seconds to start."""
     data = random.Random(1).randbytes(2 * (1 << 20))

@@ -14,6 +14,8 @@ from peerdisco.client import JobError
 from peerdisco.demo.nodes import DaemonProcess
 from tests.peerdisco.host.control_groups import MIB, machine
 
+pytestmark = pytest.mark.ci
+
 IN_CONTAINER = """
 import functools, pathlib, runpy, sys
 from peerdisco.host import machine

@@ -95,6 +95,7 @@ def ask(host, client_string, question):
     return run_inside(host, run)
 
 
+@pytest.mark.ci
 def test_a_cluster_on_a_vpn_serves_a_saved_string_after_its_first_node_is_lost(network, until):
     first, second, laptop = network.add(), network.add(), network.add()
     add_home_network(second)
@@ -145,6 +146,7 @@ def test_a_node_that_receives_no_datagrams_at_its_address_cannot_join(network):
     assert "cannot reach this node at 10.99.0.200:8990 by UDP" in network.log("b")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("home", "neighbour", "is_node", "expected"),
     [

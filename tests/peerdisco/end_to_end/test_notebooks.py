@@ -52,6 +52,7 @@ def test_an_action_shows_progress_and_output_in_a_notebook(cluster, notebook, ca
     assert not capsys.readouterr().err
 
 
+@pytest.mark.ci
 def test_a_script_stays_quiet_even_in_a_terminal(cluster, monkeypatch, capsys):
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     monkeypatch.delenv("PEERDISCO_SHOW", raising=False)
@@ -60,6 +61,7 @@ def test_a_script_stays_quiet_even_in_a_terminal(cluster, monkeypatch, capsys):
     assert not capsys.readouterr().err
 
 
+@pytest.mark.quick
 def test_a_waiting_action_names_the_other_job_and_an_interrupt_says_how_to_stop(
     cluster, notebook, monkeypatch, capsys
 ):
@@ -87,6 +89,7 @@ def test_a_waiting_action_names_the_other_job_and_an_interrupt_says_how_to_stop(
     assert caught.tb.tb_next is None
 
 
+@pytest.mark.ci
 def test_streams_of_a_dataset_share_one_job_until_something_changes(cluster, tmp_path):
     def calls():
         return len(list(tmp_path.glob("call-*")))
@@ -115,6 +118,7 @@ def test_duckdb_sees_the_types_that_a_late_row_has_widened(cluster, tmp_path):
     assert [(1_200_000.5,)] == duckdb.sql("select sum(n) from late").fetchall()
 
 
+@pytest.mark.ci
 def test_a_tags_token_appears_in_no_description_of_a_query(cluster):
     from_items({"n": [1]}, peer=cluster).write("tag://notebook:wages")
     DDFS(cluster).setattr("notebook:wages", "ddfs:read-token", "hunter2")
@@ -165,6 +169,7 @@ def test_lists_and_pages_show_what_a_query_does(cluster):
     wait_until(lambda: "from t where &#39;&lt;b&gt;&#39;" in page(), "the SQL on the job's page")
 
 
+@pytest.mark.quick
 def test_a_cluster_and_its_status_are_readable(cluster):
     assert repr(cluster).startswith("<Cluster at 127.0.0.1:")
     assert "Nodes: 3 alive, 0 suspected, 0 dead." in repr(cluster.status())

@@ -92,12 +92,14 @@ def test_an_output_is_written_replaced_read_and_saved(place, name):
     assert b"x\t1\n" == place.read(f"{name}.txt")
 
 
+@pytest.mark.ci
 def test_a_table_is_partitioned_and_added_to(place):
     with pytest.warns(UserWarning, match="contains an empty string"):
         check_partitions_and_appends(f"{place.url}/out")
     assert 4 == sum(not name.startswith(("_SUCCESS", "_writes/")) for name in place.objects("out/"))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("breaks", [False, True])
 def test_a_part_too_large_for_one_copy_leaves_no_upload_and_no_version(place, monkeypatch, breaks):
     from s3fs import S3FileSystem
@@ -125,6 +127,7 @@ def test_a_large_input_is_read_in_ranges(place):
     assert 30_000 == len(set(run([f"{place.url}/in/*.log"]).result()))
 
 
+@pytest.mark.ci
 def test_no_bucket_is_made(place, use, cluster):
     use(ADMIN)
     DDFS(cluster).put(tag := uuid.uuid4().hex, ["raw://a"])
@@ -138,6 +141,7 @@ def test_no_bucket_is_made(place, use, cluster):
     assert [BUCKET] == place.admin.ls("")
 
 
+@pytest.mark.ci
 def test_a_wrong_access_key_reports_the_stores_error_message(place, use, cluster):
     use("nobody")
     DDFS(cluster).put(tag := uuid.uuid4().hex, ["raw://a"])
@@ -152,6 +156,7 @@ def test_a_wrong_access_key_reports_the_stores_error_message(place, use, cluster
             attempt()
 
 
+@pytest.mark.ci
 def test_a_deletion_that_is_refused_is_noticed(place, use, cluster):
     use(KEEPER)
     with pytest.warns(UserWarning, match="_temporary stays.*Access Denied"):
@@ -194,6 +199,7 @@ def test_a_file_of_a_backup_that_is_broken_off_never_appears(place, size):
     assert ([], []) == (place.objects(), place.uploads())
 
 
+@pytest.mark.ci
 def test_a_prune_aborts_the_upload_of_a_backup_that_was_killed(place, cluster):
     DDFS(cluster).put(tag := uuid.uuid4().hex, ["raw://a"])
     backups, seen = Backups(place.url), []
@@ -210,6 +216,7 @@ def test_a_prune_aborts_the_upload_of_a_backup_that_was_killed(place, cluster):
     assert [1, 0] == seen
 
 
+@pytest.mark.ci
 def test_kill_aborts_multipart_uploads_and_purge_empties_the_folder(
     place, nodes, connect_to, until
 ):

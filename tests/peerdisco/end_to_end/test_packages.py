@@ -145,6 +145,7 @@ def test_the_folder_of_a_project_does_not_hide_its_package(cluster, beside):
     assert {1} == of_mylib(cluster, write_project(beside / "mylib", "mylib", "value = 1"))
 
 
+@pytest.mark.ci
 @pytest.mark.slow
 def test_an_explicit_wheel_wins_over_an_editable_install(cluster, beside, monkeypatch, capsys):
     project = write_project(beside / "project", "mylib", "value = 'edited'")
@@ -159,7 +160,6 @@ def test_an_explicit_wheel_wins_over_an_editable_install(cluster, beside, monkey
     assert ("mylib    1.0     0.9\n" in shown, "same" in shown) == (True, False)
 
 
-@pytest.mark.quick
 def test_an_own_module_with_the_name_of_a_package_gives_a_warning(cluster, beside):
     (beside / "mylib.py").write_text("value = 'own'")
     with pytest.warns(UserWarning, match="hides that of the package mylib"):
@@ -203,6 +203,7 @@ def test_packages_same_covers_imports_of_later_executor_calls(
         assert "1.0" == executor.submit(later).result()
 
 
+@pytest.mark.ci
 def test_debuggers_say_that_they_use_the_libraries_of_the_program(cluster):
     options = {"input": ["raw://a"], "map": lambda entry, _: [(entry, 1)], "packages": ["tiny"]}
     with pytest.warns(UserWarning, match="runner='inline' runs tasks with the libraries of this"):
@@ -213,7 +214,6 @@ def test_debuggers_say_that_they_use_the_libraries_of_the_program(cluster):
         job.debug("map:0")
 
 
-@pytest.mark.quick
 def test_a_private_index_serves_nodes_that_never_learn_its_password(
     node, cluster, wheels, tmp_path, monkeypatch, peerdisco
 ):
@@ -238,6 +238,7 @@ def test_a_private_index_serves_nodes_that_never_learn_its_password(
     assert not [one for one in seen if PASSWORD.encode() in one or USER.encode() in one]
 
 
+@pytest.mark.quick
 def test_worker_dependencies_need_no_package_index(cluster, tmp_path, monkeypatch):
     """The client knows no index, and the lock has only the wheel."""
     (settings := tmp_path / "uv.toml").write_text("no-index = true")

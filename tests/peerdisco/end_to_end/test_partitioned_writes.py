@@ -58,7 +58,7 @@ def test_concurrent_and_cached_appends_are_all_kept(cluster, tmp_path, kind):
     assert [1] * 4 + [2] * 4 == numbers(cluster, target)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_tag_that_has_got_other_columns_meanwhile_is_left_alone(cluster, tmp_path, until):
     tag, began, go = "tag://parted:changed", tmp_path / "began", tmp_path / "go"
 

@@ -177,7 +177,7 @@ def test_tasks_can_store_side_results_and_read_task_information(cluster, text, t
         job.oob_get("other")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_later_stage_reads_side_results(cluster, text):
     def note(line, params):
         put("last", line.encode())
@@ -213,6 +213,7 @@ def test_a_profile_names_the_functions_of_the_job(cluster, text, capsys):
     assert "(sum_reduce)" not in capsys.readouterr().out
 
 
+@pytest.mark.ci
 def test_required_files_are_in_the_working_directory(cluster, tmp_path):
     (tmp_path / "extra.txt").write_text("content")
     (tmp_path / "shipped.py").write_text("NUMBER = 7\n")
@@ -239,7 +240,7 @@ def test_options_without_effect_cause_warnings(cluster, text):
     assert "WARNING: combiner has no effect: the job has no map function" in events(job)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_another_job_goes_on_from_the_finished_stages_of_a_dead_one(cluster, text):
     def broken(records, params):
         raise ValueError("a slip of the pen")
@@ -255,6 +256,7 @@ def test_another_job_goes_on_from_the_finished_stages_of_a_dead_one(cluster, tex
     job.purge()
 
 
+@pytest.mark.ci
 def test_a_pipeline_finds_the_labels_of_temporary_results(cluster):
     def write(interface, state, label, records):
         for text in records:

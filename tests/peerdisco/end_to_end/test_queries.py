@@ -160,7 +160,6 @@ def test_a_query_finishes_without_its_program(cluster, three, tmp_path):
     check(job, read("tag://queries:alone", peer=cluster).collect().rows())
 
 
-@pytest.mark.quick
 def test_a_process_that_ran_a_user_function_is_not_reused_by_later_stages(cluster):
     def with_process(table):
         return table.append_column(f"p{table.num_columns}", [[os.getpid()] * len(table)])
@@ -185,7 +184,7 @@ def not_seven(row):
     return True
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_max_failed_inputs_applies_separately_to_the_small_side_of_a_join(cluster, facts):
     blocked = table(cluster, 1, k=[7]).filter(not_seven)
     for large in (facts, facts.distinct("k")):
@@ -196,6 +195,7 @@ def test_max_failed_inputs_applies_separately_to_the_small_side_of_a_join(cluste
     assert [{"k": 8}] == list(rows.collect(max_failed_inputs=0.1))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("where", [{}, {"runner": "inline"}])
 def test_a_bad_record_fraction_applies_to_all_sources_and_to_a_small_join_side(cluster, where):
     many, few = table(cluster, k=range(100, 198)), table(cluster, 1, k=[7, 8]).filter(not_seven)
@@ -207,6 +207,7 @@ def test_a_bad_record_fraction_applies_to_all_sources_and_to_a_small_join_side(c
         many.join(few, "k", "anti").count(max_bad_records=0.1, **where)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("where", [{}, {"runner": "inline"}])
 def test_a_bad_record_fraction_after_a_shuffle_counts_all_union_branches(cluster, where):
     many = table(cluster, k=range(100, 198))
@@ -275,7 +276,7 @@ def test_files_with_the_same_name_in_a_tag_are_sampled_independently(cluster, tm
     assert rows == list(sample.collect(runner="inline").rows())
 
 
-@pytest.mark.quick
+@pytest.mark.quick("broadcast")
 @pytest.mark.parametrize("method", ["broadcast", "shuffle", "one task"])
 def test_the_plan_of_a_job_shows_what_ran(cluster, monkeypatch, method):
     if method == "shuffle":

@@ -22,6 +22,7 @@ def frame(three, monkeypatch):
     return frame
 
 
+@pytest.mark.quick
 def test_pandas_and_pyarrow_read_from_ddfs(frame):
     pandas, parquet = pytest.importorskip("pandas"), pytest.importorskip("pyarrow.parquet")
     assert pandas.read_csv(CSV).equals(frame)

@@ -23,6 +23,7 @@ def ask(folder, item):
     return item
 
 
+@pytest.mark.ci("finish")
 @pytest.mark.parametrize("ending", ["finish", "cancel", "purge"])
 def test_the_newer_job_waits_without_a_slot(cluster, tmp_path, until, request, ending):
     request.addfinalizer((tmp_path / "go").touch)
@@ -55,7 +56,7 @@ def test_queries_using_two_remember_names_in_opposite_order_do_not_deadlock(clus
     assert 2 == len(list(tmp_path.glob("call-*")))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_job_does_not_wait_for_its_ancestors(cluster):
     peer = cluster.client_string()
 
@@ -68,7 +69,7 @@ def test_a_job_does_not_wait_for_its_ancestors(cluster):
     assert 2 == descend(2)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_embedded_nodes_exclude_each_other(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     with ExitStack() as first, ExitStack() as second:

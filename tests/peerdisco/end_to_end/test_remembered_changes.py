@@ -6,13 +6,14 @@ import peerdisco as pd
 from peerdisco.program.fingerprint import LastingFingerprint
 from peerdisco.spec.remembered import VERSIONS_NOTE
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture
 def options(request, cluster):
     return {"remember": request.node.originalname, "peer": cluster}
 
 
-@pytest.mark.quick
 def test_the_refusal_names_what_has_changed(options):
     def asking(prompt):
         return lambda text: prompt + text

@@ -16,6 +16,7 @@ def options(request, cluster):
     return {"remember": request.node.originalname, "peer": cluster}
 
 
+@pytest.mark.ci
 def test_values_belong_to_the_current_classes(options):
     def run_cell():
         class Mood(enum.Enum):
@@ -50,7 +51,6 @@ def test_only_forgotten_results_are_asked_again(options, cluster):
     assert 3 == calls_for(range(-10, 10), options)
 
 
-@pytest.mark.quick
 def test_forgetting_objects_that_could_run_code_needs_trust(options, cluster):
     def parser_for(name):
         return argparse.ArgumentParser(name)
@@ -62,7 +62,7 @@ def test_forgetting_objects_that_could_run_code_needs_trust(options, cluster):
     assert 1 == pd.Remembered(options["remember"], cluster, trusted=True).forget(lambda *_: True)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_results_move_from_the_embedded_node(options, cluster, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     name = options["remember"]

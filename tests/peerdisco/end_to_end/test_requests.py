@@ -6,7 +6,7 @@ import ssl
 
 import pytest
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def test_malformed_traffic_changes_nothing_and_fills_no_log(three, cluster):

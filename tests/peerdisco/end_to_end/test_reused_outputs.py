@@ -66,7 +66,6 @@ def test_the_parts_that_a_failed_job_has_left_in_a_folder_are_taken_over(cluster
     assert not (tmp_path / "_temporary").exists()
 
 
-@pytest.mark.quick
 def test_a_purge_removes_the_parts_in_a_folder_once_no_job_can_resume_them(cluster, tmp_path):
     pytest.importorskip("fsspec")
     options = {"output": tmp_path.as_uri(), "output_format": "csv"}
@@ -84,7 +83,7 @@ def test_a_purge_removes_the_parts_in_a_folder_once_no_job_can_resume_them(clust
     assert ROWS == csv_rows(one.read_text() for one in sorted(tmp_path.glob("part-*")))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
 def test_a_full_disk_clears_parts_of_failed_jobs_except_resumed_ones(cluster, tmp_path):
     pytest.importorskip("fsspec")
@@ -110,6 +109,7 @@ def test_a_full_disk_clears_parts_of_failed_jobs_except_resumed_ones(cluster, tm
     assert "No space left" in str(list(job.events()))
 
 
+@pytest.mark.ci
 def test_the_parts_for_a_tag_are_resumed(cluster, three, peerdisco):
     options = {"output": "tag://resumed:parts", "output_format": "csv"}
     first = failed(cluster, **options)

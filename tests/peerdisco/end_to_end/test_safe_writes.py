@@ -73,7 +73,8 @@ def table(request, cluster, tmp_path):
     return Orders(cluster, new_tag() if request.param == "tag" else (tmp_path / "a b").as_uri())
 
 
-@pytest.mark.quick
+@pytest.mark.quick("tag")
+@pytest.mark.ci
 def test_a_rewrite_removes_pruned_parts_and_keeps_a_concurrent_append(table):
     with before_commit(lambda: table.append((3, 1, 30))):
         table.rewrite(table.read().filter("day = 2").select("amount", "day", "id"))
@@ -86,6 +87,7 @@ def test_an_append_survives_a_compaction_that_commits_first(table):
     assert [(1, 1, 10), (2, 2, 20), (3, 1, 30)] == table.rows()
 
 
+@pytest.mark.ci
 def test_a_persisted_dataset_keeps_its_read_set_for_conflict_detection(table):
     kept = table.read().filter("id = 2").persist().persist()
     table.append((3, 1, 30))
@@ -157,6 +159,7 @@ def test_widening_conflicts_with_an_append_whose_values_it_has_not_checked(tag):
     assert [(1, 1, 10), (2, 2, 20), (3, 1, 2**53 + 1)] == tag.rows()
 
 
+@pytest.mark.quick("parquet")
 @pytest.mark.parametrize("form", ["parquet", "csv"])
 def test_a_plain_folder_can_be_rewritten_through_a_pattern_again_and_again(tmp_path, form):
     from_items([{"n": 1, "m": 0}]).write(tmp_path.as_uri(), form, **INLINE)
@@ -173,6 +176,8 @@ def test_an_upsert_moves_a_key_between_partitions_and_rewrites_only_its_part(tag
     assert 1 == len(before.intersection(entry[0] for entry in tag.tag().urls))
 
 
+@pytest.mark.quick("string0")
+@pytest.mark.ci("double")
 @pytest.mark.parametrize(
     "keys",
     [
@@ -197,7 +202,7 @@ def test_keys_of_every_type_find_their_rows(cluster, keys):
     assert [0, 3, 4] == sorted(found["n"].to_pylist())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_mistakes_change_nothing(tag, tmp_path):
     version, one = tag.tag().version, tag.new((1, 1, 1))
     mistakes = [
@@ -271,7 +276,6 @@ def test_a_merge_that_is_resumed_twice_applies_once(tag, tmp_path, options):
         tag.append((1, 1, 12), mode="replace_partitions")
 
 
-@pytest.mark.quick
 def test_a_forgotten_mode_prints_the_command_that_undoes_it(tag, peerdisco, three):
     with pytest.warns(UserWarning, match="built by appends") as caught:
         tag.new((9, 9, 90)).write(tag.target)
@@ -324,7 +328,6 @@ def test_a_delete_treats_null_and_nan_as_sql_does(cluster, condition, left):
     assert left == sorted(row["id"] for row in read(target, peer=cluster).collect(**INLINE))
 
 
-@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*does not exist")
 def test_a_daily_load_may_begin_with_days_without_rows(cluster, tmp_path):
     target, file = new_tag(), tmp_path / "day.jsonl"
@@ -335,6 +338,7 @@ def test_a_daily_load_may_begin_with_days_without_rows(cluster, tmp_path):
     assert [{"id": 1, "day": 2}] == list(read(target, peer=cluster).collect(**INLINE))
 
 
+@pytest.mark.quick
 def test_a_delete_from_a_missing_table_warns(cluster):
     with pytest.warns(UserWarning, match="does not exist"):
         from_items([], peer=cluster).write(new_tag(), replace_where="id = 1", **INLINE)
@@ -348,7 +352,6 @@ def test_two_runs_that_derive_the_same_new_partition_do_not_add_up(table):
     assert [(1, 1, 10), (2, 2, 20), (2, 3, 20)] == table.rows()
 
 
-@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*'id'")
 def test_csv_keys_that_look_like_numbers_keep_their_text(cluster, tmp_path):
     target, file = new_tag(), tmp_path / "day.csv"
@@ -363,6 +366,7 @@ def test_csv_keys_that_look_like_numbers_keep_their_text(cluster, tmp_path):
     assert {"1.1": 1, "A7": 2, "1.10": 3, "2.50": 4} == found
 
 
+@pytest.mark.ci
 def test_a_forgotten_mode_is_noticed_after_daily_loads_and_a_compaction(tag):
     tag.target = new_tag()
     tag.new((1, 1, 10)).write(tag.target, replace_where="day = 1", **BY_DAY)
@@ -371,7 +375,7 @@ def test_a_forgotten_mode_is_noticed_after_daily_loads_and_a_compaction(tag):
         tag.new((2, 2, 20)).write(tag.target, **BY_DAY)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_tag_with_a_read_token_can_be_rewritten(tag, cluster, monkeypatch):
     DDFS(cluster).setattr(tag.name, "ddfs:read-token", "word")
     monkeypatch.setenv("DDFS_READ_TOKEN", "word")
@@ -380,12 +384,14 @@ def test_a_tag_with_a_read_token_can_be_rewritten(tag, cluster, monkeypatch):
     assert [(2, 2, 20), (3, 1, 30)] == tag.rows()
 
 
+@pytest.mark.ci
 def test_dropping_the_versions_of_a_deleted_tag_does_not_pretend_to_erase_it(tag, cluster):
     DDFS(cluster).delete(tag.name)
     with pytest.raises(Refused, match="rm --now"):
         DDFS(cluster).drop_versions(tag.name)
 
 
+@pytest.mark.ci
 def test_a_rerun_does_not_repeat_a_write_that_has_read_its_target(tag):
     job = tag.read().with_columns(amount="amount + 1").write(tag.target, mode="replace", **BY_DAY)
     with pytest.raises(JobError, match="was removed"):

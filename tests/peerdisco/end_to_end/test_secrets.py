@@ -76,7 +76,6 @@ def test_env_counts_for_cache_and_remember_and_the_value_of_a_secret_does_not(cl
         remembered(**changed)
 
 
-@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:weak")
 def test_a_value_is_in_no_file_backup_or_response(nodes, connect_to, peerdisco, tmp_path):
     node, key = nodes("only"), f"sk-{uuid.uuid4().hex}"
@@ -143,6 +142,7 @@ subprocess.run(["grep", "-rls", os.environ["OPENAI_API_KEY"], tempfile.gettempdi
 """
 
 
+@pytest.mark.ci
 def test_without_a_cluster_each_job_sees_the_current_environment(tmp_path):
     page = (Path(__file__).parents[3] / "docs/secrets.md").read_text(encoding="utf-8")
     variables = {

@@ -87,7 +87,7 @@ def test_a_command_that_takes_too_long_fails_alone_and_none_is_repeated(run, tmp
     assert "more than 2 s" in done.stderr
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere commands share their task's group")
 def test_stopping_a_command_kills_its_children_and_kill_0_stays_in_its_group(run):
     stopped = "sleep 600 & echo $! > pid; yes"
@@ -136,13 +136,14 @@ def test_files_and_variables_reach_the_commands_only_if_named(run, tmp_path, mon
     assert (0, "hello ada greet\n") == (done.exit_code, done.stdout)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_directory_that_nodes_lack_is_one_error(run):
     done = run("--workdir", "absent", "echo", ":::", *"abcdef")
     assert (255, "") == (done.exit_code, done.stdout)
     assert 1 == done.stderr.count("cannot enter") == done.stderr.count("--scratch")
 
 
+@pytest.mark.quick
 def test_nothing_runs_if_a_later_argument_is_refused(run, tmp_path):
     done = run("touch `echo {}`", ":::", "a", "b c")
     assert (255, []) == (done.exit_code, os.listdir(tmp_path))
@@ -219,6 +220,7 @@ def test_a_map_of_python_is_not_taken_for_commands_whatever_its_results(run, thr
         assert "did not run shell commands" in done.stderr
 
 
+@pytest.mark.ci
 def test_the_summary_prints_a_resume_command_and_successful_maps_are_purged(run, three):
     failed = run("-k", "-n", "mended", "echo old {}; test {} != b", ":::", "a", "b", "c")
     words = shlex.split(failed.stderr.splitlines()[-1].partition("succeeded: ")[2])

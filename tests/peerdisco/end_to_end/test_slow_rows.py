@@ -43,6 +43,7 @@ def test_spread_calls_keep_the_env_counters_and_bad_records_of_their_job(numbers
     assert not [other for other in job.cluster.jobs().jobs if "-calls@" in other.name]
 
 
+@pytest.mark.ci
 def test_calls_of_a_blocking_async_function_are_spread_too(numbers):
     async def block(row):
         time.sleep(0.06)  # noqa: ASYNC251 - that is the point

@@ -40,7 +40,6 @@ def test_a_new_day_recomputes_one_group_of_files(cluster, tmp_path):
     assert stage.records_in == count + 1
 
 
-@pytest.mark.quick
 def test_the_parts_of_a_tag_are_grouped_in_a_later_stage(cluster):
     days = pa.table({"day": range(100), "k": [day % 3 for day in range(100)]})
     from_items(days, peer=cluster).write("tag://small:days", partition_by="day")
@@ -52,7 +51,6 @@ def test_the_parts_of_a_tag_are_grouped_in_a_later_stage(cluster):
     assert any("runs the rest" in text for stage in stages for text in stage.decided)
 
 
-@pytest.mark.quick
 def test_reading_a_written_tag_opens_one_footer(cluster):
     days = from_items(pa.table({"day": range(20), "n": range(20)}), peer=cluster)
     days.filter("day < 10").write("tag://small:footers", partition_by="day")
@@ -63,6 +61,7 @@ def test_reading_a_written_tag_opens_one_footer(cluster):
     assert list(table.filter("day = 7").collect()) == [{"day": 7, "n": 7}]
 
 
+@pytest.mark.ci
 def test_a_changed_part_that_is_pushed_under_its_old_name_shows_its_column(cluster, tmp_path):
     ddfs = DDFS(cluster)
     from_items(pa.table({"n": range(6)}), tasks=6, peer=cluster).write("tag://small:written")
@@ -78,6 +77,7 @@ def test_a_changed_part_that_is_pushed_under_its_old_name_shows_its_column(clust
         assert list(read(f"tag://{tag}", peer=cluster).columns) == ["n", "note"]
 
 
+@pytest.mark.ci
 def test_an_upsert_does_not_drop_the_column_of_a_pushed_part(cluster, tmp_path):
     ddfs = DDFS(cluster)
     rows = from_items(pa.table({"n": range(2)}), tasks=2, peer=cluster)
@@ -92,6 +92,7 @@ def test_an_upsert_does_not_drop_the_column_of_a_pushed_part(cluster, tmp_path):
     assert read("tag://small:edited", peer=cluster).filter("n = 7").take(1)[0]["note"] == "kept"
 
 
+@pytest.mark.ci
 def test_a_damaged_file_is_named_skipped_alone_and_can_be_repaired(cluster, tmp_path):
     total = total_of(read(write_days(tmp_path, range(60)), peer=cluster))
     (tmp_path / "0059.parquet").write_bytes(b"damaged")

@@ -78,7 +78,7 @@ def test_stages_without_any_task_are_passed(run):
     assert ([0, 0, 0, 0, 2], 2) == (done(job), len(list(job.result())))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_input_keeps_its_reader_and_its_encoding(run, tmp_path):
     (tmp_path / "a.txt").write_bytes("ä\n".encode())
     (tmp_path / "b.csv").write_bytes("x\nö\n".encode("latin-1"))
@@ -146,7 +146,7 @@ def test_max_failed_inputs_is_a_fraction_of_the_inputs_of_all_stages(cluster):
         run(0.2).wait()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_only_a_stage_that_reports_schema_updates_runs_again(run):
     def widen(interface, state, label, records):
         increment_counter(Task.stage)
@@ -259,7 +259,7 @@ def test_the_key_of_a_scan_task_ignores_the_outputs_of_the_stage_before(cluster)
     assert [(3, [0, 0]), (3, [0, 2])] == [run("x"), run("y")]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_reader_affects_only_the_cache_key_of_the_stage_that_uses_it(cluster):
     def run(reader):
         first = Stage("one", process=trace, input_chain={"b": [reader], "a": None})
@@ -294,7 +294,7 @@ def test_the_command_line_shows_decisions(cluster, three, peerdisco):
     assert "build made 1 record\n" in shown.stderr
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("second", "message"),
     [

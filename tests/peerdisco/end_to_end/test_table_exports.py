@@ -15,6 +15,8 @@ from peerdisco import DDFS, from_items, read
 from peerdisco.dataflow.columns.folders import NOTE, note_of
 from tests.peerdisco.end_to_end.downloads import Web
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture
 def web(three):

@@ -134,6 +134,7 @@ def test_tasks_see_only_their_devices_and_nodes_show_them_as_taken(
     assert (2, [0.75, 0.75]) == (shown["gpus"], shown["gpus_taken"])
 
 
+@pytest.mark.ci
 def test_commands_get_what_was_asked_for_and_nothing_else(start):
     command = Command(f"echo $OMP_NUM_THREADS/${CUDA}")
 
@@ -144,6 +145,7 @@ def test_commands_get_what_was_asked_for_and_nothing_else(start):
     assert ["/\n"] == lines()
 
 
+@pytest.mark.ci
 def test_a_job_that_the_node_does_not_fit_is_refused(start):
     lack = "stage 'map' needs gpus=3.* the closest is ada, with 4 slots, 2 GPUs and the labels"
     with pytest.raises(BadJob, match=lack):
@@ -165,7 +167,7 @@ def test_a_map_is_placed_and_refused_like_any_job(node):
         cluster.session.close()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("options", "count"),
     [({"gpus": 1}, 2), ({"gpus": 2}, 1), ({"memory": "3G"}, 2), ({"memory": "9G"}, 1), ({}, 4)],

@@ -7,7 +7,7 @@ from peerdisco.demo.nodes import join_token_of
 from tests.peerdisco.end_to_end.conftest import wait_until
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_dry_run_reads_everything_and_changes_nothing(three, cluster, peerdisco):
     blob = cluster.put_blob(b"named by a tag")
     cluster.append("upkeep:kept", [[blob.url]])

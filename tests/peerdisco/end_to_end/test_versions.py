@@ -123,6 +123,7 @@ FORMATS = {
 }
 
 
+@pytest.mark.ci("own stream-flip")
 @pytest.mark.parametrize(
     ("kind", "how"),
     [("records", flip), ("records", Path.unlink), ("own stream", flip), ("own stream", empty)],
@@ -141,6 +142,7 @@ def test_damaged_temporary_results_are_made_again_for_clients_and_jobs(three, cl
     job.purge()
 
 
+@pytest.mark.ci
 def test_readers_of_temporary_results_that_have_changed_fail_and_can_start_again(three, cluster):
     job = Job("kept", cluster).run(input=INPUTS, map=scatter, temporary=True)
     urls = job.wait(timeout=WAIT_S)
@@ -154,6 +156,7 @@ def test_readers_of_temporary_results_that_have_changed_fail_and_can_start_again
     job.purge()
 
 
+@pytest.mark.ci
 def test_temporary_results_that_cannot_be_made_again_say_why(three, cluster, tmp_path):
     def once(line, params):
         yield line, params.read_text()
@@ -171,7 +174,7 @@ def test_temporary_results_that_cannot_be_made_again_say_why(three, cluster, tmp
     assert ("dead", []) == job.results()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_readers_learn_that_temporary_results_were_killed_or_purged(cluster, until):
     job = Job("kept", cluster).run(input=INPUTS, map=spread, temporary=True)
     urls = job.wait(timeout=WAIT_S)
@@ -224,7 +227,7 @@ def test_many_readers_of_one_damaged_output_all_get_it(three, cluster):
     job.purge()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_discos_urls_name_one_version_and_are_checked_in_every_range(three, cluster):
     def get(url, **headers):
         with cluster.session.stream("GET", urlsplit(url).path, headers=headers) as response:
@@ -315,6 +318,7 @@ def test_stored_and_temporary_results_read_alike(cluster, making, readers, inlin
     kept.purge()
 
 
+@pytest.mark.ci
 def test_each_file_of_a_label_is_listed_and_read_once(cluster, tmp_path):
     (tmp_path / "worker").write_text(WORKER)
     job = Job("files", cluster).run_worker(tmp_path / "worker", input=["raw://x"])

@@ -35,6 +35,7 @@ def by_joblib(function, items, **options):
         return joblib.Parallel()(joblib.delayed(function)(one) for one in items)
 
 
+@pytest.mark.quick("by_map")
 @pytest.mark.parametrize("run", [by_map, by_executor, by_joblib])
 def test_warnings_are_shown_once_and_lines_as_text(cluster, capsys, run):
     name = run.__name__
@@ -78,7 +79,7 @@ def test_a_terminal_gets_lines_while_a_call_runs_and_before_its_result(
     assert "unwanted" not in terminal.getvalue()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_echoed_lines_are_limited_and_omissions_are_reported(cluster, monkeypatch):
     monkeypatch.setattr(sys, "stderr", terminal := Terminal())
     monkeypatch.setattr(echo, "LINES_MAX", 5)
@@ -94,7 +95,7 @@ def test_echoed_lines_are_limited_and_omissions_are_reported(cluster, monkeypatc
     assert terminal.getvalue().count("line\n") > 90
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_distinct_warnings_from_calls_are_capped(cluster, capsys):
     def warn(number):
         for one in range(25):
@@ -128,6 +129,7 @@ def test_lists_show_the_function_and_the_failures(cluster):
     assert f"{results.name} (parse)  ready, 1 failed" in ask_for_full_name("listed", [listed])
 
 
+@pytest.mark.ci
 def test_failed_shell_commands_count_in_lists(three, peerdisco):
     peer = three[0].http
     arguments = ("--name", "exits", "--scratch", "exit {}", ":::", "0", "1", "2")

@@ -38,6 +38,7 @@ def test_a_reduce_reads_the_maps_in_their_order(cluster):
     assert expected == [records for _, records in job.result()]
 
 
+@pytest.mark.ci
 def test_the_outputs_of_a_wide_stage_can_be_read_and_debugged(cluster):
     def fail(records, params):
         records = sorted(records)

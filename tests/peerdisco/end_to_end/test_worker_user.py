@@ -13,6 +13,8 @@ from peerdisco.errors import PeerdiscoError
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 from tests.peerdisco.users import NOBODY, needs_root
 
+pytestmark = pytest.mark.ci
+
 START = r"""#!/bin/sh
 exec 3>&1 2>errors
 ask() {
@@ -80,7 +82,6 @@ def test_a_worker_sees_its_inputs_and_nothing_else(open_directory, connect_to, u
         until(lambda: not subprocess.check_output(find), "the workers' files are removed")
 
 
-@pytest.mark.quick
 @needs_root
 def test_a_node_does_not_start_if_it_cannot_keep_workers_apart(open_directory, tmp_path):
     closed = open_directory / "closed"

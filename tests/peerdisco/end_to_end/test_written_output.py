@@ -79,7 +79,7 @@ def test_the_parts_in_a_tag_have_one_schema(cluster, three):
     assert ["0", "1", "2"] == list(frame["key"])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_page_of_a_tag_has_its_rows_types_and_job(cluster):
     pytest.importorskip("pyarrow")
 
@@ -100,7 +100,7 @@ def test_the_page_of_a_tag_has_its_rows_types_and_job(cluster):
     assert "Written by" not in get("/data/paged@parquet")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_tag_with_other_data_is_not_replaced(cluster, tmp_path):
     ddfs = DDFS(cluster)
     (tmp_path / "mine.txt").write_text("1\n")

@@ -8,7 +8,7 @@ from peerdisco.host.hardware import allowance
 from peerdisco.host.hardware.allowance import allowed_cores, allowed_memory
 from tests.peerdisco.host.control_groups import MIB, machine
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture(autouse=True)

@@ -15,7 +15,7 @@ import pytest
 from peerdisco.host.storage.disk import HostDisk, sync_directory
 from peerdisco.node.startup.startup import claim_directory
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

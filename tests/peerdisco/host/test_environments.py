@@ -192,6 +192,7 @@ async def test_an_environment_outlives_its_node_unless_it_is_broken(node, tiny, 
     assert 2 == node.builds
 
 
+@pytest.mark.ci
 @pytest.mark.slow
 async def test_wheels_that_come_as_blobs_need_no_index(node, wheels, tiny, silent_index):
     files = [file for file in wheels.folder.iterdir() if file.name.split("-")[0] in tiny.lock]
@@ -208,7 +209,6 @@ async def test_wheels_that_come_as_blobs_need_no_index(node, wheels, tiny, silen
     assert "1.0" == prepared.versions["tiny"]
 
 
-@pytest.mark.quick
 async def test_a_failed_build_says_why_and_is_tried_again_later(node, wheels, tmp_path):
     file = wheels.add("mine", "1.0")
     environment = wheels.environment("mine==1.0")
@@ -243,7 +243,7 @@ async def test_builds_queue_are_cancelled_when_unwanted_and_time_out(node, silen
         assert 2 == node.builds
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_credentials_of_the_index_appear_nowhere(node, silent_index, monkeypatch):
     silent_index.close()
     monkeypatch.setenv("UV_HTTP_RETRIES", "0")
@@ -255,6 +255,7 @@ async def test_credentials_of_the_index_appear_nowhere(node, silent_index, monke
     assert "it is ****" == redact("it is open sesame")
 
 
+@pytest.mark.quick("environment0-invalid Python version")
 @pytest.mark.parametrize(
     ("environment", "reason"),
     [
@@ -270,6 +271,7 @@ async def test_what_cannot_be_built_is_explained(node, wheels, environment, reas
         assert reason in await node.failure(environment)
 
 
+@pytest.mark.quick
 async def test_the_error_for_a_missing_uv_names_the_extra_to_install(node, monkeypatch):
     monkeypatch.setitem(sys.modules, "uv", None)
     monkeypatch.setenv("PATH", "")
@@ -291,6 +293,7 @@ async def test_only_a_python_with_the_gil_is_found(tmp_path, monkeypatch):
     assert "usual" == await find_python("3.99", tmp_path)
 
 
+@pytest.mark.quick
 async def test_cancelling_a_program_kills_its_children(tmp_path):
     lines = []
     command = ["sh", "-c", "sleep 60 & echo $!; wait"]

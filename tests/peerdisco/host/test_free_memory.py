@@ -10,8 +10,6 @@ from peerdisco.host.hardware.free_memory import memory_levels, memory_of_tree
 from peerdisco.machine import MemoryLevel
 from tests.peerdisco.host.control_groups import MIB, machine
 
-pytestmark = pytest.mark.quick
-
 MEMINFO = "MemTotal:  8 kB\nMemFree:  1 kB\nMemAvailable:  5 kB\nSwapFree:  2 kB\n"
 V2 = {
     "pod/memory.max": "1000",
@@ -59,6 +57,7 @@ CASES = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("groups", "files", "levels"), CASES.values(), ids=CASES)
 def test_each_cgroup_limit_is_reported_with_page_cache_counted_as_free(
     tmp_path, groups, files, levels
@@ -67,6 +66,7 @@ def test_each_cgroup_limit_is_reported_with_page_cache_counted_as_free(
     assert [MemoryLevel(*one) for one in ((8192, 5120, 2048), *levels)] == memory_levels(tmp_path)
 
 
+@pytest.mark.quick
 def test_without_swappiness_only_the_machine_has_swap(tmp_path):
     (machine(tmp_path, "0::/pod/app\n", V2) / "proc/meminfo").write_text(MEMINFO)
     (tmp_path / "proc/sys/vm").mkdir(parents=True)
@@ -74,6 +74,7 @@ def test_without_swappiness_only_the_machine_has_swap(tmp_path):
     assert [2048, 0] == [one.swap_bytes for one in memory_levels(tmp_path)]
 
 
+@pytest.mark.quick
 def test_zfs_cache_counts_as_free_and_systems_without_meminfo_report_nothing(tmp_path):
     assert [] == memory_levels(tmp_path)
     (tmp_path / "proc/spl/kstat/zfs").mkdir(parents=True)

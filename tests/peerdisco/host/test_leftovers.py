@@ -14,7 +14,10 @@ from peerdisco.worker.process.handover import OWNER_VARIABLE
 from peerdisco.worker.process.subprocesses import environment
 from tests.peerdisco.worker.processes import is_gone, until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere such programs escape")
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.skipif(sys.platform != "linux", reason="elsewhere such programs escape"),
+]
 
 
 def leaving(line, params):
@@ -72,7 +75,6 @@ async def test_a_tasks_orphans_are_killed_when_the_node_or_the_parent_dies(tasks
     await until(lambda: is_gone(left))
 
 
-@pytest.mark.quick
 def test_only_processes_marked_with_the_same_data_directory_are_killed(tmp_path):
     (tmp_path / "one").mkdir()
     (tmp_path / "two").mkdir()

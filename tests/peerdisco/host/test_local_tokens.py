@@ -12,6 +12,8 @@ from peerdisco.host.local_tokens import publish_token, read_local_token
 from peerdisco.node.startup.daemon import start_embedded
 from peerdisco.security.socket_owner import SocketOwners
 
+pytestmark = pytest.mark.ci
+
 NODE = ("127.0.0.1", 8989)
 
 
@@ -21,7 +23,6 @@ def home(tmp_path, monkeypatch):
     return tmp_path
 
 
-@pytest.mark.quick
 def test_a_token_is_there_for_its_user_while_the_node_runs(home):
     (home / ".config/peerdisco").mkdir(parents=True)
     (home / ".config/peerdisco/127.0.0.1-8989.token").touch(0o644)  # of a node that was killed
@@ -34,7 +35,6 @@ def test_a_token_is_there_for_its_user_while_the_node_runs(home):
     assert "" == read_local_token(NODE)
 
 
-@pytest.mark.quick
 def test_programs_use_the_local_token_without_configuration(home, monkeypatch):
     """As on macOS: nothing is known of any connection."""
 

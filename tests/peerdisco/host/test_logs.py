@@ -9,7 +9,7 @@ import pytest
 
 from peerdisco.host.logs import RECENT_CHARACTERS_MAX, RECENT_LINES_MAX, HostLog
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 NODE = "fgpuyx6w" * 4
 

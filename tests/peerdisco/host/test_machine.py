@@ -8,7 +8,7 @@ import pytest
 from peerdisco.host.machine import host_machine
 from peerdisco.worker.local_files import LocalFiles
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def modes(directory):

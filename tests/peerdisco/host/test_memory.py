@@ -71,6 +71,7 @@ def test_reference_cycles_are_still_collected_after_reduce_gc():
     assert int(done.stdout) < 50_000
 
 
+@pytest.mark.ci
 async def test_old_cycles_are_freed_once_the_heap_has_grown(monkeypatch):
     class Cycle:
         pass

@@ -141,7 +141,7 @@ async def test_nothing_of_a_damaged_chunk_is_written(start, real):
     assert FILES[MERGED][:9] == await here.copy(there, [(MERGED, 0, 9)])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @both_kinds
 async def test_a_mover_stops_at_a_file_that_is_missing_short_or_not_served(start, real):
     here, there = await start(real), await start(real)
@@ -151,6 +151,7 @@ async def test_a_mover_stops_at_a_file_that_is_missing_short_or_not_served(start
         assert await here.movers.hash([one]) == b""
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "path",
     ["dht/blobs/../../secret", "dht/blobs/../x", "segments/../../data", f"/{BLOB}", "spool/j/pack"],
@@ -201,7 +202,7 @@ async def test_a_download_is_correct_whatever_response_the_mover_receives(
     assert asked == [("/d?sig=%2F", "Basic bWU6cGFzcw==")] * (5 if fault == "short" else 4)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_copy_goes_on_after_its_mover_although_the_first_response_was_dropped(
     start, monkeypatch
 ):
@@ -228,7 +229,7 @@ async def test_a_copy_goes_on_after_its_mover_although_the_first_response_was_dr
     assert data == await node.disk.read(whole.path)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_mover_merges_outputs_exactly_as_the_daemon_does(start):
     node, members, indexes, draws = await start(), [], [], random.Random(1)
     for task in range(9):
@@ -296,6 +297,7 @@ async def test_a_transfer_stuck_on_disk_io_times_out(start):
     assert await node.copy(node, [("stuck", 0, 1)]) == b""
 
 
+@pytest.mark.ci
 async def test_the_log_says_why_a_mover_cannot_start(start, caplog):
     node = await start()
     node.root.rename(node.root.with_name("elsewhere"))

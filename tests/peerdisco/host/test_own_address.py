@@ -11,7 +11,7 @@ from peerdisco.host.hardware.own_address import advertised_address
 from peerdisco_sim.real.namespaces import PREFIX, Switch, run_inside
 from peerdisco_sim.real.shell import ToolFailed, call
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def test_the_advertised_address_is_the_option_or_the_listening_address():
@@ -21,6 +21,7 @@ def test_the_advertised_address_is_the_option_or_the_listening_address():
     assert advertised_address(None, None, 8990)[1] == 8990
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("before", "way_out", "now"),
     [
@@ -36,6 +37,7 @@ def test_the_previous_address_is_kept_while_the_machine_has_it(monkeypatch, befo
     assert now == own_address.own_host(before)
 
 
+@pytest.mark.quick
 def test_names_are_resolved_as_members_tell_each_other_addresses():
     for address in (
         advertised_address("localhost:1", None, 8990),
@@ -70,6 +72,7 @@ def test_a_machine_without_a_default_route_is_reached_at_its_only_address(wire):
     assert (wire.address, 1) == run_inside(wire, lambda: advertised_address(None, None, 1))
 
 
+@pytest.mark.quick
 def test_the_user_must_choose_among_addresses_unless_one_has_a_route_to_peers(wire, caplog):
     call("ip", "-n", wire.namespace, "addr", "add", "10.98.0.1/24", "dev", "lo")
     with caplog.at_level(logging.WARNING):

@@ -4,7 +4,7 @@ import pytest
 
 from peerdisco.host import own_build as module
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def test_only_a_change_of_the_code_makes_another_build(tmp_path, monkeypatch):

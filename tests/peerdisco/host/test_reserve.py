@@ -13,7 +13,7 @@ from peerdisco.host.storage.disk import HostDisk
 from peerdisco.host.storage.reserve import STEP_BYTES_MIN, Reserve
 from peerdisco.spec.disk_space import reserve_of
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 SIZE_BYTES = 32 << 20
 
@@ -48,6 +48,7 @@ def fill(root):
             file.write(bytes(1 << 12))
 
 
+@pytest.mark.quick
 def test_the_reserve_is_allocated_and_refills_after_a_release(tmp_path):
     path, wanted = tmp_path / "reserve", 10 * STEP_BYTES_MIN
     reserve = Reserve(path, wanted)
@@ -61,6 +62,7 @@ def test_the_reserve_is_allocated_and_refills_after_a_release(tmp_path):
     assert 10 == sum(reserve.release() for _ in range(99))
 
 
+@pytest.mark.quick
 def test_a_sparse_reserve_is_allocated_again(tmp_path):
     """Tools that copy leave out what holds only zeros."""
     path = tmp_path / "reserve"
@@ -71,6 +73,7 @@ def test_a_sparse_reserve_is_allocated_again(tmp_path):
     assert 1 << 20 <= blocks(path)
 
 
+@pytest.mark.quick
 def test_a_file_system_that_cannot_allocate_gets_bytes_that_do_not_compress(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "posix_fallocate", lambda *_: None, raising=False)
     path = tmp_path / "reserve"
@@ -78,6 +81,7 @@ def test_a_file_system_that_cannot_allocate_gets_bytes_that_do_not_compress(tmp_
     assert 200 < len(set(path.read_bytes()[-1000:] + path.read_bytes()[:1000]))
 
 
+@pytest.mark.quick
 def test_a_reserve_that_cannot_be_allocated_only_logs_a_warning(tmp_path, monkeypatch, caplog):
     def refuse(*_):
         raise OSError(errno.EDQUOT, os.strerror(errno.EDQUOT))
@@ -104,6 +108,7 @@ async def commit(machine, count):
     return done
 
 
+@pytest.mark.quick
 async def test_commits_continue_while_another_program_takes_every_free_block(small):
     """This is the worst case, in which the disk is full whenever a commit begins."""
     with host_machine(small) as machine:
@@ -134,6 +139,7 @@ async def test_the_reserve_runs_out_and_refills_when_space_is_free(small):
         assert 100 == await commit(machine, 100)
 
 
+@pytest.mark.quick
 async def test_a_node_starts_on_a_full_disk(small):
     with host_machine(small) as machine:
         await commit(machine, 1)
@@ -142,6 +148,7 @@ async def test_a_node_starts_on_a_full_disk(small):
         assert 10 == await commit(machine, 10)
 
 
+@pytest.mark.quick
 async def test_a_disk_without_a_reserve_reports_its_actual_free_space(tmp_path):
     disk = HostDisk(tmp_path)
     assert 0 < (await disk.space()).free_bytes

@@ -22,6 +22,7 @@ def checkpoints(request, monkeypatch):
     monkeypatch.setattr(store_module, "CHECKPOINTS_BESIDE_COMMITS", request.param)
 
 
+@pytest.mark.quick
 async def test_a_committed_batch_is_read_and_survives_reopening(tmp_path):
     store = SqliteStore(tmp_path / "a.sqlite")
     await store.commit([(b"a", b"1"), (b"b", b"2"), (b"c", b"3")])
@@ -48,6 +49,7 @@ async def test_a_large_value_is_not_read_by_commits_beside_it(tmp_path):
     await store.close()
 
 
+@pytest.mark.quick
 async def test_batches_apply_in_the_order_of_their_commits(tmp_path):
     store = SqliteStore(tmp_path / "a.sqlite")
     async with asyncio.TaskGroup() as tasks:
@@ -57,6 +59,7 @@ async def test_batches_apply_in_the_order_of_their_commits(tmp_path):
     await store.close()
 
 
+@pytest.mark.quick
 async def test_a_cancelled_caller_does_not_withdraw_its_batch(tmp_path):
     store = SqliteStore(tmp_path / "a.sqlite")
     with pytest.raises(TimeoutError):
@@ -67,6 +70,7 @@ async def test_a_cancelled_caller_does_not_withdraw_its_batch(tmp_path):
     await store.close()
 
 
+@pytest.mark.quick
 async def test_a_failed_commit_poisons_the_store(tmp_path):
     store = SqliteStore(tmp_path / "a.sqlite")
     await store.commit([(b"key", b"before")])
@@ -114,6 +118,7 @@ async def test_a_closed_store_has_finished_what_it_accepted(tmp_path):
     await again.close()
 
 
+@pytest.mark.quick
 async def test_long_batches_apply_in_order(tmp_path):
     """Many rows share a statement; a later write of a key still wins."""
     store = SqliteStore(tmp_path / "a.sqlite")
@@ -127,6 +132,7 @@ async def test_long_batches_apply_in_order(tmp_path):
     await store.close()
 
 
+@pytest.mark.quick
 async def test_closing_finishes_the_commits_of_cancelled_callers(tmp_path):
     """A commit is in flight and another waits; both callers were cancelled."""
     store = SqliteStore(tmp_path / "a.sqlite")
@@ -186,6 +192,7 @@ async def test_the_log_stays_short_although_values_are_long(tmp_path, monkeypatc
     await store.close()
 
 
+@pytest.mark.ci
 @pytest.mark.usefixtures("checkpoints")
 async def test_commits_do_not_wait_for_a_long_running_reader(tmp_path, monkeypatch):
     """As a backup does: the log cannot be emptied before it has ended."""
@@ -207,7 +214,7 @@ async def test_commits_do_not_wait_for_a_long_running_reader(tmp_path, monkeypat
     await store.close()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.usefixtures("checkpoints")
 async def test_a_failed_log_truncation_is_logged_and_commits_continue(
     tmp_path, monkeypatch, caplog
@@ -229,6 +236,7 @@ async def test_a_failed_log_truncation_is_logged_and_commits_continue(
     await store.close()
 
 
+@pytest.mark.quick
 async def test_an_old_sqlite_never_copies_the_log_while_somebody_commits(tmp_path, monkeypatch):
     """A bug in those SQLite versions could lose the commit."""
     monkeypatch.setattr(store_module, "CHECKPOINTS_BESIDE_COMMITS", False)

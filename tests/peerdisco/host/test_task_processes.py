@@ -151,7 +151,7 @@ async def test_all_processes_end_with_a_node_that_is_killed(tasks):
     await until(lambda: is_gone(pid))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_parent_process_that_cannot_start_reports_the_cause(tasks, monkeypatch):
     monkeypatch.setattr(
         "peerdisco.host.processes.task_processes.WORKER", "peerdisco.no_such_module"
@@ -163,7 +163,7 @@ async def test_a_parent_process_that_cannot_start_reports_the_cause(tasks, monke
         await tasks.start("pack")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("groups", "file", "text"),
     [

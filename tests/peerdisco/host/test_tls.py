@@ -13,7 +13,7 @@ from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import ANY_NODE
 from peerdisco.security.secrets import ClusterSecret
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 SECRET, KEY = bytes(range(32)), bytes(32)
 HOSTS = ("0.0.0.0", "192.0.2.7", "node.example", "192.0.2.7")

@@ -23,7 +23,7 @@ from peerdisco.worker.items.loading import VALUES_MAX
 from peerdisco.worker.service import Service
 from tests.peerdisco.items.block_store import Store, mapped, results, run
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def value(rng, shared, depth=0):
@@ -56,6 +56,7 @@ def test_any_range_of_items_comes_back_as_it_was(seed, monkeypatch):
     assert first == len(items)
 
 
+@pytest.mark.quick
 def test_a_batch_ends_with_the_item_that_uses_up_its_time():
     (block,), batch = mapped(abs, zip(range(100)), partial(next, itertools.count()))
     for slice_s, counts in ((0, [1]), (30, range(2, 31))):
@@ -116,6 +117,7 @@ def test_an_array_inside_a_shared_value_keeps_its_identity_with_another_argument
     assert results(lambda pair: pair[0][0] is pair[1], [(every, array)] * 4) == [True] * 4
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("size", [20_000, 2 << 20])
 @pytest.mark.parametrize("padding", [0, 11_000])
 def test_a_generator_may_change_and_restore_what_it_yields(size, padding):
@@ -165,6 +167,7 @@ def test_a_process_keeps_few_copies_of_a_large_value_shared_by_many_functions():
     assert results(lambda function: function(), [*functions, copies])[-1] < 2 * VALUES_MAX
 
 
+@pytest.mark.quick
 def test_reading_without_trust_runs_no_code_of_a_result(tmp_path):
     class Marking(Exception):
         def __reduce__(self):
@@ -199,6 +202,7 @@ def test_the_numbers_of_an_array_keep_their_types_and_are_pickled_together():
     assert [*blocks.BlockContent.of(block.data).entries(0, len(items))] == [*zip(items)]
 
 
+@pytest.mark.quick
 def test_a_flipped_bit_in_a_large_value_fails_the_task_and_not_the_item():
     store = Store()
     maker = BlockMaker(store, {})

@@ -79,7 +79,7 @@ def test_a_large_value_is_sent_once(wrap, kind, copies):
     assert stored(wrap(items)) < (copies + 0.1) * 1_500_000
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_large_value_is_sent_once_although_a_closure_in_it_comes_first():
     closures = [returning([number]) for number in range(5)]
     value = [*(os.urandom(1000) for _ in range(1500)), *closures]
@@ -108,6 +108,7 @@ def test_values_are_rechecked_only_if_the_iterable_runs_code():
     assert counts == [2, 2, 50]
 
 
+@pytest.mark.quick
 def test_an_executor_snapshots_a_large_value_and_sends_each_version_once():
     store, calls = Store(), CallMaker(sharing.Sharer(copies=True), {})
     buffer, made = bytearray(2 << 20), []
@@ -152,6 +153,7 @@ def test_shared_objects_of_different_classes_stay_different():
     assert results(lambda one: type(one).__name__, handles) == ["A", "B"]
 
 
+@pytest.mark.quick
 def test_a_shared_value_serves_a_job_and_a_resumed_map(whole_node):
     peer, handle = whole_node.address, peerdisco.shared({"a": 5})
     job = peerdisco.Job("shared", peer).run(
@@ -163,6 +165,7 @@ def test_a_shared_value_serves_a_job_and_a_resumed_map(whole_node):
     assert list(second) == [1, 7]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("size", [4, 300_000])
 def test_writes_that_would_be_lost_are_refused(call, tmp_path, size):
     numpy = pytest.importorskip("numpy")
@@ -235,6 +238,7 @@ def opened():
 WEIGHTS = {least: 5, opened: 7}
 
 
+@pytest.mark.quick
 def test_a_function_argument_is_identical_to_the_same_function_in_the_globals(call):
     def weight(function):
         return WEIGHTS.get(function), function is least
@@ -276,6 +280,7 @@ tagged.tags, remembering.seen = ["a"], []
 STATEFUL = [tagged, collecting, decorated, remembering, model]
 
 
+@pytest.mark.ci
 def test_a_stateful_function_argument_is_identical_to_the_calls_global(call, map_on_node):
     def by_name(item):
         return [item[0] is one for one in (tagged, collecting, decorated, remembering, model)]
@@ -360,7 +365,7 @@ def test_a_name_that_a_call_has_assigned_stays_until_the_program_changes_it(call
     assert call(lambda: MADE) == 4  # noqa: F821
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_deleted_globals_and_class_attributes_are_deleted_in_workers(call, monkeypatch):
     class Options:
         fast = True
@@ -373,6 +378,7 @@ def test_deleted_globals_and_class_attributes_are_deleted_in_workers(call, monke
         call(lambda: RATE)
 
 
+@pytest.mark.ci
 def test_an_override_may_have_the_value_that_it_inherits(call):
     class Options(collections.UserDict):
         depth = 1
@@ -388,6 +394,7 @@ def test_an_override_may_have_the_value_that_it_inherits(call):
         assert (Tuned.depth, Tuned.depth == 1) == call(look)
 
 
+@pytest.mark.quick
 def test_an_override_in_an_enum_may_have_the_value_that_it_inherits(call):
     class Shape(enum.Enum):
         def sides(self):
@@ -405,6 +412,7 @@ def test_an_override_in_an_enum_may_have_the_value_that_it_inherits(call):
     assert "red" == call(str, Color.RED)
 
 
+@pytest.mark.ci
 def test_a_class_that_overrides_dunder_dict_keeps_the_override(call):
     class Fixed:
         __dict__ = {"a": 1}
@@ -420,6 +428,7 @@ def test_a_class_that_overrides_dunder_dict_keeps_the_override(call):
     assert [*map(vars, objects)] == [call(lambda one: dict(vars(one)), one) for one in objects]
 
 
+@pytest.mark.quick
 def test_attributes_set_on_a_function_argument_do_not_persist_across_calls(call):
     def mark(function, *_):
         function.__doc__ = (function.__doc__ or "") + "!"
@@ -443,6 +452,7 @@ def test_attributes_set_on_the_called_function_persist_across_calls(call):
     assert [1, 2, 3, 4] == [call(one, 0) for one in (counted, partial(counted)) * 2]
 
 
+@pytest.mark.ci
 def test_attributes_set_on_a_function_bound_by_partial_persist_across_calls():
     def count(function, _):
         function.calls = getattr(function, "calls", 0) + 1
@@ -469,6 +479,7 @@ def test_attributes_a_function_argument_sets_through_its_global_name_persist(cal
     assert [1, 2, 3] == [call(lambda one: one(0), function) for _ in range(3)]
 
 
+@pytest.mark.ci
 def test_a_class_passed_after_its_instance_has_its_current_attributes():
     class Options:
         level = 0
@@ -481,6 +492,7 @@ def test_a_class_passed_after_its_instance_has_its_current_attributes():
     assert [1, 2] == results(lambda item: item[2].level, items())
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("count", [300, 3000])
 def test_the_nodes_of_a_cyclic_graph_are_not_pickled_for_each_item(count):
     nodes = [Counted([None, os.urandom(100)])]
@@ -530,6 +542,7 @@ class Scaler:
         return self.factor + THRESHOLD, self.mark
 
 
+@pytest.mark.ci
 def test_a_per_process_object_is_rebuilt_when_its_arguments_or_globals_change(call, change):
     options = {"factor": 1}
     change("scale", peerdisco.per_process(Scaler, options))
@@ -559,6 +572,7 @@ def test_modules_of_one_name_have_their_own_globals(call, tmp_path, monkeypatch)
     assert call(lambda *given: [run() for run in given], *runs) == [2, 3]
 
 
+@pytest.mark.ci
 def test_an_item_keeps_its_identity_within_an_argument_bound_by_partial():
     def place(rows, row):
         return [one is row for one in rows].index(True), row[0]
@@ -586,6 +600,7 @@ def returning(value):
     return lambda: value
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("wrap", [list, lambda items: (one for one in items)])
 @pytest.mark.parametrize("size", [3, 20_000])
 def test_closure_items_keep_references_into_the_bound_object(wrap, size):
@@ -598,6 +613,7 @@ def test_closure_items_keep_references_into_the_bound_object(wrap, size):
     assert [*map(graph.visit, items)] == results(graph.visit, wrap(items))
 
 
+@pytest.mark.quick
 def test_a_closure_over_part_of_a_bound_argument_is_snapshotted_when_yielded():
     def items():
         for rows[0][0] in (1, 2):
@@ -608,6 +624,7 @@ def test_a_closure_over_part_of_a_bound_argument_is_snapshotted_when_yielded():
     assert [(True, 1), (True, 2)] == results(look, items())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("size", [10, 2 << 20])
 def test_an_attribute_of_an_array_like_object_keeps_its_identity_as_an_argument(size):
     class Samples:
@@ -668,6 +685,7 @@ def test_a_table_cell_stays_identical_to_the_same_argument(size):
     assert results(lambda pair: pair[0].at[0, "tags"] is pair[1], pairs) == [True] * 3
 
 
+@pytest.mark.ci
 def test_a_cloudpickle_without_the_required_internals_is_rejected(monkeypatch):
     monkeypatch.delattr(cloudpickle_internals.load(), "_DYNAMIC_CLASS_TRACKER_BY_CLASS")
     cloudpickle_internals.load.cache_clear()

@@ -30,7 +30,7 @@ from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.dataflow.snapshot_records import take_chunk
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 
-pytestmark = [pytest.mark.quick, pytest.mark.skipif(native.loops is None, reason=native.missing)]
+pytestmark = pytest.mark.skipif(native.loops is None, reason=native.missing)
 
 
 class Text(str):
@@ -104,6 +104,7 @@ def in_both(function, *arguments):
     return results[0]
 
 
+@pytest.mark.ci
 @given(st.lists(RECORDS), st.integers(0, 9), st.booleans())
 def test_native_and_python_take_chunk_return_the_same_records(records, count, is_failing):
     def function():
@@ -120,6 +121,7 @@ def test_native_and_python_take_chunk_return_the_same_records(records, count, is
     in_both(take_all)
 
 
+@pytest.mark.ci
 @given(st.lists(st.lists(st.tuples(PARTS, PARTS), min_size=1)))
 def test_native_and_python_run_length_counting_agree(chunks):
     def count_all():
@@ -130,6 +132,7 @@ def test_native_and_python_run_length_counting_agree(chunks):
     in_both(count_all)
 
 
+@pytest.mark.ci
 def test_keys_that_differ_in_one_place_are_counted_apart():
     """Short ones are compared by copies of their bytes, the others by Python."""
     texts = [
@@ -150,12 +153,14 @@ def test_keys_that_differ_in_one_place_are_counted_apart():
     assert "Batch" in in_both(count_all)
 
 
+@pytest.mark.ci
 @given(st.one_of(COLUMNS, st.lists(PLAIN), st.lists(st.lists(PLAIN, max_size=5).map(tuple))))
 def test_native_and_python_column_pickling_agree(column):
     for counts in (None, [2] * len(column)):
         in_both(dumps_columns, Batch(column, column[::-1], counts))
 
 
+@pytest.mark.ci
 def test_pickles_are_alike_where_an_opcode_or_a_frame_changes():
     numbers = [s * 2**bits + step for s in (1, -1) for bits in range(63) for step in (-1, 0, 1)]
     texts = [one * size for one in ("a", b"a", "\u20ac") for size in (0, 85, 86, 255, 256)]
@@ -170,6 +175,7 @@ def test_pickles_are_alike_where_an_opcode_or_a_frame_changes():
             in_both(dumps_columns, Batch([1, 2], [value, value], None))
 
 
+@pytest.mark.ci
 def test_what_records_share_is_pickled_once():
     """Also the name of a module of the program, and cycles through lists and through tuples."""
     shared = [[str(number)] for number in range(3000)]
@@ -185,6 +191,7 @@ def test_what_records_share_is_pickled_once():
         in_both(dumps_columns, Batch([1, 2], values, None))
 
 
+@pytest.mark.ci
 def test_names_of_attributes_are_pickled_once():
     class Row:
         pass
@@ -196,12 +203,14 @@ def test_names_of_attributes_are_pickled_once():
     in_both(dumps_columns, Batch([1, 2], [vars(row).copy() for row in rows], None))
 
 
+@pytest.mark.ci
 @given(st.lists(RECORDS))
 def test_records_have_the_same_columns_and_types(records):
     in_both(columns, records)
     assert set(map(type, records)) == native.types_of(records)
 
 
+@pytest.mark.ci
 def test_a_cycle_through_a_yielded_tuple_is_still_collected():
     def function():
         yield "key", (held := {1}, cycle := [])
@@ -215,16 +224,19 @@ def test_a_cycle_through_a_yielded_tuple_is_still_collected():
     assert references[0]() is None
 
 
+@pytest.mark.ci
 @given(COLUMNS)
 def test_native_and_python_column_sorting_agree(column):
     in_both(sorted_columns, column, list(range(len(column))))
 
 
+@pytest.mark.ci
 @given(COLUMNS, st.integers(1, 5), st.sampled_from([1, 2]))
 def test_native_and_python_partition_labels_agree(column, partitions, wire):
     in_both(labels_of, column, partitions, wire)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "draw",
     [
@@ -245,6 +257,7 @@ def test_long_columns_are_sorted_stably_and_fall_into_their_ranges(draw):
     assert [bisect_right(bounds, key) for key in keys] == range_labels(bounds, keys)
 
 
+@pytest.mark.ci
 @given(COLUMNS, st.integers(1, 5))
 def test_keys_fall_into_the_same_ranges(column, step):
     with suppress(TypeError):
@@ -252,6 +265,7 @@ def test_keys_fall_into_the_same_ranges(column, step):
         in_both(range_labels, bounds, column)
 
 
+@pytest.mark.ci
 @given(st.lists(st.integers(-1, 5) | st.sampled_from([20_000, 1 << 17]), min_size=1))
 def test_native_and_python_column_splitting_agree(labels):
     def parts():
@@ -269,6 +283,7 @@ def test_native_and_python_column_splitting_agree(labels):
         assert in_both(parts) == in_both(lazy_parts)
 
 
+@pytest.mark.ci
 @given(st.lists(st.lists(st.tuples(PARTS, PARTS), min_size=1)))
 def test_native_and_python_collectors_write_identical_segments(chunks):
     """So that a simulated cluster does the same with and without the module."""
@@ -321,6 +336,7 @@ class Hostile:
         return UserString("copied")
 
 
+@pytest.mark.ci
 def test_objects_that_raise_or_mutate_lists_behave_alike_in_both_implementations():
     def hostile():
         held: list[Any] = []
@@ -335,6 +351,7 @@ def test_objects_that_raise_or_mutate_lists_behave_alike_in_both_implementations
     assert "ZeroDivisionError()" == in_both(lambda: sorted_columns(keys, keys))
 
 
+@pytest.mark.ci
 def test_no_reference_is_kept_or_lost():
     part, other = "".join(["some", "thing"]), "".join(["so", "me"])
     loops, parts = native.loops, (part, other, [part])
@@ -383,6 +400,7 @@ def test_no_reference_is_kept_or_lost():
     assert before == list(map(sys.getrefcount, parts))
 
 
+@pytest.mark.ci
 @given(st.lists(st.sampled_from([b"\n", b"\n" * 300, b"a", b"\x8a" * 70])).map(b"".join))
 def test_line_ends_are_counted(text):
     assert native.loops.line_ends(text) == text.count(b"\n")

@@ -20,8 +20,9 @@ from peerdisco_sim.world.world import World
 from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 from tests.whole_node import WholeNode
 
+pytestmark = pytest.mark.ci
 
-@pytest.mark.quick
+
 def test_a_node_with_a_full_disk_stops_with_a_message() -> None:
     """Regression: an election on a full disk printed a traceback of a hundred lines."""
     with World(41) as world:

@@ -10,7 +10,7 @@ from cloudpickle import cloudpickle
 from peerdisco.program.class_ids import loads
 from peerdisco.program.pickling import Contents, dumps
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def of_another_run(value, *, claims=False):
@@ -46,6 +46,7 @@ def test_loading_a_record_does_not_modify_the_senders_class():
     assert (6, 1) == (loads(data).price(), kind.made)
 
 
+@pytest.mark.quick
 def test_the_records_of_two_runs_are_equal_in_a_job_without_their_class():
     first, second = (of_another_run(point("Unknown", "x")(3), claims=one) for one in (False, True))
     assert loads(first) == loads(second)
@@ -88,6 +89,7 @@ def test_the_classes_of_one_factory_stay_apart():
     assert [["m"], ["km"]] == [one.units for one in loads(data)]
 
 
+@pytest.mark.quick
 def test_an_enum_may_gain_members_but_not_renumber_them(monkeypatch):
     def defined(members):
         monkeypatch.setitem(globals(), "Color", kind := enum.Enum("Color", members))

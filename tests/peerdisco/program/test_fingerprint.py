@@ -79,7 +79,7 @@ def test_generated_values_have_equal_fingerprints_only_if_they_look_the_same():
     assert len(known) > 800
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_values_that_compare_equal_but_behave_differently_differ():
     one, utc = [], dt.UTC
     values = [
@@ -95,11 +95,13 @@ def test_values_that_compare_equal_but_behave_differently_differ():
     assert len(values) == len(set(map(digest, values)))
 
 
+@pytest.mark.ci
 def test_the_default_of_a_keyword_counts_although_the_code_is_the_same():
     first, second, again = ((lambda *, limit=number: limit) for number in (1, 2, 1))
     assert digest(first) == digest(again) != digest(second)
 
 
+@pytest.mark.ci
 def test_the_identity_of_strings_and_tuples_does_not_affect_the_fingerprint():
     text, pair = "".join(["a", "b"]), (1, [])
     assert digest([text, text, pair, pair]) == digest(["ab", text, pair, (1, pair[1])])
@@ -113,6 +115,7 @@ def test_every_item_of_a_long_list_counts(item):
     assert 6 == len(set(map(digest, [items, items[:-1], *changed])))
 
 
+@pytest.mark.ci
 def test_shared_objects_affect_the_fingerprint_of_a_long_list():
     def with_last(last):
         rows = [{"a": [n % 2]} for n in range(RUN_ITEMS + 5)]
@@ -174,6 +177,7 @@ class Endless:
         return Endless, (), Endless()
 
 
+@pytest.mark.ci
 def test_unpicklable_values_are_refused(monkeypatch):
     monkeypatch.setattr("peerdisco.program.value_hash.DEPTH_MAX", 500)
     for value in (threading.current_thread(), (one for one in ()), Endless()):

@@ -86,6 +86,7 @@ def test_every_installed_module_has_the_distribution_that_python_names():
             assert found.distribution[:2] in known, module
 
 
+@pytest.mark.ci
 def test_a_job_without_imports_lists_no_libraries():
     def mapper(line, params):
         import json
@@ -157,12 +158,14 @@ def test_a_library_is_reported_missing_only_if_no_locked_package_could_provide_i
     assert not any(lacks("old", one) for one in ("pillow-like", "pillow-simd", "unknown"))
 
 
+@pytest.mark.ci
 def test_builtin_arrow_readers_and_formats_list_pyarrow():
     for options in ({"map_reader": partial(parquet_reader)}, {"output_format": "parquet"}):
         found = {one.module: one.need for one in libraries(**options)}
         assert {"numpy": Need.RUN, "pyarrow": Need.RUN} == found
 
 
+@pytest.mark.ci
 def test_libraries_of_a_map_function_and_of_its_items_have_different_need_levels(site):
     function = importlib.import_module("imaging").function
     item = importlib.import_module("cloudy.store").Thing()
@@ -172,6 +175,7 @@ def test_libraries_of_a_map_function_and_of_its_items_have_different_need_levels
     assert (of_items, IMAGING(Need.LOAD)) == jobpack.parse(pack).spec.libraries
 
 
+@pytest.mark.ci
 def test_nodes_load_the_library_of_a_large_item_once_for_all_processes(tmp_path):
     numpy = pytest.importorskip("numpy")
     maker = BlockMaker(lambda _: "blob:b3-" + "0" * 64, {})
@@ -185,6 +189,7 @@ def preloaded(folder, **functions):
     return libraries_of(folder / "pack")
 
 
+@pytest.mark.quick("1")
 @pytest.mark.parametrize("rows", [1, 400_000])
 def test_column_names_of_a_table_do_not_prevent_sharing_preloaded_libraries(site, rows):
     frame = pytest.importorskip("pandas").DataFrame({"imaging": range(rows), "bare": 0.5})
@@ -209,6 +214,7 @@ def test_other_code_beside_a_table_prevents_sharing_preloaded_libraries(site):
         assert Libraries(("numpy",), are_shared=False) == preloaded(site.parent, **functions)
 
 
+@pytest.mark.ci
 def test_duckdb_is_preloaded_and_shared_between_jobs(tmp_path):
     duckdb = pytest.importorskip("duckdb")
     found = preloaded(tmp_path, map=lambda line, params: duckdb.sql(line))
@@ -222,7 +228,7 @@ def test_requirements_are_followed_but_not_extras(site):
     assert {"debian": "6.0", "old": "0.5", "pillow-like": "9.0"} == versions
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_node_finds_the_libraries_that_a_new_worker_could_import(tmp_path, monkeypatch):
     folder = tmp_path / "not-yet-there"
     monkeypatch.setenv("PYTHONPATH", str(folder))
@@ -238,6 +244,7 @@ async def test_a_node_finds_the_libraries_that_a_new_worker_could_import(tmp_pat
     assert expected == await node.versions([Library("debyaml")])
 
 
+@pytest.mark.quick
 async def test_another_python_is_refused_unless_the_job_has_an_environment():
     spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.9")
     with pytest.raises(jobpack.PythonMismatch, match='packages="same"'):
@@ -246,6 +253,7 @@ async def test_another_python_is_refused_unless_the_job_has_an_environment():
     assert 3 == (await jobpack.read_spec(jobpack.build(spec, {}))).wire
 
 
+@pytest.mark.quick
 def test_running_workers_find_what_is_installed_into_new_folders(tmp_path):
     """The user's first library, an editable one, and one in a new folder of PYTHONPATH."""
     program = """if True:

@@ -10,7 +10,7 @@ from peerdisco.client.jobs.planning import plan_job
 from peerdisco.program.per_process import OBJECTS_MAX, Objects, resolve_per_process
 from peerdisco.program.pickling import dumps
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 class Scaled:

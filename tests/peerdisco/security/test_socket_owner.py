@@ -17,7 +17,7 @@ from peerdisco_common.addresses import Address
 from tests.peerdisco.users import NOBODY, as_user, needs_root
 
 pytestmark = [
-    pytest.mark.quick,
+    pytest.mark.ci,
     pytest.mark.skipif(
         sys.platform != "linux",
         reason="the kernel of this machine does not say whose a connection is",

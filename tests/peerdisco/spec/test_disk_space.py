@@ -11,7 +11,7 @@ from peerdisco.host.storage.store import LOG_BYTES_MAX
 from peerdisco.spec.disk_space import check_space
 from peerdisco.worker.local_files import LocalFiles
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def test_writes_into_the_reserve_are_refused(tmp_path):

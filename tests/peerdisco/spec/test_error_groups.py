@@ -14,7 +14,7 @@ from peerdisco.spec.error_groups import (
 )
 from peerdisco_common.codec import encode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def error(number, message, line=0, node="ada"):

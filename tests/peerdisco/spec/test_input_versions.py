@@ -4,7 +4,7 @@ import pytest
 
 from peerdisco.spec.input_versions import version_of_document
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def version(query):

@@ -11,7 +11,7 @@ from peerdisco.messages import JobSpec, RunOptions
 from peerdisco.spec.job_options import OPTIONS, Destination, Source, checked, wire_version
 from peerdisco.worker.loading import WorkerOptions
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 STAGE_OPTIONS = """map reduce combiner partition sort map_init map_reader reduce_init reduce_reader
 map_input_stream map_output_stream reduce_input_stream reduce_output_stream"""

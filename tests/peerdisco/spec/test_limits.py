@@ -54,7 +54,7 @@ def test_the_maximum_number_of_partitions_works(cluster):
     assert [("a", 1)] == found
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
@@ -71,6 +71,7 @@ def test_the_client_refuses_a_job_over_a_limit_before_submitting(
         run(cluster, **arguments)
 
 
+@pytest.mark.ci
 def test_the_number_of_stages_is_limited():
     limits.check_stages([""] * STAGES_MAX)
     with pytest.raises(OverLimit, match="at most 10000 stages"):
@@ -95,13 +96,14 @@ def test_a_node_refuses_a_pack_over_a_limit(cluster, changes, reason):
         cluster.submit(jobpack.replace_spec(data, pack, spec))
 
 
+@pytest.mark.ci
 async def test_a_json_job_over_a_limit_is_refused(web):
     job = {"map": "cat", "reduce": "cat", "input": [], "partitions": 1 << 63}
     async with web.post("/api/v1/jobs", json=job) as response:
         assert (400, True) == (response.status, "partitions must be" in await response.text())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
@@ -118,7 +120,7 @@ async def test_a_disco_pack_over_a_limit_is_refused_with_a_short_message(web, ch
     assert ("error", True, True) == (word, reason in text, len(text) < 300)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("is_zip64", [False, True])
 def test_the_entries_of_a_zip_are_counted_but_not_those_of_zips_in_it(monkeypatch, is_zip64):
     monkeypatch.setattr("peerdisco.foreign.packs.ZIP_ENTRIES_MAX", 3)
@@ -151,6 +153,7 @@ def test_a_task_that_exceeds_a_limit_ends_its_job(cluster, arguments, reason):
         run(cluster, **arguments)
 
 
+@pytest.mark.ci
 def test_the_output_limit_counts_labels_across_all_batches(monkeypatch):
     monkeypatch.setattr(limits, "OUTPUTS_MAX", 2)
     writer, batches = SegmentWriter(None, ""), [Batch(["key"], [1], None)]
@@ -160,13 +163,14 @@ def test_the_output_limit_counts_labels_across_all_batches(monkeypatch):
         writer.finish({3: batches})
 
 
+@pytest.mark.ci
 def test_a_map_of_tables_is_refused_before_it_makes_a_table_for_each_partition():
     collect = pytest.importorskip("peerdisco.dataflow.columns.collect")
     with pytest.raises(OverLimit, match="use fewer partitions"):
         collect.TableCollector(SegmentWriter(None, ""), 1 << 20, collect.RowTarget(OUTPUTS_MAX + 1))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("labels", "reason"), [([0, 0, 0], "at most 2 outputs"), ([LABEL_MAX, 10**40], "40 digits")]
 )

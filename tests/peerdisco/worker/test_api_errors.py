@@ -20,6 +20,7 @@ from tests.peerdisco.worker.api_clients import KEY
 QUICK = ("requests", "aiohttp", "urllib.request")
 
 
+@pytest.mark.ci("requests")
 @pytest.mark.parametrize(
     "client",
     [
@@ -43,7 +44,7 @@ class Holder:
     held: object
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "wrap",
     [
@@ -65,6 +66,7 @@ def test_a_wrapped_or_returned_error_loses_its_key_too(wrap):
     assert KEY == request.headers["x-api-key"]
 
 
+@pytest.mark.ci
 def test_other_errors_and_text_are_left_alone():
     error = KeyError({"key": "a", "token": "b"}, Holder("http://127.0.0.1/a@b?page=2"))
     error.cycle = error
@@ -72,6 +74,7 @@ def test_other_errors_and_text_are_left_alone():
     assert "/a?q=1&access_token=***&b" == mask_credentials("/a?q=1&access_token=abc&b")
 
 
+@pytest.mark.ci
 def test_an_error_keeps_a_future_that_it_prints():
     error = RuntimeError()
     error.last_attempt = Future()

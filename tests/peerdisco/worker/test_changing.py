@@ -132,12 +132,12 @@ def turns(monkeypatch):
     return turns, draws
 
 
+@pytest.mark.ci
 def test_an_append_requires_wire_version_5():
     options = {"output": "tag://t", "output_change": TableChange(APPEND)}
     assert 5 <= new_spec("append", (), options).wire
 
 
-@pytest.mark.quick
 def test_concurrent_writes_and_their_backup_attempts_are_serializable(tmp_path, turns):
     turns, draws = turns
     outcomes = Counter()
@@ -187,7 +187,7 @@ def test_at_most_one_of_two_first_appends_with_different_columns_succeeds(tmp_pa
         assert rows == table_in(Store(LocalFileSystem(), str(tmp_path / str(seed))).paths())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_all_attempts_of_a_write_agree_on_commit_or_refusal(tmp_path, turns):
     turns, _ = turns
     outcomes = set()

@@ -12,7 +12,7 @@ from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
 from peerdisco.functions import json_reader
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def read_table(file, size, url):
@@ -74,6 +74,7 @@ def test_each_part_of_a_table_has_its_header(bench, reader):
     assert expected == [row for row, _ in bench.records(outcome)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("beginning", "warned"), [(b"name,n\nada,42\n", 0), (b"a,x\nb,y\n", 1), (b"a,1\nb,2\n", 1)]
 )

@@ -31,7 +31,7 @@ from peerdisco.functions import (
     this_partition,
 )
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 TEXT = "the cat and the dog\n" * 3
 COUNTS = {"the": 6, "cat": 3, "and": 3, "dog": 3}

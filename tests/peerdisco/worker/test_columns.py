@@ -194,6 +194,7 @@ def test_pairs_can_be_read_as_a_table(reduced):
     assert (4, 13) == tuple(map(sum, zip(*totals, strict=True)))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("sort", [False, True])
 def test_mixing_tables_and_pairs_in_one_stage_fails_the_reduce(bench, sort):
     def mixed(line, params):
@@ -276,12 +277,14 @@ def one_row(keys="k", name="", **values):
     return Columns(pa.Table.from_pylist([values]), keys, name)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("sort", [False, True])
 def test_tables_with_different_columns_cannot_be_read_as_pairs(bench, sort):
     outcome = reduce_as_pairs(bench, lambda: [one_row(k=1, kg=2), one_row(k=1, eur=3)], sort=sort)
     assert "must have the same columns; got k, kg and k, eur" in outcome.error.message
 
 
+@pytest.mark.quick
 def test_pairs_from_tables_of_different_names_and_columns_cause_a_warning(bench):
     outcome = reduce_as_pairs(
         bench, lambda: [one_row(name="a", k=1, kg=2), one_row(name="b", k=1, eur=3)]
@@ -290,6 +293,7 @@ def test_pairs_from_tables_of_different_names_and_columns_cause_a_warning(bench)
     assert "'a' has kg, but 'b' has eur" in outcome.warnings[0]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("tables", "pairs"),
     [

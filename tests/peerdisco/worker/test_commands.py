@@ -15,7 +15,7 @@ from peerdisco.spec.task_messages import ErrorKind
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.process.subprocesses import pipe
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 WORDS = Command('grep -o "[a-z]*"', ok_exit=(0, 1))
 TEXT = "the cat and\nthe dog\n"
@@ -96,11 +96,13 @@ def test_a_reduce_alone_sorts_the_lines_of_a_text(bench):
     assert ["a\n", "b\t1\n"] == bench.records(outcome)
 
 
+@pytest.mark.quick
 def test_a_command_may_read_only_the_beginning_of_a_large_input(bench):
     given = functions(map=Command("head -n 1"))
     assert ["0\n"] == bench.records(bench.map(given, bench.text("0\n" * 200_000), final=True))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
@@ -126,6 +128,7 @@ def test_a_command_sees_its_task_and_nothing_of_the_nodes_environment(bench, mon
     assert seen.endswith("\n4\n"), "standard streams, and the directory that ls reads"
 
 
+@pytest.mark.quick
 def test_a_command_with_a_reader_of_its_own_is_refused():
     with pytest.raises(BadJob, match="it cannot have a map_reader"):
         functions(map=WORDS, map_reader=lambda file, size, url: file)
@@ -138,6 +141,7 @@ def test_a_command_reads_a_long_raw_url_input(bench):
     assert ["200001"] == [line.strip() for line in bench.records(counted)]
 
 
+@pytest.mark.quick
 def test_a_command_too_long_for_the_system_is_the_jobs_fault(bench):
     given = functions(map=Command(f"cat # {'x' * 200_000}"))
     error = bench.fail("map", given, bench.text(TEXT)).error
@@ -166,6 +170,7 @@ def test_bytes_reach_a_command_unchanged_if_the_job_says_so(bench):
     assert ["5"] == [line.strip() for line in bench.records(counted)]
 
 
+@pytest.mark.quick
 def test_commands_read_the_results_of_another_job_as_lines(bench):
     pairs = functions(map=lambda line, params: [("a", 1), ("b", line)])
     [made] = bench.map(pairs, bench.text("whole line\n"), final=True).outputs
@@ -182,6 +187,7 @@ def test_a_record_that_would_be_several_lines_is_refused(bench):
     assert "('a\\n', 1) has a line end within it" in bench.fail("reduce", given, part).error.message
 
 
+@pytest.mark.quick
 def test_a_raw_url_input_reaches_a_command_with_encoding_bytes(bench):
     given = functions(map=Command("cat"), encoding="bytes")
     text = LocalInput("raw://a", InputKind.TEXT, text="a")
@@ -209,6 +215,7 @@ def test_a_reduce_command_reads_its_lines_in_the_order_of_sort(bench, tmp_path, 
     assert b"\na\x01\t10\n" in seen
 
 
+@pytest.mark.quick
 def test_keys_that_are_the_same_in_a_line_reach_one_reduce_command(bench):
     def forms(line, params):
         for n in range(20):
@@ -227,6 +234,7 @@ def test_grep_keeps_lines_of_any_encoding_in_a_job_of_bytes(bench, stage):
     assert ["2"] == [line.strip() for line in bench.records(found)]
 
 
+@pytest.mark.quick
 def test_a_missing_script_interpreter_is_named_in_the_error(bench, tmp_path):
     (tmp_path / "a.rb").write_text("#!/opt/absent/ruby\n")
     error = bench.fail("map", functions(map=Command("./a.rb")), bench.text(TEXT)).error

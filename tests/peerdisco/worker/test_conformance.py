@@ -7,6 +7,8 @@ import pytest
 
 from peerdisco.worker.foreign.conformance import CASES, CONCURRENT, check
 
+pytestmark = pytest.mark.ci
+
 HELLO = """read_reply() { read -r reply; }
 say() { printf '%s %d %s\\n' "$1" "${#2}" "$2"; }
 say WORKER '{"version":"1.1","pid":'$$'}'; read_reply
@@ -59,7 +61,6 @@ def test_a_worker_that_hangs_is_ended(tmp_path):
     )
 
 
-@pytest.mark.quick
 def test_a_checked_worker_gets_the_same_home_and_files_as_on_a_node(tmp_path):
     script = """[ "$HOME" = "$PWD" ] && [ -s jobfile ] && ./helper && say DONE '""'"""
     assert [""] == verdicts(tmp_path, script, CASES[0], helper=b"#!/bin/sh\n")

@@ -14,7 +14,7 @@ from peerdisco.worker.calls.core import DispatcherCore, State
 from peerdisco.worker.calls.hosts import hosts_in
 from peerdisco.worker.calls.retries import RetryPolicy
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 STEP_S = 0.1
 SKIPPING = RetryPolicy(retries=2, skips_bad_records=True)
@@ -68,6 +68,7 @@ def has_outage(calls):
     return any(call.is_bad_record is False for call in calls)
 
 
+@pytest.mark.quick("0.0-401-1", "0.0-402-1", "0.0-403-1", "0.45-403-1")
 @pytest.mark.parametrize("tasks", [1, 3, 40])
 @pytest.mark.parametrize("status", [401, 402, 403, 502])
 @pytest.mark.parametrize("since", [0.0, 0.45])
@@ -92,6 +93,7 @@ def test_items_that_fail_among_successes_are_bad_records(tasks, status, tries):
     assert tries == Counter(item for _, item in log)[7]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("order", [1, -1])
 def test_a_dead_host_is_skipped_unless_it_is_the_only_one(order):
     dead = [f"http://dead.test/{page}" for page in range(120)]
@@ -102,6 +104,7 @@ def test_a_dead_host_is_skipped_unless_it_is_the_only_one(order):
     assert (True, []) == (has_outage(calls), skipped(calls))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("refusing", "going_on"), [("a.test", {"b.test"}), ("api.test", set())])
 def test_retry_after_pauses_the_host_that_sent_it(refusing, going_on):
     urls = [f"{host}.test/{page}" for page in range(60) for host in "ab"]
@@ -111,12 +114,14 @@ def test_retry_after_pauses_the_host_that_sent_it(refusing, going_on):
     assert (121, []) == (len(log), skipped(calls))
 
 
+@pytest.mark.quick
 def test_retry_on_overrides_the_table_and_no_retry_is_the_default():
     policy = RetryPolicy(retries=2, retry_on=(HttpError,))
     assert 3 == len(run([0], lambda *_: HttpError(404), policy=policy)[1])
     assert 1 == len(run([0], lambda *_: HttpError(502), policy=RetryPolicy())[1])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("error", [HttpError(400), KeyError()])
 def test_one_bad_item_does_not_take_its_batch_with_it(error):
     calls, log = run(range(64), lambda _, *items: 21 in items and error, batch_size=16)
@@ -156,6 +161,7 @@ def test_an_item_that_breaks_the_server_does_not_take_its_batch_with_it(status, 
     assert (False, bad) == (has_outage(calls), skipped(calls))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("count", [170, 900])
 def test_an_outage_skips_no_batch(count):
     calls, _ = run(
@@ -164,11 +170,13 @@ def test_an_outage_skips_no_batch(count):
     assert (True, []) == (has_outage(calls), skipped(calls))
 
 
+@pytest.mark.quick
 def test_an_expired_key_is_noticed_even_if_most_rows_need_no_server():
     calls, _ = run(range(300), lambda _, item: item % 5 == 0 and HttpError(401))
     assert has_outage(calls)
 
 
+@pytest.mark.quick
 def test_equal_items_get_the_answer_that_was_stored_first():
     core, key = DispatcherCore(CallLimits(remember="n"), SKIPPING), bytes(16)
     for call in (Call(tuple, key=key), Call(tuple, key=key), None):
@@ -187,6 +195,7 @@ def test_equal_items_get_the_answer_that_was_stored_first():
     assert [first, first] == [one.pickled for one in core.window.done]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("cause", [Cause.THROTTLED, Cause.TRANSIENT])
 def test_a_retry_waits_as_long_as_the_server_asks(cause):
     call = SimpleNamespace(refusals=0, retries=0)

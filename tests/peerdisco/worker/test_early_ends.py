@@ -9,7 +9,7 @@ import pytest
 
 from peerdisco import Job, csv_reader
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def kept(key, value=1):

@@ -23,7 +23,7 @@ from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
 from peerdisco.spec.task_messages import ErrorKind
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 Store = Callable[[bytes], bytes]
 
@@ -149,6 +149,7 @@ def untar(fd, size, url):
         yield from archive.getnames()
 
 
+@pytest.mark.quick
 def test_a_map_reader_that_decompresses_by_itself_still_can(bench):
     data = gzip.compress(b"one\ntwo\n")
     assert [b"one\n", b"two\n"] == seen(bench, data, map_reader=gunzip)
@@ -176,6 +177,7 @@ def test_a_truncated_gzip_file_is_an_input_error(bench):
     assert ErrorKind.INPUT is error.kind
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "store", [bytes, gzip.compress, zipped, partial(chunk, beginning=b"n;st\xe4dt\n")]
 )
@@ -205,12 +207,14 @@ def test_ready_made_readers_follow_a_byte_order_mark(bench, encoding):
     assert ["é", "Ċ"] == [group for (group,) in seen(bench, text, map_reader=quoted)]
 
 
+@pytest.mark.quick
 def test_a_multiline_json_array_gets_a_hint_about_json_lines(bench):
     functions = {"map": entries, "map_reader": ready.json_reader}
     error = bench.fail("map", functions, bench.text(b"[\n  1,\n  2\n]\n")).error
     assert "json_reader reads JSON lines" in error.message
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("store", [gzip.compress, zipped, chunk, disco])
 def test_json_lines_are_read_however_they_are_stored(store):
     assert [1, [2]] == list(ready.json_reader(io.BytesIO(store(b"1\n[2]\n"))))
@@ -227,6 +231,7 @@ def test_a_map_reader_is_told_the_size_of_what_it_gets(bench, store, encoding):
     assert [(7, "Köln\r\n".encode())] == seen(bench, store(text), map_reader=reader, **options)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("lines", [1000, 300_000])
 def test_the_size_of_a_truncated_file_does_not_hide_the_damage(bench, lines):
     def reader(fd, size, url):

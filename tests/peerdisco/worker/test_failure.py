@@ -18,7 +18,7 @@ from peerdisco.spec.task_messages import ErrorKind
 from peerdisco.worker.failure import as_data, explain
 from peerdisco.worker.messages import InputKind, LocalInput
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def entries(entry, params):

@@ -150,6 +150,7 @@ say("DONE")
     assert workers.written(script, *inputs) == [(0, b"INPUT ]]]\n")]
 
 
+@pytest.mark.ci
 def test_a_worker_of_a_concurrent_stage_gets_more_inputs_until_there_are_none(bench, workers):
     script = (
         SPEAKER
@@ -174,6 +175,7 @@ say("DONE")
     assert [(5, b"one"), (7, b"two")] == written
 
 
+@pytest.mark.ci
 def test_a_worker_gets_raw_urls_and_those_of_unknown_schemes_as_they_were_given(workers):
     script = f"""{SPEAKER}
 ask("WORKER", hello)
@@ -211,6 +213,7 @@ say("DONE")
     assert workers.written(script, bench.text("one")) == [(0, b"one"), (0, b"one")]
 
 
+@pytest.mark.ci
 def test_a_file_may_be_named_as_an_output_before_it_is_complete(workers):
     """Regression: what was still in the worker's buffer was lost without a word."""
     script = f"""{SPEAKER}
@@ -226,7 +229,7 @@ say("DONE")
     assert [(0, b"one"), (1, b"two"), (2, b"three")] == workers.written(script)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_server_of_inputs_sends_ranges_and_only_inputs(bench, workers):
     script = (
         SPEAKER
@@ -272,7 +275,7 @@ say("DONE")
     assert seen.endswith(b" 5"), "three standard streams, the directory, and the file"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("script", "kind", "message"),
     [
@@ -316,7 +319,7 @@ def test_a_worker_that_does_not_go_on_is_ended(workers, monkeypatch, script, mes
     assert message in workers.error(f"#!/bin/sh\n{script}\n").message
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("fitting", range(3))
 def test_copies_for_a_worker_leave_the_nodes_part_of_the_disk_free(
     bench, workers, monkeypatch, fitting
@@ -330,7 +333,7 @@ def test_copies_for_a_worker_leave_the_nodes_part_of_the_disk_free(
     assert (error.kind, "No space left" in error.message) == (ErrorKind.NODE, True)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("damage", "message"),
     [
@@ -354,7 +357,7 @@ def test_files_of_a_job_that_cannot_be_unpacked_are_the_jobs_fault(tmp_path, dam
         foreign_task.unpack(bytes(packed), tmp_path / "home", "job")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("first_line", "cause"),
     [
@@ -373,12 +376,13 @@ def test_a_missing_worker_interpreter_is_named_in_the_error(
     assert cause in workers.run("", other=f"{first_line}\n").error.message
 
 
+@pytest.mark.ci
 def test_a_pack_without_its_worker_is_refused(workers, monkeypatch):
     monkeypatch.setitem(JOBDICT, "worker", "bin/missing")
     assert "does not contain its worker 'bin/missing'" in workers.error("").message
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("worker", ["../secret", "{}/secret", "../secret an argument"])
 def test_a_worker_path_outside_the_pack_is_refused_and_its_mode_unchanged(tmp_path, worker):
     secret = tmp_path / "secret"
@@ -439,7 +443,7 @@ say("DONE")
         assert f"cannot read {url}: 6 bytes are missing" in outcome.error.message
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("location", ["http://127.0.0.1:1/gone", "x" * 5000])
 def test_an_output_that_cannot_be_read_is_the_workers_fault_not_the_nodes(workers, location):
     script = f"""{SPEAKER}
@@ -452,6 +456,7 @@ say("DONE")
     assert location[:100] in error.message
 
 
+@pytest.mark.ci
 def test_an_environment_too_large_for_the_system_is_the_jobs_fault(workers):
     error = workers.run("#!/bin/sh\n", jobenvs={"LONG": "x" * 200_000}).error
     assert error.kind is ErrorKind.USER

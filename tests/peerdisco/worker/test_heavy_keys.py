@@ -46,7 +46,7 @@ class Loud(str):
         return "\x1b[2J\n\ud800"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("key", ["x" * 10_000, "\x1b[2J\n", ["a", "list"], ("y" * 99,) * 9, Loud()])
 def test_any_key_is_named_by_a_short_printable_text(bench, key):
     (text,) = heaviest(bench, lambda: [(key, 1)] * 3000, partition=lambda key, count, params: 0)

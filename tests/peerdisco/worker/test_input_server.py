@@ -10,7 +10,7 @@ import pytest
 from peerdisco.worker.foreign.input_server import serving
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 SIZE = 64 << 20
 

@@ -66,7 +66,7 @@ async def test_a_job_may_still_choose_its_number_of_threads(tasks):
     assert await tasks.values(choose) == ["7"]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_an_imported_module_may_choose_the_number_of_threads(tasks, library):
     library.with_name("mycfg.py").write_text("import os\nos.environ['POLARS_MAX_THREADS'] = '7'\n")
 
@@ -91,7 +91,7 @@ async def test_a_changed_library_is_loaded_anew_while_older_jobs_go_on(tasks, li
     await until(lambda: is_gone(loader))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_library_is_loaded_anew_after_anything_was_installed(tasks, library):
     [(before, _, _)] = await tasks.values(looking("polars"))
     library.with_name("optional-1.0.dist-info").mkdir()
@@ -99,6 +99,7 @@ async def test_a_library_is_loaded_anew_after_anything_was_installed(tasks, libr
     assert after != before
 
 
+@pytest.mark.ci
 async def test_a_shared_library_takes_nothing_of_a_jobs_memory(tasks, library):
     library.write_text("TABLES = bytes(200 << 20)\n")
 
@@ -125,7 +126,7 @@ async def test_only_the_most_recent_library_templates_are_kept(tasks):
     assert not any(map(is_gone, loaders[1:]))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_jobs_continue_after_their_library_template_is_killed(tasks):
     pack = tasks.pack(looking("polars"))
     [(loader, _, _)] = tasks.read(await tasks.complete(pack))

@@ -19,9 +19,8 @@ from peerdisco.worker.calls.classification import Cause, classify
 from peerdisco.worker.calls.keys import key_of
 from tests.provider import provider
 
-pytestmark = pytest.mark.quick
 
-
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("rate", "per_s"),
     [
@@ -37,6 +36,7 @@ def test_a_rate_is_read_as_people_write_it(rate, per_s):
     assert pytest.approx(per_s) == limits_of(str, {"rate": rate}).rate
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "options",
     [
@@ -51,6 +51,7 @@ def test_a_bad_limit_is_refused_by_its_name(options):
         limits_of(str, options)
 
 
+@pytest.mark.quick
 def test_call_limits_apply_only_with_limit_options_or_an_async_function():
     assert limits_of(str, {"rate": None, "accept_remembered": False}) is None
     assert 100 == limits_of(asyncio.sleep, {}).concurrency
@@ -82,6 +83,7 @@ def pause_asked(error, wall_time):
     return diagnosis.retry_after_s if diagnosis.cause is Cause.THROTTLED else None
 
 
+@pytest.mark.quick("aiohttp")
 @pytest.mark.parametrize("client", CLIENTS)
 def test_the_refusals_of_real_clients_are_recognised(client):
     in_a_minute = formatdate(time.time() + 60, usegmt=True)
@@ -104,6 +106,7 @@ def test_the_refusals_of_real_clients_are_recognised(client):
             getattr(raised.value, "close", str)()
 
 
+@pytest.mark.quick
 def test_keys_stay_the_same_in_every_release():
     """Else an upgrade would pay for everything again."""
     plain = ("a", 1, 2.5, None, {"b": [b"c", (True,)]})
@@ -112,6 +115,7 @@ def test_keys_stay_the_same_in_every_release():
     assert expected == [key_of(one).hex() for one in (plain, others)]
 
 
+@pytest.mark.quick
 def test_keys_distinguish_same_named_classes_and_ignore_identity_of_equal_values():
     def question(text):
         class Question:
@@ -131,6 +135,7 @@ def test_keys_distinguish_same_named_classes_and_ignore_identity_of_equal_values
     assert key_of((day, [day])) == key_of((day, [dt.date(2026, 1, 2)]))
 
 
+@pytest.mark.quick
 def test_arrays_and_functions_count_by_their_content():
     np = pytest.importorskip("numpy")
     zeros = np.zeros(4, "i4")

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from peerdisco.functions import csv_reader, json_reader, parquet_reader
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def parquet_file(bench, rows):

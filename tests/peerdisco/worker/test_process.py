@@ -126,6 +126,7 @@ async def test_a_process_with_threads_or_children_takes_no_other_task(tasks):
     assert any(quick_again)  # a busy machine makes some of them long
 
 
+@pytest.mark.ci
 async def test_a_process_whose_settings_were_changed_takes_no_other_task(tasks):
     changes = (
         lambda: os.environ.update(API_KEY="secret"),
@@ -140,6 +141,7 @@ async def test_a_process_whose_settings_were_changed_takes_no_other_task(tasks):
         assert not completed.again
 
 
+@pytest.mark.ci
 async def test_a_seed_does_not_reach_the_next_task_of_a_process(tasks):
     def draw_and_seed(line, params):
         import random
@@ -153,6 +155,7 @@ async def test_a_seed_does_not_reach_the_next_task_of_a_process(tasks):
     assert len(set(drawn)) == 3
 
 
+@pytest.mark.ci
 async def test_a_long_task_has_its_process_for_itself(tasks):
     def slow(line, params):
         time.sleep(0.1)
@@ -161,6 +164,7 @@ async def test_a_long_task_has_its_process_for_itself(tasks):
     assert not (await tasks.complete(tasks.pack(slow))).again
 
 
+@pytest.mark.ci
 async def test_tasks_that_share_a_process_have_fresh_globals_and_classes(tasks):
     class Model:
         left = 0
@@ -177,6 +181,7 @@ async def test_tasks_that_share_a_process_have_fresh_globals_and_classes(tasks):
     assert len({directory for *_, directory in found}) == 3
 
 
+@pytest.mark.ci
 async def test_a_task_works_in_a_directory_of_its_own_which_goes_with_it(tasks):
     def writing(line, params):
         Path("notes").mkdir()
@@ -189,6 +194,7 @@ async def test_a_task_works_in_a_directory_of_its_own_which_goes_with_it(tasks):
     assert not os.path.exists(directory)  # noqa: ASYNC240 - a moment
 
 
+@pytest.mark.ci
 async def test_all_output_of_a_task_is_captured(tasks):
     """By whatever way it leaves: logging, descriptors, forked children, other programs."""
 
@@ -225,6 +231,7 @@ async def test_all_output_of_a_task_is_captured(tasks):
         assert words in said, said
 
 
+@pytest.mark.ci
 async def test_printed_output_survives_a_killed_process(tasks):
     def dying(line, params):
         print("last words")
@@ -249,6 +256,7 @@ async def test_user_definitions_work_with_pickle_type_hints_and_process_pools(ta
     assert [[0, 1, 4, 9], 3, "Inner"] == await tasks.values(using)
 
 
+@pytest.mark.quick
 async def test_records_can_be_read_without_the_module_that_defined_their_classes(
     tasks, monkeypatch
 ):
@@ -288,6 +296,7 @@ async def test_pools_that_do_not_fork_find_the_main_module(tasks, method, tmp_pa
     assert [[0, 1, 8, 27]] == tasks.read(completed)
 
 
+@pytest.mark.ci
 async def test_each_task_draws_random_numbers_of_its_own(tasks):
     def drawing(line, params):
         yield line, random.random()
@@ -297,6 +306,7 @@ async def test_each_task_draws_random_numbers_of_its_own(tasks):
     assert len(set(drawn)) == 3
 
 
+@pytest.mark.ci
 @LINUX
 async def test_numpy_draws_numbers_of_its_own_in_each_task_and_can_be_forked(tasks):
     """It starts a thread for each core when it is loaded, unless it is told not to."""
@@ -311,6 +321,7 @@ async def test_numpy_draws_numbers_of_its_own_in_each_task_and_can_be_forked(tas
     assert len({tasks.read(one)[0] for one in completed}) == 2
 
 
+@pytest.mark.ci
 @LINUX
 async def test_programs_that_a_task_starts_get_nothing_but_its_standard_streams(tasks):
     def starting(line, params):
@@ -321,6 +332,7 @@ async def test_programs_that_a_task_starts_get_nothing_but_its_standard_streams(
     assert tasks.printed.split() == [b"0", b"1", b"2"]
 
 
+@pytest.mark.ci
 @LINUX
 async def test_child_processes_end_with_their_task_even_in_new_sessions(tasks):
     def starting(line, params):
@@ -337,7 +349,7 @@ async def test_child_processes_end_with_their_task_even_in_new_sessions(tasks):
     await until(lambda: all(map(is_gone, (own, *others))))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @LINUX
 async def test_imports_that_start_threads_make_tasks_fresh_interpreters(tasks, tmp_path):
     """The locks of threads would stay taken in a fork for ever."""

@@ -19,7 +19,7 @@ from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.worker.loading import CLASSES
 from peerdisco.worker.program.definitions import Definitions
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 WITH_TASKS = pytest.mark.asyncio(loop_scope="module")
 SPEC = JobSpec("job", "ada", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
@@ -118,6 +118,7 @@ async def test_each_task_gets_different_random_numbers_however_random_was_import
     assert len(set(drawn)) == 15
 
 
+@pytest.mark.quick
 def test_inline_tasks_get_different_random_numbers_from_a_function_in_params():
     from random import uniform
 
@@ -181,6 +182,7 @@ async def test_a_package_has_its_data_files(program, same_in_a_task, module, val
     await same_in_a_task(program({module: source, **PACKAGE}))
 
 
+@pytest.mark.quick
 def test_only_files_that_may_be_read_and_are_small_are_sent(program, monkeypatch):
     source = "def where(): return __file__\ndef plain(): return 1"
     module = program({"own_shop/job.py": source, **PACKAGE})
@@ -236,6 +238,7 @@ async def test_a_library_dispatches_to_what_the_program_has_registered(program, 
     await same_in_a_task(program({"own_job.py": source}))
 
 
+@pytest.mark.quick
 @WITH_TASKS
 async def test_subclasses_are_the_same_and_in_the_same_order(program, same_in_a_task):
     source = """
@@ -263,6 +266,7 @@ async def test_subclasses_are_the_same_and_in_the_same_order(program, same_in_a_
     await same_in_a_task(module, module.First())
 
 
+@pytest.mark.quick
 @WITH_TASKS
 async def test_classes_that_register_themselves_do_so_once(program, same_in_a_task):
     source = """
@@ -306,6 +310,7 @@ async def test_hooks_register_with_libraries_and_with_the_program_once(
     await same_in_a_task(program({"own_job.py": REGISTERING.format(hook=hook, entry=entry)}))
 
 
+@pytest.mark.quick
 @WITH_TASKS
 async def test_a_metaclass_dunder_new_registers_classes_with_libraries(program, same_in_a_task):
     hook = """class Meta(type):
@@ -316,6 +321,7 @@ async def test_a_metaclass_dunder_new_registers_classes_with_libraries(program, 
     await same_in_a_task(program({"own_job.py": source}))
 
 
+@pytest.mark.quick
 def test_a_hook_that_cannot_reach_its_library_is_named_in_a_warning(program):
     source = """
         from collections.abc import Sequence
@@ -331,6 +337,7 @@ def test_a_hook_that_cannot_reach_its_library_is_named_in_a_warning(program):
     cloudpickle.unregister_pickle_by_value(sys.modules["own_job"])
 
 
+@pytest.mark.quick
 def test_a_subclass_that_cannot_be_sent_is_named_in_a_warning(program):
     source = """
         class Rule: ...
@@ -343,6 +350,7 @@ def test_a_subclass_that_cannot_be_sent_is_named_in_a_warning(program):
     assert not packed(module.Rule)[1]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("beside", "extension", "is_sent"),
     [

@@ -11,7 +11,7 @@ from peerdisco import BadJob, Columns, Job, Stage
 from peerdisco.functions import Params
 from peerdisco.worker.loading import BadFunctions
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 RECORDS = [("a", 1), ("b", 1)]
 
@@ -39,6 +39,7 @@ def adds_all(pairs, o, p=None, limit=2):
     return [o.add(*pair) for pair in sorted(pairs)[:limit]]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "reduce",
     [
@@ -52,6 +53,7 @@ def test_a_reduce_may_have_options(reduce):
     assert run(reduce=reduce) == RECORDS
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "reader",
     [
@@ -64,6 +66,7 @@ def test_a_reader_may_have_options(reader):
     assert run(map_reader=reader) == RECORDS
 
 
+@pytest.mark.quick
 def test_a_fourth_argument_gets_the_params_of_a_job_that_has_some():
     def reader(file, size, url, wanted=""):
         return wanted
@@ -72,6 +75,7 @@ def test_a_fourth_argument_gets_the_params_of_a_job_that_has_some():
         assert run(map_reader=reader, params=["x"]) == [("x", 1)] * 2
 
 
+@pytest.mark.quick
 def test_an_option_keeps_its_default_when_a_task_fills_its_empty_params():
     def reader(file, size, url, skip=False):
         return [] if skip else [file.read().decode()]
@@ -79,6 +83,7 @@ def test_an_option_keeps_its_default_when_a_task_fills_its_empty_params():
     assert run(map_reader=reader, map_init=lambda _, params: setattr(params, "n", 1)) == RECORDS
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("wrap", [lambda table: [table], lambda table: table])
 def test_tables_that_nothing_would_read_fail_the_job(wrap):
     table = pytest.importorskip("pyarrow").table({"k": ["a"], "v": [1]})
@@ -112,6 +117,7 @@ def options_with(name, function):
     return {"reduce": lambda pairs, params: pairs, "partitions": 2, name: function}
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("function", [awaits, awaits_and_yields])
 @pytest.mark.parametrize("name", [*CLASSIC, *OF_STAGES, "map_input_stream", "map_output_stream"])
 def test_async_functions_are_refused(name, function):
@@ -128,6 +134,7 @@ def test_a_function_that_does_not_run_to_its_end_fails_the_job(name, function):
     gc.collect()  # the traceback holds the coroutine, whose warning would fail a later test
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("name", "function"),
     [

@@ -10,7 +10,7 @@ from peerdisco.spec.task_messages import ErrorKind, Failed
 from peerdisco.worker.loading import PACKS_MAX
 from peerdisco.worker.messages import Completed, InputKind, LocalInput, decode_response
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def entries(entry, params):

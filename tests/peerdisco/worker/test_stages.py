@@ -11,7 +11,7 @@ from peerdisco.functions import this_inputs
 from peerdisco.messages import Input
 from peerdisco.worker.messages import InputsArrived
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 TEXT = "the cat and the dog\nand the bird\n"
 

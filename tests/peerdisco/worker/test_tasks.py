@@ -18,7 +18,7 @@ from peerdisco.spec.task_messages import ErrorKind
 from peerdisco.util import kvgroup
 from peerdisco.worker.messages import InputKind, LocalInput
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 TEXT = "".join(f"the quick {number % 7} fox {number}\n" for number in range(3000))
 

@@ -4,7 +4,7 @@ import pytest
 
 from peerdisco.worker.process.waits import Waits
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def test_only_waits_for_own_jobs_during_a_task_are_reported():

@@ -134,6 +134,7 @@ def test_a_reset_of_the_window_does_not_split_calls_that_are_being_sent(
     assert len(cluster.done_batches(*packs).batches) < 200
 
 
+@pytest.mark.ci
 def test_each_fault_belongs_to_its_call(cluster):
     class Unloadable:
         def __reduce__(self):
@@ -178,7 +179,7 @@ def test_short_calls_do_not_widen_the_window_of_long_ones_behind_them(executor, 
     assert sum(not call.cancelled() for call in calls) <= 2 * SLOTS
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_map_that_times_out_cancels_its_waiting_calls(executor, gate):
     with pytest.raises(TimeoutError):
         next(executor.map(gate.call, range(1000), timeout=0.1))
@@ -187,6 +188,7 @@ def test_a_map_that_times_out_cancels_its_waiting_calls(executor, gate):
     assert len(gate.began()) <= 2 * SLOTS
 
 
+@pytest.mark.ci
 def test_a_map_whose_calls_were_cancelled_raises_and_does_not_just_end(executor, gate):
     results = executor.map(gate.call, range(100))
     executor.shutdown(wait=False, cancel_futures=True)
@@ -195,7 +197,7 @@ def test_a_map_whose_calls_were_cancelled_raises_and_does_not_just_end(executor,
         list(results)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_buffered_map_takes_items_as_needed_also_without_its_executor(cluster):
     numbers = itertools.count()
     results = Executor(peer=cluster).map(str, numbers, buffersize=3)
@@ -206,7 +208,7 @@ def test_a_buffered_map_takes_items_as_needed_also_without_its_executor(cluster)
     until(lambda: not threads())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_max_workers_holds_while_a_closed_job_still_runs(cluster, gate, packs):
     with Executor(2, peer=cluster) as executor:
         calls = [executor.submit(gate.call, 0)]
@@ -234,7 +236,7 @@ def test_a_job_that_is_stopped_fails_only_its_own_calls(executor, cluster, gate,
     assert executor.submit(abs, -2).result(TIMEOUT_S) == 2
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_failed_initializer_breaks_the_executor(cluster):
     with Executor(1, divmod, (1, 0), peer=cluster) as executor:
         calls = [executor.submit(abs, number) for number in range(20)]
@@ -247,7 +249,7 @@ def test_a_failed_initializer_breaks_the_executor(cluster):
     assert (job_names(cluster), threads()) == ([], [])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_bad_arguments_are_refused_at_once(cluster):
     for options in ({"partitions": 2}, {"retries": -1}, {"max_workers": 2, "max_cores": 3}):
         with pytest.raises((TypeError, BadJob), match=list(options)[-1]):
@@ -391,7 +393,7 @@ def test_a_long_call_does_not_block_short_calls(executor, gate):
         executor.shutdown()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_busy_executor_rotates_and_purges_its_jobs(executor, cluster, packs, monkeypatch):
     monkeypatch.setattr(dispatcher, "JOB_BYTES_MAX", 250_000)
     for call in (lambda: (len, os.urandom(100_000)), lambda: (os.urandom, 100_000)):

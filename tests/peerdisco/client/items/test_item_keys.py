@@ -53,6 +53,7 @@ def are_distinct(*values):
     return len(set(keys(values))) == len(values)
 
 
+@pytest.mark.ci
 @settings(max_examples=12, deadline=None)
 @given(st.lists(VALUES, min_size=20, max_size=40))
 def test_keys_are_equal_exactly_when_reprs_are_equal(values):
@@ -91,13 +92,14 @@ def test_a_value_has_one_key_whether_items_share_it_or_not():
         assert 2 == len(set(keys([table, table, changed, changed])))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_keys_distinguish_a_copy_from_a_shared_object_inside_large_values():
     large, padding = [[0]] + [0.5] * 40_000, [0.25] * 40_000
     first, second = [large, *padding], [copy.deepcopy(large), *padding, 1]
     assert are_distinct((first, second), (first, [large, *padding, 1]))
 
 
+@pytest.mark.quick
 def test_keys_distinguish_a_repeated_object_from_a_similar_new_one():
     first, second = [], []
     pair = (first,)
@@ -114,6 +116,7 @@ class Late:
         return Late, (0,), self.state, None, None, Late.__init__
 
 
+@pytest.mark.quick
 def test_keys_include_the_state_passed_to_a_state_setter():
     assert are_distinct(Late(1), Late(2), [Late(1), Late(2)], [Late(2), Late(1)])
 
@@ -137,6 +140,7 @@ def test_arrays_differ_by_any_element_their_type_and_their_shape():
     assert are_distinct(1, 1.0, numpy.int64(1), numpy.int32(1), numpy.float64(1), numpy.int64(2))
 
 
+@pytest.mark.ci
 def test_closures_differ_by_their_variables_and_their_code():
     def adder(step):
         return lambda number: number + step
@@ -153,6 +157,7 @@ class Bomb:
         return sys.exit, (1,)
 
 
+@pytest.mark.quick
 def test_computing_a_key_calls_nothing_named_in_the_pickle():
     assert are_distinct(Bomb(), [Bomb()])
     ItemKeys(bytes).plain(pickle.dumps(Bomb()))

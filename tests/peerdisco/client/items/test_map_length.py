@@ -4,6 +4,8 @@ import pytest
 
 import peerdisco
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.mark.parametrize("length", [50_000_001, 10**30])
 def test_a_long_range_is_refused_before_any_item_is_read(length, monkeypatch):

@@ -29,7 +29,7 @@ def ended(results):
     return results
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_resume_reuses_results_of_reordered_items_and_runs_the_rest(cluster, capsys):
     def flawed(value):
         return os._exit(9) if value == "crash" else ("old", value + 0)
@@ -78,7 +78,7 @@ def test_equal_items_keep_their_own_values(cluster):
     assert [b"", *drawn[1:], drawn[0], b""] == new
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_map_that_has_raised_and_still_runs_is_waited_for(cluster, tmp_path, monkeypatch):
     gate = tmp_path / "gate"
 
@@ -95,6 +95,7 @@ def test_a_map_that_has_raised_and_still_runs_is_waited_for(cluster, tmp_path, m
     assert [("new", 0), 2] == list(peerdisco.map(marked("new"), [0, 2], resume=old))
 
 
+@pytest.mark.ci
 def test_a_killed_map_can_be_resumed_even_if_it_was_itself_an_unfinished_resume(cluster, tmp_path):
     def stuck(number):
         Path(tmp_path, str(number)).touch()
@@ -135,7 +136,7 @@ def test_many_shuffled_items_get_their_own_values(cluster, monkeypatch, listed_m
     )
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_own_classes_and_large_values_are_compared_and_no_result_is_read(cluster, monkeypatch):
     @dataclass
     class Point:
@@ -155,7 +156,7 @@ def test_own_classes_and_large_values_are_compared_and_no_result_is_read(cluster
     assert [Point((mark, one.x)) for mark, one in zip(marks, items, strict=True)] == list(new)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_item_whose_value_is_lost_runs_again(cluster, monkeypatch):
     old = ended(peerdisco.map(marked("old"), [1, 2], peer=cluster))
     page = cluster.done_batches(old.name)
@@ -166,7 +167,7 @@ def test_an_item_whose_value_is_lost_runs_again(cluster, monkeypatch):
     assert ([("old", 1), ("new", 2)], 1) == (list(new), new.resumed.unfinished)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_invalid_resume_targets_are_refused_with_the_reason(cluster, monkeypatch):
     job = Job("plain", cluster).run(input=["raw://a"], map=lambda line, _: [])
     purged, other = (ended(peerdisco.map(abs, [1], peer=cluster)) for _ in range(2))

@@ -64,7 +64,7 @@ def test_map_equals_builtin_map_for_arrays_and_data_frames(cluster):
     assert expected == list(peerdisco.map(describe, *iterables(), peer=cluster))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_results_can_be_read_again_in_every_way_and_by_several_threads(cluster):
     expected = [n**2 for n in range(5000)]
     results = peerdisco.map(pow, range(5000), itertools.repeat(2), peer=cluster)
@@ -82,14 +82,14 @@ def test_results_can_be_read_again_in_every_way_and_by_several_threads(cluster):
     assert f"<Map {results.name} of 5000 items>" == repr(results).replace(",", "")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_empty_map_has_no_results_even_when_opened_by_name(cluster):
     results = peerdisco.map(abs, [], name="nothing", peer=cluster)
     assert [] == list(results) == list(results.as_completed()) == list(results.finished())
     assert [] == list(Map("nothing", cluster))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_invalid_arguments_submit_no_job(cluster):
     def broken():
         yield 1
@@ -108,7 +108,7 @@ def test_invalid_arguments_submit_no_job(cluster):
     assert () == cluster.jobs().jobs
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_exception_names_its_item_and_the_map_goes_on(cluster, tmp_path):
     results = peerdisco.map(gated(tmp_path), [1, "two", 3, -4], peer=cluster)
     for read in (list, lambda results: results[1], lambda results: results[1]):
@@ -138,7 +138,7 @@ def test_stop_iteration_and_index_error_in_a_call_do_not_end_iteration_silently(
             list(read(results))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_finished_items_of_a_cancelled_map_stay_readable(cluster, tmp_path):
     results = peerdisco.map(gated(tmp_path), [1, -2, 3], peer=cluster)
     assert {0: 2, 2: 6} == dict(itertools.islice(results.as_completed(), 2))

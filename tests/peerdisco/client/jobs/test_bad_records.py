@@ -58,7 +58,7 @@ def test_output_of_a_skipped_bad_record_is_discarded(anywhere, tmp_path, capsys)
     assert 1 == capsys.readouterr().err.count("WARNING: the results lack 2 bad records")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("limit", "more", "problem"),
     [
@@ -95,6 +95,7 @@ def test_the_total_is_exact_beyond_the_list(anywhere, tmp_path):
     assert 1102 == job.bad_records().total == job.status().bad_records
 
 
+@pytest.mark.ci
 def test_json_lines_are_named_whether_the_reader_or_the_map_fails(inline):
     lines = [b'{"n": 1}', b"", b'{"n": ', b"{}", b'"\xff"', b"[" * 100_000, b'{"n": 2}'] * 3
     job = inline(
@@ -135,7 +136,7 @@ def test_rows_that_two_stray_quotes_have_swallowed_count(inline):
     assert [(3, 52)] == [(one.line, one.count) for one in job.bad_records()]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_batch_counts_by_its_rows(inline):
     pa, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
 
@@ -152,6 +153,7 @@ def test_a_batch_counts_by_its_rows(inline):
     assert 50 == job.bad_records().total
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", [ConnectionError, KeyError, MemoryError, ModuleNotFoundError])
 def test_errors_unrelated_to_the_record_are_not_skipped(inline, kind):
     def fail(line, params):
@@ -191,15 +193,18 @@ def test_outage_setup_and_limit_errors_are_not_treated_as_bad_records(inline, ca
         inline("1\n", map=lambda line, _: call(line))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kinds", [(ValueError, ConnectionError), (RuntimeError, KeyError)])
 def test_a_map_may_blame_the_record_for_another_error(inline, kinds):
     assert 1 == inline("1\n", map=lambda line, _: wrapping(*kinds)(line)).bad_records().total
 
 
+@pytest.mark.quick
 def test_a_damaged_file_in_a_record_is_no_transient_error(inline):
     assert 1 == inline("1\n", map=lambda line, _: gzip.decompress(b"no")).bad_records().total
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("options", "problem"),
     [
@@ -215,6 +220,7 @@ def test_mistakes_of_the_program_and_bad_headers_still_fail(inline, options, pro
         inline('"a"b,c\n', **options)
 
 
+@pytest.mark.ci
 def test_buffered_records_are_copied_when_yielded(inline):
     def growing(line, params):
         seen = []
@@ -233,7 +239,7 @@ def test_a_bad_record_whose_output_overflowed_the_buffer_cannot_be_skipped(inlin
         inline("1 " * 2000 + "x")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_sampling_for_a_total_order_counts_nothing(anywhere):
     given = [f"raw://{word}" for word in "3x12"]
     job = anywhere(input=given, map=numbers, sort="total", partitions=2, max_bad_records=1)
@@ -259,6 +265,7 @@ def test_any_stage_of_a_pipeline_may_set_records_aside(inline):
         inline("1\n", map=None, pipeline=pipeline, max_bad_records=None)
 
 
+@pytest.mark.ci
 def test_reused_tasks_bring_their_bad_records_along(cluster):
     def run(**options):
         options = {"map": numbers, "max_bad_records": 5} | options

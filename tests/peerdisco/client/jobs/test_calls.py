@@ -13,7 +13,7 @@ from peerdisco.client.jobs.packing import build_pack
 from peerdisco.client.jobs.planning import plan_job
 from peerdisco.functions.readers import parquet_reader
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def with_option(file, size, url, params, limit=1):

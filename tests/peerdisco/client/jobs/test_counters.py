@@ -73,7 +73,7 @@ def test_resumed_tasks_bring_their_counters(cluster):
     assert (job.status().stages[0].reused, job.counters()) == (3, WORDS)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_cached_tasks_bring_their_counters_whatever_the_description(cluster):
     class Counting(Stage):
         def count(self, interface, state, label, lines):
@@ -114,7 +114,7 @@ def test_threads_lose_no_count():
         sys.setswitchinterval(interval)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("calls", "message"),
     [
@@ -133,7 +133,7 @@ def test_a_wrong_call_fails_the_task(calls, message):
         ended(None, map=call, runner="inline")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_command_counts_as_in_hadoop_streaming(cluster):
     said = r"reporter:counter:a,b,2\nreporter:counter:wrong\nx reporter:counter:a,b,1\nreporter:"
     job = ended(cluster, map=Command(f"printf '{said}' >&2; cat; printf 'counter:a,c,-1' >&2"))

@@ -14,7 +14,7 @@ from peerdisco.client.jobs.records import Records
 from peerdisco.client.target import Target
 from peerdisco.client.transport.session import Session
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def inline(cluster, *records, **options):
@@ -22,6 +22,7 @@ def inline(cluster, *records, **options):
     return job.run(input=["raw://x"], map=lambda *_: list(records), runner="inline", **options)
 
 
+@pytest.mark.quick
 def test_pairs_are_shown_and_their_text_stays_text(cluster):
     job = inline(cluster, ("<b>\x1b", 1), ("a", "x" * 99))
     expected = ["<Records: 2 rows>", "key      value", "<b>\\x1b  1", f"a        {'x' * 57}..."]
@@ -32,6 +33,7 @@ def test_pairs_are_shown_and_their_text_stays_text(cluster):
     assert "href" not in job._repr_html_()
 
 
+@pytest.mark.quick
 def test_tables_are_shown_with_their_columns_and_convert_to_polars(cluster):
     polars, _ = map(pytest.importorskip, ("polars", "pyarrow"))
     frame = polars.DataFrame({"city": ["Oslo"] * 99, "n": [None, *range(2**60, 2**60 + 98)]})
@@ -46,6 +48,7 @@ def test_tables_are_shown_with_their_columns_and_convert_to_polars(cluster):
     assert [{"k": "a", "x": 1, "y": 2}] == pairs.to_polars(["k", "x", "y"]).to_dicts()
 
 
+@pytest.mark.quick
 def test_a_preview_reads_only_the_first_parts_and_only_once(records):
     opened = []
 
@@ -59,6 +62,7 @@ def test_a_preview_reads_only_the_first_parts_and_only_once(records):
     assert (11, [0, 1, 2]) == (shown._repr_html_().count("<tr>"), opened)
 
 
+@pytest.mark.quick
 def test_showing_neither_hangs_nor_raises(monkeypatch):
     assert "cannot show the rows: division" in repr(Records(None, lambda _: 1 / 0))
     monkeypatch.setattr(first_rows, "WAIT_S", 0)
@@ -67,6 +71,7 @@ def test_showing_neither_hangs_nor_raises(monkeypatch):
     back.set()
 
 
+@pytest.mark.quick
 def test_the_link_to_a_page_has_no_token():
     cluster = Cluster(Session(Target((("::1", 1),), "fingerprint", "secret")))
     html = Job("count@1:2", cluster)._repr_html_()

@@ -39,7 +39,7 @@ def waiting(cluster, tmp_path):
     )
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_jobs_support_await_callbacks_and_as_completed(cluster, waiting, tmp_path):
     first, second, third = map(waiting, ("first", "second", "third"))
     told = SimpleQueue()
@@ -71,6 +71,7 @@ def test_jobs_support_await_callbacks_and_as_completed(cluster, waiting, tmp_pat
     assert not first.cancel()
 
 
+@pytest.mark.ci
 def test_the_standard_library_waits_for_jobs_as_for_any_future(cluster, waiting, tmp_path):
     first, second = map(waiting, ("first", "second"))
     with futures.ThreadPoolExecutor(1) as executor:
@@ -148,6 +149,7 @@ def test_a_cancelled_job_raises_what_any_cancelled_future_raises(waiting):
     assert futures.wait([job], 60, futures.FIRST_EXCEPTION).done == {job}
 
 
+@pytest.mark.ci
 def test_done_callbacks_do_not_fire_while_the_cluster_is_unreachable(waiting, tmp_path):
     class Away:
         """The cluster, which does not respond to the first requests."""
@@ -168,7 +170,7 @@ def test_done_callbacks_do_not_fire_while_the_cluster_is_unreachable(waiting, tm
     assert called.get(timeout=60)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_partitions_that_are_ready_come_before_the_others(cluster, tmp_path):
     paths = [tmp_path / name for name in "abc"]
     paths[1].touch()
@@ -234,7 +236,7 @@ class Closed(OSError):
         super().__init__(5, "closed", name)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "error",
     [

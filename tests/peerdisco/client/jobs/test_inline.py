@@ -48,6 +48,7 @@ def words(line, params):
         yield word, 1
 
 
+@pytest.mark.quick
 def test_a_job_runs_here_with_two_maps_and_two_reduces(tmp_path):
     tasks = []
 
@@ -79,6 +80,7 @@ class Mistake(Exception):
     pass
 
 
+@pytest.mark.ci
 def test_an_exception_leaves_run_as_it_was_raised(tmp_path):
     def fail(line, params):
         if "b" in line:
@@ -93,6 +95,7 @@ def test_an_exception_leaves_run_as_it_was_raised(tmp_path):
     assert f"in map task 1, at line 3 of {tmp_path}/text" == note
 
 
+@pytest.mark.quick
 def test_inline_tasks_get_params_required_files_and_side_results(tmp_path):
     def read(row, params):
         params.seen += 1
@@ -116,6 +119,7 @@ def test_inline_tasks_get_params_required_files_and_side_results(tmp_path):
     assert Path.cwd() != tmp_path
 
 
+@pytest.mark.ci
 def test_pipelines_run_too():
     def label(interface, state, label, records):
         for word in records:
@@ -132,6 +136,7 @@ def test_pipelines_run_too():
     assert [(1, ["a", "c"]), (2, ["bb"])] == list(job.result())
 
 
+@pytest.mark.quick
 def test_an_unknown_runner_is_refused():
     with pytest.raises(BadJob, match="runner must be 'inline'"):
         Job().run(runner="outline", input=["raw://a"], map=words)
@@ -150,6 +155,7 @@ def sales():
 COLUMNS = ("user", "amount", "city")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("name", "content"),
     [
@@ -166,6 +172,7 @@ def test_save_chooses_the_format_from_the_file_extension(sales, tmp_path, name, 
     assert {name, f"{name}.gz"} == {path.name for path in tmp_path.iterdir()}
 
 
+@pytest.mark.ci
 def test_a_record_is_a_line_of_json(sales, tmp_path):
     sales.save(tmp_path / "sales", format="jsonl")
     first, _ = (tmp_path / "sales").read_text("utf-8").splitlines()
@@ -191,12 +198,14 @@ def test_saving_json_converts_unsupported_types_to_the_closest_json_value(tmp_pa
     assert [[0, 1], 0.5, [7], {"x": 1}, [None], {"a": 1, "(1, 2)": 2}] == values
 
 
+@pytest.mark.ci
 def test_csv_has_whole_arrays_and_leaves_missing_values_empty(tmp_path):
     numpy = pytest.importorskip("numpy")
     records_of(None, numpy.arange(2000)).save(tmp_path / "a.csv")
     assert f'key,value\n0,\n1,"{[*range(2000)]}"\n' == (tmp_path / "a.csv").read_text()
 
 
+@pytest.mark.ci
 def test_a_column_without_a_type_is_named():
     pytest.importorskip("pyarrow")
     with pytest.raises(BadInput, match=r"column 'value', which begins with \('a', 1\), has no"):
@@ -212,6 +221,7 @@ def test_any_url_of_fsspec_can_be_written(sales):
         assert "user,amount,city\n" == next(file)
 
 
+@pytest.mark.ci
 def test_a_pipe_is_written_to(sales, tmp_path):
     os.mkfifo(tmp_path / "pipe")
     with ThreadPoolExecutor(1) as threads:
@@ -234,6 +244,7 @@ def test_a_failed_save_changes_nothing(sales, tmp_path):
         sales.save(tmp_path / "none/sales.csv")
 
 
+@pytest.mark.ci
 def test_results_convert_to_pandas_arrow_and_parquet(sales, tmp_path):
     pytest.importorskip("pyarrow")
     pandas = pytest.importorskip("pandas")
@@ -313,6 +324,7 @@ def test_arrow_and_parquet_readers_work_inline(tmp_path):
         assert [(columns, 10), (columns, 35)] == list(job.result())
 
 
+@pytest.mark.ci
 def test_class_attributes_named_like_options_that_disco_lacks_are_not_used_as_options():
     class Customers(Job):
         input = ("raw://a b a",)
@@ -350,6 +362,7 @@ def test_results_of_disco_are_read_by_their_index(tmp_path):
             server.shutdown()
 
 
+@pytest.mark.ci
 def test_a_table_is_cut_between_its_rows(tmp_path):
     rows = "".join(f'"a\n{n}";{n}\n' for n in range(10))
     (tmp_path / "a.csv").write_text(f"name;n\n{rows}")
@@ -364,6 +377,7 @@ def test_a_table_is_cut_between_its_rows(tmp_path):
     assert tasks[0] != tasks[-1]
 
 
+@pytest.mark.ci
 def test_many_tables_are_sent_whole(tmp_path):
     paths = [tmp_path / f"{n}.csv" for n in range(4)]
     for path in paths:
@@ -392,6 +406,7 @@ def test_functions_that_cannot_take_their_arguments_are_refused():
             job.run(runner="inline", input=["raw://a"], **functions)
 
 
+@pytest.mark.ci
 def test_functions_with_misleading_signatures_are_accepted():
     def wrapper(entry, params):
         yield entry, 1
@@ -412,6 +427,7 @@ def keep_numbers(line, params):
     return ()
 
 
+@pytest.mark.ci
 def test_reading_all_side_results_takes_one_status_and_each_file_once(monkeypatch):
     job = Job().run(runner="inline", input=["raw://a"], map=keep_numbers)
     calls = []
@@ -427,6 +443,7 @@ def test_reading_all_side_results_takes_one_status_and_each_file_once(monkeypatc
     assert job.oob_list()[0] == "b-0"
 
 
+@pytest.mark.ci
 def test_a_task_keeps_its_side_results_after_it_has_run_a_job():
     def outer(line, params):
         Job().run(runner="inline", input=["raw://inner"], map=keep_numbers).result()

@@ -108,6 +108,7 @@ def hanging(cluster, path, hang):
     assert list(job.result()) == [("returned", 1)]
 
 
+@pytest.mark.quick("in_c")
 @pytest.mark.skipif(sys.platform != "linux", reason="polls a named pipe")
 @pytest.mark.parametrize("hang", [in_c, in_c_with_the_gil, on_a_lock])
 def test_a_task_that_hangs_shows_its_stack_and_goes_on(cluster, addresses, tmp_path, hang):
@@ -120,6 +121,7 @@ def test_a_task_that_hangs_shows_its_stack_and_goes_on(cluster, addresses, tmp_p
     assert "no task of job" in command(addresses, "stack", job.name).stderr
 
 
+@pytest.mark.ci
 def test_job_show_has_the_duration_and_names_a_task_that_hangs(cluster, addresses):
     def work(line, params):
         return [(time.sleep(600 if line == "3" else 0), 1)]
@@ -148,7 +150,7 @@ def test_the_programs_of_a_task_begin_with_no_signal_blocked(cluster):
     assert int(blocked, 16) == 0
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.skipif(sys.platform != "linux", reason="counters are reported only at pauses")
 def test_pages_and_commands_show_a_running_task(cluster, addresses, tmp_path):
     with hanging(cluster, str(tmp_path / "gate"), on_a_lock) as job:

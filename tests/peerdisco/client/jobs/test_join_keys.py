@@ -9,7 +9,7 @@ from peerdisco import Columns, Job, Stage, csv_reader
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.functions import parquet_reader, this_input_name
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
@@ -60,6 +60,7 @@ def test_incompatible_keys_of_unnamed_inputs_only_warn_once(cluster, capsys):
     assert 1 == capsys.readouterr().err.count("id (int64); convert them")
 
 
+@pytest.mark.quick
 def test_pairs_of_named_inputs_are_warned_of():
     def pairs(entry, params):
         yield params[this_input_name()], 1
@@ -90,6 +91,7 @@ def test_a_csv_with_only_a_header_is_an_empty_table(tmp_path, pack, as_url):
     assert {"id": [], "city": []} == job.result().to_arrow().to_pydict()
 
 
+@pytest.mark.quick
 def test_parquet_splits_without_row_groups_do_not_break_a_pipeline(tmp_path):
     parquet.write_table(table := pa.table({"id": range(2000)}), path := tmp_path / "a")
     stages = pipeline({"a": parquet_reader})
@@ -97,11 +99,13 @@ def test_parquet_splits_without_row_groups_do_not_break_a_pipeline(tmp_path):
     assert table == job.result().to_arrow().sort_by("id")
 
 
+@pytest.mark.quick
 def test_an_empty_input_is_named_as_the_cause():
     with pytest.warns(UserWarning, match="empty"), pytest.raises(BadRecord, match="name is empty"):
         run({"id": [7]}, {}, inputs=NAMED | {"b": []})
 
 
+@pytest.mark.quick
 def test_a_pipeline_does_not_join_the_text_of_a_csv_with_integers(tmp_path):
     (tmp_path / "a").write_text("id\n7\n")
     parquet.write_table(pa.table({"id": [7]}), tmp_path / "b")

@@ -25,7 +25,7 @@ from peerdisco.worker.loading import WorkerFailed
 from peerdisco.worker.output import parts as task_parts
 from peerdisco.worker.output.folder import Folder
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 fsspec = pytest.importorskip("fsspec")
 local = pytest.importorskip("fsspec.implementations.local")
@@ -110,6 +110,7 @@ PAIRS = [(b"a\xff", None), ("b", 1.5), (3, dt.date(2026, 1, 2)), ("d", {"x": (1,
 COUNTS = [("a", 1), ("b", 2), ("a", 3)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("form", ["text", "csv", "jsonl"])
 @pytest.mark.parametrize(
     "options",
@@ -146,6 +147,7 @@ def test_parts_get_one_schema_within_and_between_tasks(tmp_path, parquet, small_
     assert large == pandas.read_parquet(tmp_path)["c"][0]
 
 
+@pytest.mark.quick
 def test_one_saved_file_gets_the_types_of_its_last_rows(tmp_path, pa, parquet, small_groups):
     zones = [dt.timezone(dt.timedelta(hours=hours)) for hours in range(4)]
     times = [dt.datetime(2026, 1, 1, tzinfo=zone) for zone in zones]
@@ -157,6 +159,7 @@ def test_one_saved_file_gets_the_types_of_its_last_rows(tmp_path, pa, parquet, s
     assert ["a.parquet"] == [one.name for one in tmp_path.iterdir()]
 
 
+@pytest.mark.quick
 def test_tasks_may_yield_times_of_different_zones(tmp_path, pa, parquet):
     times = [dt.datetime.fromisoformat(f"2026-03-20T08:00+0{hours}:00") for hours in (1, 2)]
     with pytest.warns(UserWarning, match="rewritten"):
@@ -165,6 +168,7 @@ def test_tasks_may_yield_times_of_different_zones(tmp_path, pa, parquet):
     assert expected == parquet.read_table(tmp_path).to_pylist()
 
 
+@pytest.mark.quick
 def test_values_that_arrow_would_change_are_refused(tmp_path, pa):
     missing = pytest.importorskip("pandas").NaT
     for values in ([1, uuid.UUID(int=1)], [dt.date(2026, 1, 1), missing]):
@@ -173,6 +177,7 @@ def test_values_that_arrow_would_change_are_refused(tmp_path, pa):
             job.result().save(tmp_path / "a.parquet")
 
 
+@pytest.mark.quick
 def test_only_columns_that_repeat_have_a_dictionary(tmp_path, pa, parquet):
     table = pa.table({"id": range(5000), "city": ["Oslo", "Rom"] * 2500, "none": [None] * 5000})
     write(tmp_path, "parquet", [Columns(table)])
@@ -181,6 +186,7 @@ def test_only_columns_that_repeat_have_a_dictionary(tmp_path, pa, parquet):
     assert table == parquet.read_table(tmp_path)
 
 
+@pytest.mark.quick
 def test_tables_keep_their_types_and_are_matched_by_name(tmp_path, pa, parquet):
     pandas = pytest.importorskip("pandas")
 
@@ -199,6 +205,7 @@ def test_tables_keep_their_types_and_are_matched_by_name(tmp_path, pa, parquet):
     assert [*first.to_dict("records"), *second.to_dict("records")] == found.to_dict("records")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("form", "second", "columns", "message"),
     [
@@ -217,6 +224,7 @@ def test_incompatible_task_tables_fail_the_job(tmp_path, pa, form, second, colum
     assert ["_temporary"] == [one.name for one in tmp_path.iterdir()]
 
 
+@pytest.mark.quick
 def test_a_pipeline_writes_tables(tmp_path, pa, parquet):
     def tables(interface, state, label, entries):
         for entry in entries:
@@ -228,6 +236,7 @@ def test_a_pipeline_writes_tables(tmp_path, pa, parquet):
     assert {"n": [1, 2]} == parquet.read_table(folder).to_pydict()
 
 
+@pytest.mark.quick
 def test_an_output_without_records_has_its_columns(tmp_path, pa, parquet):
     write(tmp_path, "csv", [], reduce=nop_reduce, output_columns=["a", "b"])
     assert "a,b\n" == text(tmp_path)
@@ -256,6 +265,7 @@ def test_jobs_read_the_parts_and_nothing_else(tmp_path, parquet):
         run(input=[folder], map_reader=reader, map=function)
 
 
+@pytest.mark.quick
 def test_only_a_job_that_succeeds_replaces_the_output(tmp_path):
     write(tmp_path, "text", [("old", 1)], [("old", 2)])
     with pytest.raises(TypeError, match="line end"):
@@ -265,6 +275,7 @@ def test_only_a_job_that_succeeds_replaces_the_output(tmp_path):
     assert "new\t1\n" == text(tmp_path)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -285,6 +296,7 @@ def test_bad_options_are_refused(options, message):
     assert "secret" not in str(raised.value)
 
 
+@pytest.mark.quick
 def test_other_files_are_never_replaced(tmp_path):
     (tmp_path / "thesis.txt").write_text("mine")
     for target in (tmp_path, tmp_path / "thesis.txt"):
@@ -293,6 +305,7 @@ def test_other_files_are_never_replaced(tmp_path):
     assert ["thesis.txt"] == [one.name for one in tmp_path.iterdir()]
 
 
+@pytest.mark.quick
 def test_an_output_folder_with_spark_temporary_files_is_refused(tmp_path):
     (tmp_path / "_temporary/0").mkdir(parents=True)
     with pytest.raises(BadJob, match="'_temporary/0', which no job has written"):
@@ -303,6 +316,7 @@ def read(source, **options):
     return [key for key, _ in run(input=source, map=lambda one, _: [(one, 0)], **options).result()]
 
 
+@pytest.mark.quick
 def test_the_folder_of_a_failed_first_job_is_no_input(tmp_path):
     with pytest.raises(TypeError, match="line end"):
         write(tmp_path, "text", COUNTS, [("bad\n", 3)])
@@ -321,6 +335,7 @@ def test_a_part_that_is_not_listed_is_read_only_by_its_name(tmp_path):
             assert ["a\t1\n"] == read([source])
 
 
+@pytest.mark.quick
 def test_rows_of_nulls_come_back_from_csv(tmp_path):
     write(tmp_path, "csv", [(None, None), ("a", 1), (" ", None)])
     for source in (tmp_path, tmp_path.as_uri()):
@@ -328,11 +343,13 @@ def test_rows_of_nulls_come_back_from_csv(tmp_path):
         assert [["", ""], ["a", "1"], [" ", ""]] == [list(row.values()) for row in rows]
 
 
+@pytest.mark.quick
 def test_passing_output_part_names_as_input_is_refused_with_advice(tmp_path):
     with pytest.raises(BadInput, match=f"pass input=..{tmp_path.as_uri()}/"):
         read(write(tmp_path, "text", COUNTS).wait())
 
 
+@pytest.mark.quick
 def test_split_size_is_ignored_if_the_reader_has_an_explicit_split(tmp_path, pa, parquet):
     parquet.write_table(pa.table({"a": range(4000)}), tmp_path / "a", row_group_size=500)
     reader = partial(parquet_reader, split=(0, 2))
@@ -342,6 +359,7 @@ def test_split_size_is_ignored_if_the_reader_has_an_explicit_split(tmp_path, pa,
     assert 2000 == sum(count for _, count in job.result())
 
 
+@pytest.mark.quick("0", "1", "2")
 @pytest.mark.filterwarnings("ignore:tasks have written columns of different types")
 @pytest.mark.parametrize("seed", range(9))
 def test_parquet_output_infers_the_same_values_as_a_single_arrow_array(
@@ -440,6 +458,7 @@ def test_a_commit_can_be_interrupted_and_repeated_at_each_step(tmp_path, shaky, 
     assert "012" == text(tmp_path)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("late", "moment"),
     [*product(["writes", "takes over", "commits"], ["before", "creating"]), ("writes", "clearing")],
@@ -488,6 +507,7 @@ def test_an_attempt_that_outlives_the_commit_leaves_nothing(tmp_path, monkeypatc
     assert "first" == text(tmp_path)
 
 
+@pytest.mark.quick
 def test_errors_have_no_credentials(tmp_path, shaky):
     url = f"shaky://ada:s3cr%21t@host{tmp_path}"
     shaky(0, lambda: fail(OSError(f"{url} refuses the password s3cr!t")))
@@ -497,6 +517,7 @@ def test_errors_have_no_credentials(tmp_path, shaky):
     assert raised.value.__suppress_context__
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("name", ["out", "out[1]"])
 def test_output_to_an_object_store_replaces_earlier_parts(tmp_path, name):
     store = fsspec.filesystem("memory")

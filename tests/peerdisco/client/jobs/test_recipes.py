@@ -315,6 +315,28 @@ def moved_down(text):
     return comment + dedent(text).replace(".py\n", ".py\n" + comment)
 
 
+@pytest.mark.quick(
+    "closure",
+    "virtual subclass",
+    "subclass",
+    "singledispatch",
+    "computed attribute",
+    "data file",
+    "named input",
+)
+@pytest.mark.ci(
+    "subclass of set",
+    "generic",
+    "hinted class",
+    "computed global",
+    "inner import",
+    "inner import of a cache",
+    "required module",
+    "module that is imported by its name",
+    "inner library",
+    "library from a folder",
+    "command as reduce",
+)
 @pytest.mark.parametrize("name", MAP_CHANGES)
 def test_changed_map_code_changes_the_cache_key_but_moved_code_does_not(run, name):
     first, second = both(run, MAP_CHANGES[name])
@@ -322,6 +344,7 @@ def test_changed_map_code_changes_the_cache_key_but_moved_code_does_not(run, nam
     assert first == run(moved_down(MAP_CHANGES[name].replace("$", "1")), times=2)
 
 
+@pytest.mark.quick("output", "method of the job")
 @pytest.mark.parametrize("name", REDUCE_CHANGES)
 def test_a_change_to_a_later_stage_keeps_the_first(run, name):
     assert LAST == changed(*both(run, REDUCE_CHANGES[name]))
@@ -344,6 +367,7 @@ def test_fingerprint_parts_identify_what_changed(run):
         assert parts == sorted(name for name, _ in first - second)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("cache", [True, "v1"])
 @pytest.mark.parametrize(
     "path",
@@ -367,7 +391,7 @@ def test_the_data_of_a_package_counts_if_a_value_has_a_path_into_it(tmp_path, ru
     assert BOTH == changed(first, with_file("n.txt", "2"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_models_of_pydantic_count_without_their_addresses(run):
     pytest.importorskip("pydantic")
     program = """
@@ -385,6 +409,7 @@ def test_models_of_pydantic_count_without_their_addresses(run):
     assert first == both(run, program)[0]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("cache", [True, "v1"])
 def test_the_cache_key_depends_on_the_client_build(monkeypatch, cache):
     first = reuse_of({"map": divmod, "cache": cache})
@@ -420,12 +445,14 @@ def test_the_same_cache_version_string_gives_different_keys_to_different_jobs(ru
         assert BOTH == changed(run(program), other)
 
 
+@pytest.mark.ci
 def test_a_new_option_is_part_of_the_cache_key_by_default(monkeypatch):
     new = Option("flavour", "", Destination.CLIENT)
     monkeypatch.setattr(job_options, "_TABLE", (*job_options._TABLE, new))
     assert [True] == changed(*(reuse_of({"map": max, "flavour": one}) for one in "ab"))
 
 
+@pytest.mark.ci
 def test_options_excluded_from_the_cache_key_all_exist():
     internal = {"warnings", "output_change", "query_times", "sql_inputs"}
     assert internal == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
@@ -531,6 +558,7 @@ def test_cache_keys_do_not_depend_on_the_hash_seed(tmp_path, monkeypatch, progra
     assert keys("1") == keys("2")
 
 
+@pytest.mark.quick
 def test_an_inline_job_computes_each_time(tmp_path):
     def touch(line, params):
         with (tmp_path / "calls").open("a") as file:

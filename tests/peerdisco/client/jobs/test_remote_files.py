@@ -13,6 +13,8 @@ from peerdisco import Job
 from peerdisco.client import BadInput
 from peerdisco.functions import this_inputs
 
+pytestmark = pytest.mark.ci
+
 OLD = b"old line\n" * 20_000
 
 

@@ -15,7 +15,7 @@ from peerdisco.client.jobs.planning import plan_job
 from peerdisco.messages import Resources, RunOptions
 from peerdisco.spec.resources import missing_labels, resources_of
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def words(line, params):
@@ -38,6 +38,7 @@ def asked(*stages, **options):
     return [resources_of(spec, number) for number in range(len(spec.stages))]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("name", "value", "reason"),
     [
@@ -71,6 +72,7 @@ def test_any_number_of_equal_fractions_fits_one_device():
     assert [290, 999, 2000] == [asked(gpus=one)[0].gpus for one in (0.29, 1 - 1e-12, 2.0)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "labels", ["gpu=a100, os=arm", ["os=arm", "gpu=a100", "os=arm"], {"os": "arm", "gpu": "a100"}]
 )
@@ -78,11 +80,13 @@ def test_labels_can_be_a_string_list_or_dict(labels):
     assert ("gpu=a100", "os=arm") == asked(labels=labels)[0].labels
 
 
+@pytest.mark.quick
 def test_a_bare_name_matches_any_value():
     wanted = ["gpu", "gpu=a100", "gpu=t4", "ssd", "ssd=yes", "gp"]
     assert ["gpu=t4", "ssd=yes", "gp"] == missing_labels(wanted, ["gpu=a100", "ssd"])
 
 
+@pytest.mark.quick
 def test_a_stage_has_the_jobs_resources_unless_it_has_its_own():
     stages = (
         Stage(process=process),
@@ -96,11 +100,13 @@ def test_a_stage_has_the_jobs_resources_unless_it_has_its_own():
     ] == asked(*stages, cpus=2, memory="1G", gpus=1, labels="ssd")
 
 
+@pytest.mark.quick
 def test_committing_an_output_takes_no_gpu():
     commit = asked(cpus=8, gpus=1, labels="nfs", output="tag://a", output_format="csv")[-1]
     assert Resources(labels=("nfs",)) == commit
 
 
+@pytest.mark.quick
 def test_resource_options_raise_the_wire_version_only_when_needed():
     assert 1 == spec_of(gpus=0, labels=[]).wire
     assert 2 == spec_of(Stage(process=process), memory="1G").wire
@@ -109,6 +115,7 @@ def test_resource_options_raise_the_wire_version_only_when_needed():
     assert 3 == spec_of(Stage(process=process, memory="1G")).wire
 
 
+@pytest.mark.quick
 def test_copies_of_a_stage_keep_its_resources():
     stage = Stage(process=process, cpus=2, gpus=1)
     for copied in (copy.copy(stage), pickle.loads(pickle.dumps(stage)), dataclasses.replace(stage)):
@@ -116,6 +123,7 @@ def test_copies_of_a_stage_keep_its_resources():
     assert [Resources(cpus=3, gpus=1000)] == asked(dataclasses.replace(stage, cpus=3))
 
 
+@pytest.mark.quick
 def test_subclasses_of_stage_keep_their_attributes_of_these_names():
     class Classify(Stage):
         labels = ("spam", "ham")
@@ -136,6 +144,7 @@ def test_subclasses_of_stage_keep_their_attributes_of_these_names():
     assert 2 == spec_of(classify, train).wire
 
 
+@pytest.mark.quick
 def test_an_attribute_that_looks_like_a_request_is_warned_of():
     stage = Stage("embed", process=process)
     stage.gpus = 1
@@ -145,6 +154,7 @@ def test_an_attribute_that_looks_like_a_request_is_warned_of():
         assert [Resources()] == asked(stage)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "wrong", [{"cpus": -1}, {"gpus": 1500}, {"gpus": -1000}, {"labels": ("\n",)}]
 )

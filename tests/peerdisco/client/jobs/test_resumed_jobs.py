@@ -152,7 +152,7 @@ def test_finished_reduces_are_reused_unless_recompute_from_names_their_stage(run
     assert (dict(job.result()), run.called) == (COUNTS, LINES)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_killed_job_is_resumed_from_a_shell(run, servers, tmp_path, nodes):
     def stuck(line, params):
         time.sleep(60 * (line == LINES[3]))
@@ -201,6 +201,7 @@ def test_an_error_has_a_resume_hint_only_if_tasks_can_be_reused(run):
         assert "resume=" not in str(job.exception().__cause__)
 
 
+@pytest.mark.ci
 def test_a_job_without_finished_tasks_is_resumed_with_a_warning(run):
     with pytest.warns(UserWarning, match="has finished no task"):
         assert dict(run(resume=run.failed(LINES[0])).result()) == COUNTS
@@ -235,7 +236,7 @@ def test_params_count_for_a_partition_function_that_deletes_them_as_in_earlier_r
         run(resume=run.failed(partition=by_nothing, params=1), partition=by_nothing, params=2)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_incompatible_resume_is_refused_before_any_upload(run, puts, tmp_path, monkeypatch):
     plain, own = run.failed(), run.failed(partition=by_params, params=1)
     (file := tmp_path / "text").write_text("a\n")
@@ -282,7 +283,7 @@ def test_params_may_change_if_the_partition_function_does_not_use_them(run):
     assert (dict(job.result()), reused(job)) == (COUNTS, [4, 0])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_jobs_that_cannot_be_resumed_are_refused_with_the_reason(run, nodes):
     (ready := run()).wait()
     items = peerdisco.map(abs, [1], peer=run.cluster)
@@ -307,7 +308,6 @@ def test_jobs_that_cannot_be_resumed_are_refused_with_the_reason(run, nodes):
             run(resume=job)
 
 
-@pytest.mark.quick
 def test_auto_partitions_keep_their_labels_when_inputs_are_added(run):
     more = [f"raw://w{number}" for number in range(14)]
     job = run(resume=run.failed(partitions="auto"), partitions="auto", input=INPUTS + more)
@@ -315,6 +315,7 @@ def test_auto_partitions_keep_their_labels_when_inputs_are_added(run):
     assert reused(job)[0] == 4
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_a_total_order_keeps_its_ranges_unless_they_are_lost(run, is_lost, monkeypatch, recwarn):
     first = run.failed(None, sort="total", reduce=failing_at("g"))
@@ -366,7 +367,6 @@ def chunks(spec, name):
     return [pair for pair in pairs if Path(pair[0]).name == name]
 
 
-@pytest.mark.quick
 def test_files_are_cut_as_before_on_another_cluster_and_not_sent_again(
     run, tmp_path, puts, monkeypatch
 ):
@@ -388,7 +388,7 @@ def test_files_are_cut_as_before_on_another_cluster_and_not_sent_again(
     assert dict(Job(run.cluster.rerun(job.name), run.cluster).result()) == dict(job.result())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_tasks_run_by_a_resumed_job_are_cached_for_the_next_job(run, tmp_path):
     def lengths(line, params):
         if line == params:
@@ -404,6 +404,7 @@ def test_tasks_run_by_a_resumed_job_are_cached_for_the_next_job(run, tmp_path):
     assert reused(job)[0] == job.status().inputs - 1 > 2
 
 
+@pytest.mark.ci
 def test_a_partition_column_must_keep_its_type(run, tmp_path):
     pa, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
 
@@ -498,7 +499,7 @@ def test_duplicate_stage_outputs_do_not_share_a_cache_entry_in_the_next_stage(cl
     assert (len(fresh), cached) == (6, fresh)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_resume_fails_if_partitioned_output_gets_a_different_count(cluster):
     def start(partitions, bad=None, **options):
         def words(interface, state, label, lines):
@@ -541,7 +542,7 @@ def test_tasks_that_pass_several_numbers_to_partitioned_output_can_be_resumed(cl
     assert sorted(start(resume=first).result()) == sorted(start().result())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_resumed_task_repeats_its_warnings(run, tmp_path):
     (file := tmp_path / "latin").write_bytes(b"caf\xe9\n")
     inputs = [file.as_uri(), "raw://bad"]
@@ -565,7 +566,7 @@ def test_a_cached_output_names_the_node_that_has_its_file(run, nodes):
     assert [bool(one.node) for one in entries.values()] == [True] * len(INPUTS)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_resume_is_refused_if_an_attribute_used_by_the_partition_method_changed(cluster, tmp_path):
     class Shifted(Job):
         shift, unrelated = 0, 0

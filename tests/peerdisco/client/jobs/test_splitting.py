@@ -89,6 +89,7 @@ def test_every_row_is_read_once_whatever_the_row_groups(write, seed):
     assert list(range(sum(sizes))) == [number for number, _ in found]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(("size", "tasks"), [("256K", 4), (0, 1), (None, 1)])
 def test_split_size_sets_the_number_of_tasks(write, size, tasks):
     assert tasks == len({task for _, task in run(write([50] * 20), split_size=size)})
@@ -101,6 +102,7 @@ def test_a_bad_split_size_is_refused(size):
         run(split_size=size)
 
 
+@pytest.mark.ci
 def test_a_reader_of_the_user_gets_the_whole_file(write):
     with pytest.warns(UserWarning, match="split_size has no effect"):
         found = run(write([50] * 20), map_reader=lambda *given: parquet_reader(*given))
@@ -120,6 +122,7 @@ def test_of_named_inputs_those_with_parquet_reader_are_split(write):
     assert ([*range(1000)] * 2, 4) == ([number for number, _ in found], found[-1][1])
 
 
+@pytest.mark.ci
 def test_the_first_stage_of_a_pipeline_is_split(write):
     def process(interface, state, label, entries):
         for batch in entries:
@@ -141,7 +144,7 @@ def test_splits_keep_the_index_of_pandas_and_the_columns_of_folders(tmp_path):
     assert frame.reset_index().assign(year=2026).to_dict("records") == [row for row, _ in found]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_only_the_wanted_columns_are_fetched(store, write):
     store.data = write([500] * 8).read_bytes()
     found = run(map_reader=partial(parquet_reader, columns=["id"]), split_size="1M")
@@ -206,12 +209,13 @@ def test_a_cut_text_is_refused_even_if_its_reader_ignores_the_error(store):
         read(reader)
 
 
+@pytest.mark.ci
 def test_a_reader_may_use_the_descriptor_and_the_path(store):
     assert [TEXT] == read(lambda file, size, url: [os.read(file.fileno(), size)])
     assert [TEXT] == read(lambda file, size, url: [Path(file.name).read_bytes()])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_reader_may_seek_anywhere_at_a_bounded_cost(store):
     places = random.Random(0).choices(range(len(TEXT) + 9), k=500)
 
@@ -222,7 +226,6 @@ def test_a_reader_may_seek_anywhere_at_a_bounded_cost(store):
     assert sum(store.fetched) < 5 * len(TEXT)
 
 
-@pytest.mark.quick
 def test_errors_and_tasks_name_the_part_and_its_rows(write, cluster):
     def failing(batch, params):
         assert 777 not in batch["id"].to_pylist()

@@ -53,11 +53,13 @@ def test_single_files_and_patterns_have_only_their_own_columns(sales, form, monk
     assert ["n"] == read(form.format(file)).column_names
 
 
+@pytest.mark.ci
 def test_only_partition_columns_can_be_asked_for(sales):
     found = read(sales, reader=partial(parquet_reader, columns=["code"]))
     assert ["007", "007", "a/b"] == sorted(found["code"].to_pylist())
 
 
+@pytest.mark.ci
 def test_a_pushed_folder_keeps_its_columns_and_single_files_warn(sales, cluster):
     DDFS(cluster).push("sales", sales)
     reader = partial(parquet_reader, text_partitions=["code"])
@@ -66,6 +68,7 @@ def test_a_pushed_folder_keeps_its_columns_and_single_files_warn(sales, cluster)
         DDFS(cluster).push("files", sorted(sales.rglob("*.parquet")))
 
 
+@pytest.mark.ci
 def test_a_pushed_column_with_digits_and_text_is_text(sales, cluster):
     DDFS(cluster).push("mixed", sales)
     assert ROWS == read("tag://mixed", peer=cluster).sort_by("n").to_pylist()
@@ -74,6 +77,7 @@ def test_a_pushed_column_with_digits_and_text_is_text(sales, cluster):
             read(source, reader=partial(parquet_reader, text_partitions=["cdoe"]), peer=cluster)
 
 
+@pytest.mark.ci
 def test_a_custom_reader_gets_an_error_advising_text_partitions(sales):
     def own(fd, size, url, params):
         return parquet_reader(fd, size, url)
@@ -82,7 +86,7 @@ def test_a_custom_reader_gets_an_error_advising_text_partitions(sales):
         read(sales, reader=own)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("names", "reason"),
     [
@@ -98,12 +102,14 @@ def test_folders_that_would_be_read_wrongly_are_refused(tmp_path, names, reason)
         read(tmp_path)
 
 
+@pytest.mark.ci
 def test_a_folder_of_texts_that_spark_wrote_is_an_input(tmp_path):
     touch(tmp_path, "_SUCCESS", "part-00000", ".part-00000.crc", "_temporary/0/part-00001")
     job = Job("lines").run(runner="inline", input=[tmp_path], map=lambda line, _: [(line, 1)])
     assert [("no table\n", 1)] == list(job.result())
 
 
+@pytest.mark.ci
 def test_an_unknown_column_is_an_error_outside_a_job(tmp_path, monkeypatch):
     parquet.write_table(pa.table({"n": [1], "at": [{"x": 1, "y": 2}]}), tmp_path / "a")
     found = read(tmp_path / "a", reader=partial(parquet_reader, columns=["at.y", "n"]))
@@ -113,7 +119,7 @@ def test_an_unknown_column_is_an_error_outside_a_job(tmp_path, monkeypatch):
         list(parquet_reader(file, url="a", columns=["n", "m"]))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("ids", [range(10, 15), range(9, 0, -2), range(0)], ids=str)
 def test_an_index_that_pandas_stores_as_a_range_is_a_column(tmp_path, ids):
     pd = pytest.importorskip("pandas")
@@ -130,6 +136,7 @@ def test_an_index_that_pandas_stores_as_a_range_is_a_column(tmp_path, ids):
         assert frame.equals(pd.concat(b.to_pandas() for b in parquet_reader(file, batch_rows=2)))
 
 
+@pytest.mark.ci
 def test_a_default_or_stale_range_index_is_not_read_as_a_column(tmp_path):
     frame = pytest.importorskip("pandas").DataFrame({"n": [5, 7, 8]})
     frame.to_parquet(tmp_path / "a")

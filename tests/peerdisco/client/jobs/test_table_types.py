@@ -11,7 +11,7 @@ import zstandard
 from peerdisco import BadInput, Columns, Job
 from peerdisco.dataflow.errors import BadRecord
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 pa = pytest.importorskip("pyarrow")
 pd = pytest.importorskip("pandas")
@@ -64,6 +64,7 @@ def test_a_frame_keeps_the_types_of_pandas(tmp_path):
         pd.testing.assert_frame_equal(frame, found.sort_values("whole", ignore_index=True))
 
 
+@pytest.mark.quick
 def test_bins_are_keys_and_keep_their_order(tmp_path):
     frame = pd.DataFrame({"a": pd.cut([50, 1, 7, 2], [0, 5, 10, 100])})
     results = shuffled(frame, partitions=None, sort=True)
@@ -101,6 +102,7 @@ def test_columns_without_a_common_type_are_refused(tables, reason):
         shuffled(*tables, partitions=None)
 
 
+@pytest.mark.quick
 def test_parquet_refuses_an_order_that_it_would_lose(tmp_path):
     with pytest.raises(BadInput, match="would lose the order of the categories in the column 'a'"):
         shuffled(ordered([1], [2, 1])).save(tmp_path / "a.parquet")
@@ -121,6 +123,7 @@ def test_every_partition_has_the_type_that_holds_all_rows():
     assert [("types", ["int64", "string"])] * 3 == list(job.result())
 
 
+@pytest.mark.quick
 def test_text_of_polars_passes_at_any_depth():
     pl = pytest.importorskip("polars")
     frame = pl.DataFrame(
@@ -135,6 +138,7 @@ def test_text_of_polars_passes_at_any_depth():
         Columns(pl.DataFrame({"a": [object()]}))
 
 
+@pytest.mark.quick
 def test_an_index_is_kept_unless_it_numbers_the_rows():
     assert {"index": ["x"], "a": [1]} == Columns(pd.DataFrame({"a": [1]}, ["x"])).table.to_pydict()
     assert {"a": [1]} == Columns(pd.DataFrame({"a": [1]}, [7])).table.to_pydict()
@@ -167,6 +171,7 @@ def test_a_join_keeps_the_order_of_its_keys():
     assert ["S", "M", "L"] == list(job.result().to_pandas()["a"].sort_values())
 
 
+@pytest.mark.quick
 def test_integers_with_nulls_become_floats_in_pandas_unless_precision_is_lost():
     table = pa.table({"a": [1, 2], "small": [3, None], "large": [LARGE, None]})
     found = shuffled(table, reduce=None).to_pandas().sort_values("a")
@@ -185,6 +190,7 @@ def test_a_table_does_not_change_with_the_array_that_it_was_made_of():
     assert [(0, [1, 1]), (0, [2, 2])] == list(job.result())
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*in different orders")
 @pytest.mark.parametrize("reduce", [None, lambda records, params: records])
 def test_columns_are_matched_by_name(reduce):
@@ -216,6 +222,7 @@ def test_values_that_arrow_would_convert_are_refused(values):
         Columns(pd.DataFrame({"a": pd.Series(values, dtype=object)}))
 
 
+@pytest.mark.quick
 def test_pairs_keep_large_integers_and_nanoseconds():
     assert [LARGE, pd.NA] == of_values(LARGE, None).to_pandas()["value"].tolist()
     assert [LARGE, 0.5] == of_values(LARGE, 0.5).to_pandas()["value"].tolist()
@@ -230,6 +237,7 @@ def test_a_saved_file_is_compressed_as_its_name_says(tmp_path, ending, library):
         assert "key,value\n0,a\n" == file.read()
 
 
+@pytest.mark.quick
 def test_other_compressions_are_refused(tmp_path):
     with pytest.raises(BadInput, match=r"\.lz4 is not supported"):
         of_values("a").save(tmp_path / "o.csv.lz4", "csv")

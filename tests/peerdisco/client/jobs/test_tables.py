@@ -7,7 +7,7 @@ import pytest
 from peerdisco import BadInput, Columns, Job, result_iterator
 from peerdisco.functions import arrow_reader, parquet_reader
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")

@@ -68,6 +68,7 @@ KEYS = {
 }
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", KEYS)
 def test_any_comparable_keys_are_sorted_into_even_partitions(kind):
     draws = random.Random(kind)
@@ -126,6 +127,7 @@ def test_nan_comes_last():
     assert repr(truth) == repr(found)
 
 
+@pytest.mark.ci
 def test_keys_without_an_order_are_refused():
     with pytest.raises(BadRecord, match="comparable keys"):
         run([[(1, 1), (2, 1)], [("a", 1), ("b", 1)]])
@@ -135,6 +137,7 @@ def negating(key, value, buffer, done, params):
     return None if done else [(-key, value)]
 
 
+@pytest.mark.ci
 def test_combiners_keep_the_order_even_if_they_change_keys():
     pieces = cut([at % 100 - 50 for at in range(1000)])
     found = [key for key, _ in run(pieces, combiner=negating).result()]
@@ -180,6 +183,7 @@ def test_options_incompatible_with_total_sort_are_refused(options, message):
         run([[]], **options)
 
 
+@pytest.mark.ci
 def test_older_nodes_do_not_get_the_job():
     assert (1, 3) == (
         required_wire_version({"sort": True}),
@@ -224,6 +228,7 @@ def by_pairs(records, params):
     return ((serial, None) for _, serial in records)
 
 
+@pytest.mark.quick("integers-None", "floats-by_pairs")
 @pytest.mark.parametrize(
     ("kind", "reduce"),
     [
@@ -250,7 +255,7 @@ def test_tables_are_sorted_by_their_keys_also_beyond_memory(kind, reduce, monkey
     assert len(job.wait()) == 4
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("is_sorted", [False, True])
 def test_parquet_files_count_by_their_rows_and_little_is_read_twice(tmp_path, is_sorted):
     np, pa, pq = map(pytest.importorskip, ("numpy", "pyarrow", "pyarrow.parquet"))
@@ -351,6 +356,7 @@ def test_an_error_of_the_map_names_its_own_task(cluster):
     assert "map task 2" in str(raised.value)
 
 
+@pytest.mark.quick
 def test_debug_uses_the_partition_ranges_of_the_job(cluster):
     pieces = [[(key, 0) for key in range(600, 0, -1)], [(key, 0) for key in range(600)]]
     job = run(pieces, 3, cluster)

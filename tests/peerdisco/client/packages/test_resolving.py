@@ -105,6 +105,7 @@ def test_equivalent_requirement_forms_resolve_to_the_same_hashed_lock(wheels):
         assert expected == resolve(asked)
 
 
+@pytest.mark.ci
 def test_lock_files_keep_their_versions(wheels):
     expected = wheels.environment("low==1.0").lock
     write_project(Path(), "app", "", ["low<2"])
@@ -118,19 +119,19 @@ def test_lock_files_keep_their_versions(wheels):
     assert ["low==2.0"] == pins(resolve("pyproject.toml"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_file_with_another_hash_than_was_locked_is_refused():
     with pytest.raises(BadJob, match=r"no file of low 1\.0 .* hashes"):
         resolve(written("hashed.txt", f"low==1.0 \\\n  --hash=sha256:{'0' * 64}\n"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_extras_of_peerdisco_bring_their_libraries(wheels):
     wheels.add("fsspec", "2030.1")
     assert ["fsspec==2030.1"] == pins(resolve(["peerdisco[fsspec,packages]"]))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("asked", "message"),
     [
@@ -162,6 +163,7 @@ def test_the_flag_splits_only_between_requirements():
     assert ["same", "gone.txt"] == [packages_flag("same"), packages_flag("gone.txt")]
 
 
+@pytest.mark.quick
 def test_without_uv_the_error_names_the_extra(monkeypatch):
     monkeypatch.setattr(uv, "find_uv", lambda: None)
     with pytest.raises(BadJob, match=r"\.\[packages\]"):
@@ -188,7 +190,7 @@ def test_resolutions_are_cached_in_memory_without_a_cache_folder(monkeypatch, tm
     assert (resolve(["low"]), 1) == (resolve(["low"]), len(runs))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_cache_keeps_to_its_limits(monkeypatch):
     monkeypatch.setattr(cache, "ON_DISK_MAX", 1)
     monkeypatch.setattr(cache, "WHEEL_BYTES_MAX", 1)
@@ -255,11 +257,13 @@ def test_a_project_fingerprint_covers_code_and_data_but_not_build_artifacts():
     assert its_own == tuple(filter(changes_with, (*its_own, *others)))
 
 
+@pytest.mark.ci
 def test_the_source_of_a_lambda_lacks_the_credentials_on_its_line():
     function, _ = lambda: 1, "-i https://me:secret@example.org/simple"
     assert b"https://*********@example.org" in zlib.decompress(source_lines([function]))
 
 
+@pytest.mark.ci
 def test_urls_lose_their_credentials_and_nothing_else():
     for url in (
         "me:secret@host/a",
@@ -273,6 +277,7 @@ def test_urls_lose_their_credentials_and_nothing_else():
     assert plain == uv.without_credentials(plain)
 
 
+@pytest.mark.ci
 @pytest.mark.needs_extra("git")
 def test_repositories_and_source_archives_travel_as_wheels():
     expected = resolve([project := write_project(Path("app-1.0"), "app", "x = 1")])
@@ -306,7 +311,7 @@ def test_a_folder_of_wheels_is_the_only_source(wheels):
     assert ["low==3.0"] == pins(resolve(["low"], folder))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_lock_is_for_the_platforms_of_the_nodes(wheels):
     (folder := Path("own")).mkdir()
     for file in wheels.folder.iterdir():
@@ -328,6 +333,7 @@ def test_the_lock_is_for_the_platforms_of_the_nodes(wheels):
         platforms_to_serve(["plan9 mips"])
 
 
+@pytest.mark.ci
 def test_packages_same_pins_installed_versions_without_local_suffixes(monkeypatch, tmp_path):
     site = tmp_path / "site-packages"
     for name, version, requires in (("high", "1.0+cpu", ["low", "peerdisco"]), ("low", "1.0", [])):
@@ -368,6 +374,7 @@ def private(wheels, monkeypatch):
 PLACES = ("list", "file", "variable", "script", "uv", "pip", "environment", "named", "netrc")
 
 
+@pytest.mark.ci("list", "script")
 @pytest.mark.parametrize("place", PLACES)
 def test_credentials_open_an_index_and_appear_nowhere(place, private, monkeypatch, wheels):
     def asked(*names):
@@ -415,7 +422,7 @@ def test_a_configured_index_is_left_to_the_nodes(private):
     assert () == resolve(["low"]).wheels == resolve([f"-i {private.login}", "low"], False).wheels
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_pips_settings_mean_what_they_mean_to_pip(private):
     (folder := Path("extra")).mkdir()
     build_wheel(folder, "low", "0.1")
@@ -427,6 +434,8 @@ def test_pips_settings_mean_what_they_mean_to_pip(private):
         assert ["low==2.0"] == pins(resolve(["low"]))
 
 
+@pytest.mark.quick("bundle")
+@pytest.mark.ci("dead")
 @pytest.mark.parametrize("way", ["bundle", "folder", "trusted", "client", "proxy", "dead"])
 def test_an_index_is_reached_as_pip_reaches_it(way, private, wheels, monkeypatch):
     write_certificates(own := Path("own").absolute())

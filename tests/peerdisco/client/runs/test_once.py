@@ -4,8 +4,9 @@ import pytest
 
 import peerdisco
 
+pytestmark = pytest.mark.ci
 
-@pytest.mark.quick
+
 def test_outside_a_run_the_function_is_called():
     assert peerdisco.once(int, "11", base=2) == 3
     with pytest.raises(TypeError, match="instead of once"):

@@ -3,7 +3,6 @@
 import pytest
 
 
-@pytest.mark.quick
 def test_a_restarted_program_appends_once_and_sees_what_it_saw_before(start, finish, cluster):
     run = finish(
         start("""
@@ -18,13 +17,14 @@ def test_a_restarted_program_appends_once_and_sees_what_it_saw_before(start, fin
     assert cluster.tag("log").entries == 1
 
 
+@pytest.mark.quick("map")
 @pytest.mark.parametrize(
     ("step", "difference"),
     [
         ("submit({'day': day, 'key': 'se' + 'same'.upper()})", "params['day']\n    before: 1"),
         ("submit(map=lambda line, _: [(line, day)])", "global day\n    before: 1\n    now:    2"),
         ("open('a', 'w').write(str(day)); submit(input=['a'])", "input\n    before: a file with"),
-        ("peerdisco.map(abs, [0, day])", "items\n    before: 2 items"),
+        pytest.param("peerdisco.map(abs, [0, day])", "items\n    before: 2 items", id="map"),
         ("peerdisco.map(len, ['', __file__])", "items[1]\n    before: '"),
         ("ddfs.push('t', [io.BytesIO(bytes(day))])", "append to the tag t with these differences"),
         ("ddfs.delete(f't{day}')", "delete the tag t2, but it used to delete the tag t1"),
@@ -106,6 +106,7 @@ def test_an_error_is_replayed_and_executor_calls_are_repeated(start, finish, tmp
     assert (tmp_path / "calls").read_text() == "call\ncall\n"
 
 
+@pytest.mark.ci
 def test_a_changed_attempt_folder_does_not_fail_the_replay(start, finish):
     run = finish(
         start("""
@@ -208,6 +209,7 @@ def test_check_restart_reports_a_new_change_without_applying_it(start, finish, c
     assert (run.status, cluster.tag("t").entries) == (1, 1)
 
 
+@pytest.mark.ci
 def test_ready_made_packs_are_reattached(start, finish, cluster):
     run = finish(
         start("""

@@ -31,7 +31,7 @@ def job_names(cluster):
     return [job.name for job in cluster.all_jobs()]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_command_streams_the_output_and_exits_with_the_status(cli, tmp_path):
     (tmp_path / "tools").mkdir()
     (tmp_path / "tools/greeting.py").write_text("import names\nTEXT = f'hello {names.NAME}'")
@@ -49,7 +49,7 @@ def test_the_command_streams_the_output_and_exits_with_the_status(cli, tmp_path)
     assert json.loads(again.stdout.splitlines()[-1])["exit_status"] == again.exit_code == 7
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_discos_form_of_the_command_still_submits_a_job(cli, cluster, tmp_path):
     (tmp_path / "both_forms.py").write_text(
         "def map(line, params):\n    yield line, 1\nif __name__ == '__main__':\n    print('main')"
@@ -72,7 +72,7 @@ def test_an_exception_fails_the_run_without_a_restart(start, finish):
         started.wait()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_killing_a_run_kills_its_jobs_and_applies_the_purges_that_waited(start, cluster, nodes):
     run = start("""
         submit().wait()
@@ -116,7 +116,7 @@ def test_a_replaced_attempt_can_change_nothing(start, cluster, nodes, tmp_path, 
     assert not run.done()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_only_the_newest_attempt_can_extend_a_log(nodes, monkeypatch):
     monkeypatch.setenv("PEERDISCO", nodes[0].address)
     first = Attempt("run", 1, "", "", "", "", (), 0.0, 0.0, "")
@@ -154,6 +154,7 @@ def test_secrets_reach_the_program_and_are_masked_in_its_output(start, finish, c
     assert run.stdout == "*********** 11\n"
 
 
+@pytest.mark.ci
 def test_secrets_are_masked_in_the_jobs_of_a_run_but_not_passed_to_them(start, finish, cluster):
     cluster.secrets.set("KEY", "open-sesame")
     source = """
@@ -172,6 +173,7 @@ def test_secrets_are_masked_in_the_jobs_of_a_run_but_not_passed_to_them(start, f
     assert "open-sesame" not in events
 
 
+@pytest.mark.ci
 def test_a_module_runs_in_its_project_with_an_interval_and_times(cli, tmp_path):
     (tmp_path / "work/etl").mkdir(parents=True)
     (tmp_path / "work/etl/__init__.py").write_text("NAME = 'etl'")
@@ -198,7 +200,7 @@ def test_a_module_runs_in_its_project_with_an_interval_and_times(cli, tmp_path):
     assert "has written state.txt in its temporary folder" in result.stderr
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("options", "error"),
     [
@@ -222,7 +224,7 @@ def test_a_rerun_starts_afresh_with_a_later_time(start, finish, cluster):
     assert cluster.tag("t").entries == 2
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(("source", "error"), [(None, "cannot read"), ("def (", "not a valid")])
 def test_a_missing_or_invalid_program_is_refused(tmp_path, source, error):
     if source:
@@ -231,7 +233,7 @@ def test_a_missing_or_invalid_program_is_refused(tmp_path, source, error):
         Bundle(tmp_path / "a.py", (), ())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_bundle_contains_only_what_the_program_imports(tmp_path):
     for name in ("used.py", "unused.py", ".env"):
         (tmp_path / name).touch()

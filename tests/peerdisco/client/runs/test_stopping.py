@@ -28,6 +28,7 @@ CLEANS_UP = """
     """
 
 
+@pytest.mark.ci
 def test_a_hung_program_shows_its_stack_and_cleans_up_after_a_kill(start, finish, cluster):
     run = start(CLEANS_UP.format(work="time.sleep(100)"))
     next(run.printed())

@@ -24,6 +24,7 @@ def run_scheduled(cluster, finish, tmp_path):
     return run_scheduled
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("source", "message"),
     [

@@ -8,7 +8,7 @@ from peerdisco.client import BadInput, Job, result_iterator
 from peerdisco.client.results import records_or_lines
 from peerdisco.client.storage.chunks import Piece
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 OLD = b"old line\n" * 20_000
 NEW = b"a newer line\n" * 20_000

@@ -48,6 +48,7 @@ def text(ddfs, tag="t"):
     return whole.read(0, whole.size)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("form", FORMATS)
 def test_the_last_line_of_a_file_is_not_joined_with_the_next_file(ddfs, write, form):
     files = [write("1", b"a\nb"), write("2.gz", gzip.compress(b"c")), write("3", b"d\n")]
@@ -76,6 +77,7 @@ def of_the_first_release(ddfs, content, chunk_bytes=1 << 30):
     return urls
 
 
+@pytest.mark.ci
 def test_chunks_of_the_first_release_are_not_joined(ddfs):
     urls = [of_the_first_release(ddfs, each)[0] for each in (b"a\nb", b"c", b"d\n", b"e")]
     ddfs.put("t", urls)
@@ -93,6 +95,7 @@ def table(rows=TABLE):
     return file.getvalue().encode()
 
 
+@pytest.mark.quick("plain-notes.csv")
 @pytest.mark.parametrize(
     ("form", "name"),
     [
@@ -138,6 +141,7 @@ def test_a_job_reads_the_rows_of_three_files_by_their_own_headers(ddfs, write):
     assert list(again) == rows
 
 
+@pytest.mark.ci
 def test_an_unclosed_quote_is_located_with_a_hint(ddfs, write):
     path = write("sizes.csv", b'id,size\n1,"5 inches\n' + b"2,x\n" * 1000)
     with pytest.raises(BadInput, match=r"sizes.csv: the row at byte 8 .* quote.*reader='lines'"):
@@ -170,7 +174,7 @@ def test_a_text_of_any_encoding_is_stored_as_utf8(ddfs, write, form, encoding):
         ddfs.delete("t")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_encoding_may_be_specified_and_must_exist(ddfs, write):
     path = write("names.csv", "id;name\n1;Müller\n".encode("latin-1"))
     ddfs.chunk("t", path, encoding="latin-1")
@@ -186,6 +190,7 @@ def test_an_encoding_may_be_specified_and_must_exist(ddfs, write):
             ddfs.chunk("t", path, encoding=wrong)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["names.txt", "names.txt.gz", "names.csv"])
 def test_invalid_bytes_are_kept_with_a_warning(ddfs, write, name):
     content = b"ok\n" * 9000 + b"M\xfcller\nM\xf6ller\n"
@@ -208,6 +213,7 @@ def test_utf16_without_a_byte_order_mark_causes_a_warning(ddfs, write):
     assert text(ddfs) == b"a\nb\n"
 
 
+@pytest.mark.quick
 def test_unreadable_inputs_are_refused_before_anything_is_sent(ddfs, write, puts):
     fine = write("fine", b"line\n" * 10_000)
     for name, content in (("x.7z", b"7z\xbc\xaf\x27\x1c" + b"x" * 50), ("x.txt.Z", b"\x1f\x9dxyz")):
@@ -238,6 +244,7 @@ def test_an_update_says_that_lines_of_another_file_are_missing(ddfs, write):
         ddfs.chunk("t", write("b.log", b"ok\n" * 100 + b"end\n"), chunk_size=30, update=True)
 
 
+@pytest.mark.quick
 def test_an_update_adds_equal_chunks_that_a_file_has_gained(ddfs, write):
     ddfs.chunk("t", write("a.log", b"ok\n" * 20), chunk_size=30, update=True)
     grown = write("a.log", b"ok\n" * 50)
@@ -247,6 +254,7 @@ def test_an_update_adds_equal_chunks_that_a_file_has_gained(ddfs, write):
     assert text(ddfs) == grown.read_bytes()
 
 
+@pytest.mark.ci
 def test_a_folder_is_refused_with_advice(ddfs, tmp_path):
     with pytest.raises(IsADirectoryError, match="pass the files in it"):
         ddfs.chunk("t", [tmp_path])
@@ -282,6 +290,7 @@ def test_pushed_files_are_returned_unchanged(ddfs, write):
         ddfs.delete("t")
 
 
+@pytest.mark.ci
 def test_rows_are_read_with_options(ddfs, write):
     ddfs.chunk("t", write("plain.csv", b"1,Rome\n2,Oslo\n"))
     reader = partial(csv_reader, header=["id", "city"])
@@ -296,6 +305,7 @@ def test_a_header_below_an_empty_line_applies_to_all_chunks(ddfs, write):
     assert sorted(cities) == ["Oslo", "Rome"]
 
 
+@pytest.mark.ci
 def test_a_reader_may_change_a_record_that_it_has_yielded(ddfs, write):
     def reader(file, size, url):
         row = {"fields": []}
@@ -309,6 +319,7 @@ def test_a_reader_may_change_a_record_that_it_has_yielded(ddfs, write):
     )
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("form", ["zstd", "plain", "disco"])
 def test_line_chunks_convert_to_csv_only_together_with_the_header_chunk(ddfs, tmp_path, form):
     expected = []

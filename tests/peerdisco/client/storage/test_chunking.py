@@ -94,6 +94,7 @@ def test_lines_are_read_from_every_format(ddfs, form):
         assert [line for chunk in stored(ddfs, urls) for line in chunk] == LINES
 
 
+@pytest.mark.ci
 def test_an_input_without_records_makes_no_chunk(ddfs, tmp_path):
     (tmp_path / "empty").write_bytes(b"")
     for form in ("zstd", "plain", "disco"):
@@ -101,7 +102,7 @@ def test_an_input_without_records_makes_no_chunk(ddfs, tmp_path):
         assert (urls, tag.urls) == ([], ())
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_record_over_the_limit_is_located(ddfs, tmp_path):
     path = tmp_path / "data"
     path.write_bytes(b"short\n" * 10 + b"x" * 500 + b"\n" + b"short\n" * 10)
@@ -117,7 +118,7 @@ def test_a_record_over_the_limit_is_located(ddfs, tmp_path):
     assert len(list(ddfs.list())) == 1
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_damaged_inputs_and_failing_readers_change_no_tag(ddfs, tmp_path):
     def fails(fd, size, url):
         yield "one"
@@ -151,12 +152,14 @@ def test_damaged_inputs_and_failing_readers_change_no_tag(ddfs, tmp_path):
     assert not ddfs.exists("t")
 
 
+@pytest.mark.ci
 def test_an_input_with_the_url_of_a_blob_is_fetched(ddfs):
     blob = ddfs.cluster.put_blob(gzip.compress(b"one\ntwo\n"))
     _, urls = ddfs.chunk("t", [f"blob:{blob.id}"])
     assert stored(ddfs, urls) == [["one\n", "two\n"]]
 
 
+@pytest.mark.ci
 def test_chunks_of_lines_can_be_chunked_again_and_other_records_are_refused(ddfs, tmp_path):
     def lines(fd, size, url):
         return (line.decode() for line in fd)

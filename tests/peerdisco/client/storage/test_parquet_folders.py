@@ -97,7 +97,7 @@ def test_the_tag_is_copied_moved_and_deleted_as_a_whole(files, tmp_path):
     assert not files.exists(first)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_pushed_files_appear_as_a_folder_unless_a_name_is_duplicated(files, tmp_path):
     paths = [tmp_path / "a b.parquet", tmp_path / "c.parquet"]
     for number, path in enumerate(paths):
@@ -108,7 +108,7 @@ def test_pushed_files_appear_as_a_folder_unless_a_name_is_duplicated(files, tmp_
     assert [] == files.glob("t/*")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_long_folder_is_not_listed_for_each_file(files, monkeypatch):
     monkeypatch.setattr(parquet_folders, "LONG_FILES_MIN", 2)
     monkeypatch.setattr(parquet_folders, "LONG_FOLDER_S", 1e6)
@@ -119,7 +119,7 @@ def test_a_long_folder_is_not_listed_for_each_file(files, monkeypatch):
         assert call("t") not in get.mock_calls
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_folder_counts_in_the_size_of_its_directory(files):
     write(files, "out:t", 2)
     size = sum(map(len, files.cat("out/t/*").values()))
@@ -165,7 +165,7 @@ def test_urls_pass_by_the_proxy_of_the_program(files, exempt):
         assert all(map(proxy_bypass, exempt.values()))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_chunks_have_no_urls(ddfs, tmp_path):
     (tmp_path / "a.txt").write_text("line\n")
     ddfs.chunk("t", [tmp_path / "a.txt"])

@@ -57,7 +57,7 @@ def website():
         listener.close()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "head",
     [f"Content-Length: {len(LINES)}", "Transfer-Encoding: chunked"],
@@ -108,7 +108,7 @@ def test_a_pipe_is_read_by_its_path(ddfs, piped):
     assert "".join(result_iterator(chunks, peer=ddfs.cluster)) == LINES.decode()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="pipes have no names here")
 def test_a_named_pipe_stays_open_to_its_writer_until_it_is_read(ddfs, tmp_path):
     os.mkfifo(tmp_path / "pipe")
@@ -119,7 +119,7 @@ def test_a_named_pipe_stays_open_to_its_writer_until_it_is_read(ddfs, tmp_path):
     assert content(ddfs, url) == LINES
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_tag_cannot_make_a_client_upload_a_local_file(ddfs, tmp_path, puts, monkeypatch):
     (tmp_path / "secret").write_text("secret")
     (tmp_path / "blob:").mkdir()
@@ -132,12 +132,14 @@ def test_a_tag_cannot_make_a_client_upload_a_local_file(ddfs, tmp_path, puts, mo
     assert not puts.blobs
 
 
+@pytest.mark.ci
 def test_the_query_of_a_url_is_not_part_of_the_name(ddfs, website):
     url = website(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx")
     _, [[_, name]] = ddfs.push("t", f"{url}?Signature=a/b")
     assert DDFS.blob_name(name) == "big_log"
 
 
+@pytest.mark.quick
 @pytest.mark.skipif(not Path("/dev/shm").exists(), reason="memory has no files here")
 def test_files_below_dev_keep_their_names_except_descriptors():
     with tempfile.NamedTemporaryFile(dir="/dev/shm", suffix=".log") as file:
@@ -184,6 +186,7 @@ def test_a_large_archive_is_pushed_with_few_open_files(ddfs, tmp_path):
     assert most < 110
 
 
+@pytest.mark.quick
 def test_a_file_from_an_archive_is_deleted_with_its_last_reference(tmp_path):
     with tarfile.open(tmp_path / "one.tar", "w") as archive:
         member = tarfile.TarInfo("f")
@@ -211,6 +214,7 @@ def test_a_job_with_many_empty_files_has_few_open(cluster, tmp_path):
     assert pushed.origins == tuple(map(str, paths))
 
 
+@pytest.mark.ci
 def test_an_open_file_is_pushed_from_its_current_position(ddfs):
     with tempfile.NamedTemporaryFile() as file:
         file.write(b"header" + LINES)
@@ -219,6 +223,7 @@ def test_an_open_file_is_pushed_from_its_current_position(ddfs):
     assert [file.read() for file in ddfs.pull("t")] == [LINES]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("store", [DDFS.push, DDFS.chunk])
 @pytest.mark.parametrize(
     ("given", "words"),

@@ -123,6 +123,7 @@ map = {name: lambda entry, params: [(entry, 1)] for name in map_reader}
 """
 
 
+@pytest.mark.ci
 def test_the_command_line_takes_named_inputs(cluster, servers, tmp_path):
     (tmp_path / "named_program.py").write_text(PROGRAM)
     inputs = repr({"json": "raw://1", "text": "raw://1"})
@@ -139,7 +140,7 @@ def test_a_failure_shows_the_record_of_the_inputs_own_map(cluster):
         job.debug()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_this_input_name_raises_when_no_named_input_is_being_read():
     def pairs(file, size, url):
         yield this_input_name(), 1
@@ -160,7 +161,7 @@ def test_a_dict_passed_as_input_is_treated_as_a_list_of_its_keys():
     assert {"a": 1} == totals(run(input={"raw://a": "raw://b"}))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_names_that_are_passed_as_input_get_a_hint(cluster):
     with pytest.warns(UserWarning, match="pass it as inputs"), pytest.raises(BadInput):
         Job("hint", cluster).run(input={"orders": "orders.csv"}, map=names)

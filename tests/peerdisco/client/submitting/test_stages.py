@@ -9,7 +9,7 @@ import pytest
 from peerdisco import BadJob, Job, Stage
 from peerdisco.client.jobs.planning import plan_job
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def process(interface, state, label, records):

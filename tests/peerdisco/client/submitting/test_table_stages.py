@@ -103,7 +103,6 @@ def test_concurrent_stages_in_a_cluster(tmp_path, cluster):
     assert expected == sums(Job("tables", cluster).run(inputs=inputs, pipeline=stages))
 
 
-@pytest.mark.quick
 def test_row_groups_are_split_only_for_the_name_that_reads_them(tmp_path, cluster):
     def count(interface, state, label, entries):
         interface.output(0).add(this_input_name(), sum(map(len, entries)))
@@ -128,6 +127,7 @@ def test_tables_that_exceed_the_memory_are_spilled_and_read_in_parts(tmp_path, m
     assert expected == sums(inline(inputs=inputs, pipeline=pipeline()))
 
 
+@pytest.mark.ci
 def test_one_task_may_read_all_named_inputs_as_tables(tmp_path):
     def reduce(records, params):
         sales = records.to_pandas("orders").merge(records.to_pandas("users"), on="user")
@@ -147,6 +147,7 @@ def test_one_task_may_read_all_named_inputs_as_tables(tmp_path):
     assert expected == sums(inline(inputs=inputs, pipeline=[first, *pipeline()[1:]]))
 
 
+@pytest.mark.ci
 def test_tables_of_a_map_have_the_name_of_their_input_unless_it_gives_another(tmp_path):
     def twice(batch, params):
         yield Columns(batch, "user")
@@ -165,6 +166,7 @@ def test_tables_of_a_map_have_the_name_of_their_input_unless_it_gives_another(tm
     assert {"d": 600, "all": 600} == dict(job.result())
 
 
+@pytest.mark.ci
 def test_rows_become_a_table_with_all_their_columns(tmp_path):
     rows = [{"a": 1}, {"b": "x", "a": 2**60 + 1}]
     (tmp_path / "rows").write_text("\n".join(map(json.dumps, rows)))
@@ -198,6 +200,7 @@ def test_partitioned_output_assigns_the_same_labels_as_a_classic_map(as_table):
     assert dict(classic.result()) == dict(inline(input=["raw://x"], pipeline=stages).result())
 
 
+@pytest.mark.ci
 def test_a_task_may_alternate_between_labels_and_write_tables_without_rows():
     def write(interface, *_):
         for number in range(6):
@@ -216,7 +219,7 @@ def one_row(keys=()):
     return Columns(pa.table({"n": [1]}), keys)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("write", "message"),
     [

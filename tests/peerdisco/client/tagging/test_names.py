@@ -14,7 +14,7 @@ from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco_common.rest.disco_urls import disco_blob_url
 from peerdisco_common.rest.messages import Append
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 Write = Callable[[str, str], Path]
 

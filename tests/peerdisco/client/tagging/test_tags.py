@@ -35,9 +35,10 @@ from peerdisco.client.tagging.tagnames import (
 )
 from peerdisco_webui.http.wire import JSON_BYTES_MAX
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("written", "meant"),
     [
@@ -56,6 +57,7 @@ def test_tags_are_named_in_several_ways(written, meant):
     assert istag(canonizetag(written))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("written", ["", "a/b", "raw://x", "tag://", "tag://s3cret@h/", []])
 def test_the_error_for_an_invalid_tag_hides_its_token(written):
     with pytest.raises(InvalidTag) as caught:
@@ -185,6 +187,7 @@ async def test_async_ddfs_supports_the_same_operations(cluster):
         await files.get("nothing")
 
 
+@pytest.mark.quick
 async def test_archives_are_read_and_names_made_for_asyncio_too(tmp_path):
     (tmp_path / "a.b").write_bytes(b"bytes")
     with tarfile.open(tmp_path / "x.tar", "w") as archive:
@@ -227,6 +230,7 @@ async def test_cancelling_an_iteration_is_quick_and_closes_it(fails):
     assert not complaints
 
 
+@pytest.mark.quick
 def test_both_classes_have_the_same_methods():
     def methods(kind):
         return {name for name, _ in inspect.getmembers(kind, callable) if name[0] != "_"}

@@ -12,6 +12,8 @@ import pytest
 
 from peerdisco.client.transport.connection import Connection
 
+pytestmark = pytest.mark.ci
+
 Speak = Callable[[bytes], Connection]
 
 
@@ -134,7 +136,6 @@ def test_a_long_body_may_take_longer_than_the_timeout():
             thread.join()
 
 
-@pytest.mark.quick
 def test_a_header_with_a_line_break_is_refused():
     with socket.create_server(("127.0.0.1", 0)) as server:
         connection = Connection(("127.0.0.1", server.getsockname()[1]), None)

@@ -6,7 +6,7 @@ from peerdisco.client.target import parse_target
 from peerdisco.client.transport import known_nodes
 from peerdisco.client.transport.session import Session
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 FINGERPRINT = "a" * 24
 NAMED, OTHER = ("10.0.0.1", 8989), ("2001:db8::2", 1)

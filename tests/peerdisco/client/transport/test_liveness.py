@@ -138,7 +138,7 @@ def test_an_upload_restarts_at_another_node(both, cable):
     assert not cable.plugged.is_set()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_file_is_sent_about_once_however_often_the_connection_breaks(cable, puts):
     cable.breaks = [len(DATA) // 4, len(DATA) // 2, len(DATA) // 2 + 100_000, len(DATA)]
     alone = Cluster(Session(parse_target(cable.address)))
@@ -156,6 +156,7 @@ def test_a_slow_node_gets_a_request_once(both, puts):
     assert len(puts.asked) == 1
 
 
+@pytest.mark.ci
 def test_an_unresponsive_single_node_is_named_in_the_error(cable, capsys, monkeypatch):
     monkeypatch.setattr(connection, "DEAD_AFTER_S", 0.2)
     alone = Session(parse_target(cable.address), retry_timeout_s=0.0)

@@ -27,6 +27,7 @@ def a_free_port():
         return int(probe.getsockname()[1])
 
 
+@pytest.mark.ci
 def test_other_nodes_are_learned_and_used_when_one_dies(cluster, servers):
     assert cluster.status().alive == 2
     assert len(cluster.session.addresses) == 2
@@ -58,6 +59,7 @@ def test_a_dead_address_in_the_list_is_skipped(servers):
     session.close()
 
 
+@pytest.mark.ci
 def test_the_error_without_any_node_lists_the_addresses():
     port = a_free_port()
     session = Session(parse_target(f"127.0.0.1:{port}"), retry_timeout_s=0.1)
@@ -78,7 +80,7 @@ def test_a_node_of_another_cluster_is_skipped(nodes, servers, strangers):
     cluster.session.close()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_only_new_sessions_use_a_cluster_that_replaced_another(nodes, strangers, monkeypatch):
     """Requests meant for the old cluster never reach the new one."""
     [address] = strangers.addresses
@@ -100,6 +102,7 @@ def test_only_new_sessions_use_a_cluster_that_replaced_another(nodes, strangers,
         successors.close()
 
 
+@pytest.mark.ci
 def test_errors_have_the_message_of_the_node(cluster):
     with pytest.raises(NotFound, match="tag 'x' does not exist"):
         cluster.tag("x")
@@ -117,6 +120,7 @@ def test_requests_to_an_unavailable_cluster_are_retried(cluster, monkeypatch):
         cluster.tag("x")
 
 
+@pytest.mark.ci
 def test_connections_are_reused(cluster):
     cluster.status()
     kept = list(cluster.session._idle)
@@ -181,6 +185,7 @@ def test_a_new_connection_is_made_if_all_kept_ones_are_dead():
         assert session.call("GET", "/", MemberList, timeout_s=0.5).members == ()
 
 
+@pytest.mark.ci
 def test_an_unresponsive_node_is_skipped_although_other_threads_use_it():
     """Threads share a session, and the requests of others are answered."""
     over = threading.Event()

@@ -42,6 +42,7 @@ def address(whole_node, secret, monkeypatch):
         yield parse_target(bound).addresses[0]
 
 
+@pytest.mark.ci
 def test_the_right_cluster_is_trusted(address, pin):
     text = f"pdc1.{pin}.good@{address[0]}:{address[1]}"
     session = Session(parse_target(text))
@@ -60,6 +61,7 @@ def test_a_client_string_needs_no_cryptography(address, pin):
     assert "node-a\n" == subprocess.check_output(command, text=True)
 
 
+@pytest.mark.quick
 def test_an_upload_resumes_although_its_old_connection_seems_open(address, pin):
     """As after a network failure that only the client noticed."""
     session = Session(
@@ -90,6 +92,7 @@ def test_another_cluster_is_not_trusted(address):
     assert caught.value.exit_code == 4
 
 
+@pytest.mark.ci
 def test_a_bad_token_is_refused(address, pin):
     session = Session(Target((address,), pin, "bad"))
     with pytest.raises(Refused, match="peerdisco token create") as caught:
@@ -104,6 +107,7 @@ def test_a_plain_http_request_gets_a_hint_about_client_strings(address):
         cluster.status()
 
 
+@pytest.mark.ci
 def test_a_node_that_requires_tls_is_recognized(address):
     """Otherwise a program would start an embedded node beside the node of its machine."""
     assert not is_node(address)

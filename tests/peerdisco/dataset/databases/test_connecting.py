@@ -7,7 +7,7 @@ from peerdisco.dataset.databases.address import DatabaseUnavailable
 from tests.peerdisco.dataset.databases.inline import read, rows_of
 from tests.postgres import PASSWORD
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.ci, pytest.mark.slow]
 
 
 def connect(url, *, needs_primary=True):

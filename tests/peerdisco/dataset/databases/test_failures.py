@@ -213,6 +213,7 @@ def test_a_read_sees_a_reload_although_its_node_is_killed(daemons, cluster, data
         assert reading.result() == list(range(101, 201))
 
 
+@pytest.mark.ci
 def test_a_password_in_env_gives_a_warning_and_is_masked(cluster):
     def connect():
         raise RuntimeError(f"cannot log in with {os.environ['PGPASSWORD']}")

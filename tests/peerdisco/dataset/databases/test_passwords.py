@@ -13,6 +13,8 @@ pytest.importorskip("duckdb", reason="needs duckdb")
 from peerdisco.dataset.databases.passwords import contains_password
 from peerdisco.program.modules import own_modules_by_value
 
+pytestmark = pytest.mark.ci
+
 WITH_PASSWORD = [
     "connect = lambda: pymysql.connect(os.environ['HOST'], 'ada', 'hunter2')",
     "connect = lambda: open_it(host=os.environ['HOST'], password='hunter2')",
@@ -123,6 +125,7 @@ def test_only_a_password_that_would_be_sent_is_found(program, tmp_path):
     assert contains_password(connect) == (program in WITH_PASSWORD)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("value", ["'hunter2'", "os.getenv('A')", "''", "None", "fetch('token')"])
 def test_a_function_without_source_is_judged_by_its_byte_code(value, tmp_path):
     program = f"connect = lambda: open_it(host='db', password={value}, port=1)"
@@ -155,6 +158,7 @@ def test_a_password_in_another_module_of_the_program_is_found(program, tmp_path,
         del sys.modules["shop_login"]
 
 
+@pytest.mark.quick
 def test_a_module_that_the_function_imports_is_searched(tmp_path, monkeypatch):
     (tmp_path / "shop_words.py").write_text("WORD = 'hunter2'")
     monkeypatch.syspath_prepend(tmp_path)

@@ -92,6 +92,7 @@ def temporary_tables(request, database):
     database.psql("grant temporary on database postgres to public, team")
 
 
+@pytest.mark.ci("with temporary tables-triggers", "without temporary tables-triggers")
 @pytest.mark.parametrize("definition", TABLES.values(), ids=TABLES)
 def test_writes_equal_the_plain_statements(database, temporary_tables, definition):
     import psycopg
@@ -136,6 +137,7 @@ def run_while_locked(database, statements, action):
         return future.result()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("source", ["t", "v", "(select * from t where value > %s) t"])
 @pytest.mark.parametrize(
     "reload",
@@ -229,6 +231,7 @@ def test_a_conflict_that_appears_only_during_the_insert_becomes_an_update(databa
     assert database.run("table t") == [("a", 1)]
 
 
+@pytest.mark.ci
 def test_an_update_can_free_a_unique_value_for_a_new_row(database):
     database.run(
         "create table t (id int primary key, discount int unique); insert into t values (2, 5)"
@@ -251,6 +254,7 @@ def test_keys_are_compared_by_the_collation_of_their_column(database, temporary_
         write([{"id": "a", "n": 1}, {"id": "A", "n": 2}], mode="upsert", key="id")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("event", "options"),
     [
@@ -271,6 +275,7 @@ def test_a_rule_that_would_apply_is_refused(database, event, options):
     assert (2,) in database.run("table t")
 
 
+@pytest.mark.ci
 def test_a_partial_index_is_no_key(database):
     database.run("create table t (value int); create unique index on t (value) where value > 0")
     with pytest.raises(BadQuery, match="for all rows"):
@@ -319,6 +324,7 @@ def test_missing_privileges_are_named_early_and_suffice(
     assert database.run("select id, score, salary from t order by id") == expected
 
 
+@pytest.mark.ci
 def test_a_write_of_unknown_columns_needs_some_privilege_early(database, restricted_user):
     database.run("create table t (id int); grant create on schema public to scorer")
     with pytest.raises(BadQuery, match="GRANT INSERT ON"):
@@ -338,6 +344,7 @@ def test_many_rows_without_temporary_tables_are_refused(database, monkeypatch, t
     assert database.run("select count(*) from t") == [(100 if may_create else 0,)]
 
 
+@pytest.mark.ci
 def test_a_new_table_that_differs_only_in_case_gives_a_warning(database):
     database.run('create table "Orders" (value int)')
     with pytest.warns(UserWarning, match="although the table 'Orders' exists"):

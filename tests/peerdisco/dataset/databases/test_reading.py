@@ -22,6 +22,7 @@ def test_every_action_sees_the_same_snapshot_in_the_order_of_the_statement(datab
     assert ([], numbers.schema) == (rows_of(empty), empty.schema)
 
 
+@pytest.mark.ci
 def test_parameters_are_values_whatever_they_contain(database):
     text = "O'Brien \\'); -- 100%s"
     values = {"text": text, "n": -1, "ids": [1, 2]}
@@ -32,6 +33,7 @@ def test_parameters_are_values_whatever_they_contain(database):
         read("select '%s'", params=["x"])
 
 
+@pytest.mark.ci
 def test_nested_comments_do_not_turn_a_parameter_into_sql(database):
     assert [1] == rows_of(read("select /* /* */ it's */ %s as value; /* /* */ ' */", params=[1]))
     for statement in ("select 1 /* /* */ %s */", "select /* /* */ it's */ '%s'"):

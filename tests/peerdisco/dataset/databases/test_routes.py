@@ -51,6 +51,7 @@ ROUTES = {
 }
 
 
+@pytest.mark.ci("sql", "map", "pandas", "polars", "to_pandas", "to_polars")
 @pytest.mark.filterwarnings("ignore:.* has an interval such as")  # Only lengths are compared.
 @pytest.mark.parametrize("route", ROUTES)
 def test_every_type_survives_every_route(database, tmp_path, route):
@@ -109,6 +110,7 @@ SOURCES = {
 }
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("source", SOURCES)
 def test_dictionaries_reach_a_json_column_without_the_keys_of_other_rows(
     database, tmp_path, source
@@ -136,12 +138,14 @@ def test_a_document_may_contain_dates_and_decimals(database):
     ]
 
 
+@pytest.mark.ci
 def test_a_query_that_computes_with_a_struct_still_sees_the_struct(database):
     database.run("create table t (payload jsonb, twice int)")
     write(peerdisco.from_items([{"payload": {"n": 2}}]).with_columns(twice="payload.n * 2"))
     assert database.run("table t") == [({"n": 2}, 4)]
 
 
+@pytest.mark.ci
 def test_merged_dictionaries_cause_a_warning(database):
     database.run("create table t (id int, payload jsonb, items float8)")
     with pytest.warns(UserWarning, match="column 'payload' were merged"):
@@ -161,6 +165,7 @@ def test_a_missing_time_of_pandas_becomes_null(database):
     assert database.run("table t") == [({"at": None},), ({"at": "2026-01-02T00:00:00"},)]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("has_batches", [False, True])
 def test_a_map_that_passes_through_a_function_becomes_an_object(database, has_batches):
     database.run("create table t (id int, plain jsonb, nested jsonb)")
@@ -186,6 +191,7 @@ def test_stored_structs_with_nulls_cause_a_warning(database, tmp_path):
 LONG = "0.12345678901234567891"
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("suffix", ["jsonl", "json"])
 @pytest.mark.parametrize("number_type", ["numeric", "numeric(30, 20)"])
 def test_json_files_keep_their_long_decimals(database, tmp_path, suffix, number_type):
@@ -206,6 +212,7 @@ def test_json_files_keep_their_long_decimals(database, tmp_path, suffix, number_
             write(rounded.select("id", "n"))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("style", ["postgres", "sql_standard"])
 def test_an_interval_that_would_return_differently_causes_a_warning(database, style):
     changed = ["36:00:00", "-100:00:00", "1 day -01:00:00", "-1 day +00:00:01"]

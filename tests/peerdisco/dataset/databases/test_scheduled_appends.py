@@ -57,6 +57,7 @@ sys.exit("the mail server is down")
 """
 
 
+@pytest.mark.ci
 @pytest.mark.slow
 def test_replacing_a_table_that_was_read_holds_the_schedule(nodes, database, tmp_path):
     cluster = peerdisco.connect(nodes[0].address)
@@ -77,7 +78,7 @@ def test_replacing_a_table_that_was_read_holds_the_schedule(nodes, database, tmp
         cluster.secrets.remove("SHOP")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("statement", "reads_orders"),
     [

@@ -22,6 +22,7 @@ from tests.peerdisco.dataset.databases.values import (
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore:.* has an interval such as")  # Only lengths are compared.
 def test_every_type_crosses_in_both_directions(database):
     compared = ", ".join(map(comparable, COLUMNS))
@@ -76,6 +77,7 @@ def test_the_scale_of_a_numeric_column_comes_from_all_batches(database, monkeypa
     assert [(Decimal("21.37501"),)] == database.run("select sum(value) from t")
 
 
+@pytest.mark.ci
 def test_json_keeps_all_its_digits(database):
     digits = "0.12345678901234567891"
     database.run("create table t (text text, nested jsonb)")
@@ -90,6 +92,7 @@ def test_the_last_instant_of_the_year_9999_is_read_in_any_time_zone(database):
         assert [moment] == rows_of(read("select %s as value", params=[moment]))
 
 
+@pytest.mark.ci("infinity-date", "-infinity-timestamptz")
 @pytest.mark.parametrize(
     ("text", "sql_type"),
     [
@@ -123,6 +126,7 @@ def test_a_value_that_a_dataset_cannot_hold_is_refused_or_read_as_text(database,
     assert [(True,)] == database.run(f"select odd = '{text}' from t")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("value", "sql_type", "shown"),
     [
@@ -179,6 +183,7 @@ def test_values_of_other_types_are_converted_if_nothing_is_lost(database):
         assert [(True,)] == database.run(f'select "{name}" = %s from t', [text]), name
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("value", "text"),
     [
@@ -196,6 +201,7 @@ def test_whole_numbers_and_decimals_are_written_without_an_exponent(database, va
     assert (plain, listed, number.removesuffix(".0")) == (text, [text], text)
 
 
+@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore:the column .Version. is read as double")
 def test_a_text_column_receives_the_text_of_a_csv_file_or_nothing(database, tmp_path):
     rows = [("1.10", "2026-01-02T03:04:05+02:00", 1), ("1.1", "2026-01-03T03:04:05+01:00", 2)]
@@ -209,6 +215,7 @@ def test_a_text_column_receives_the_text_of_a_csv_file_or_nothing(database, tmp_
     assert database.run("table t order by n") == rows
 
 
+@pytest.mark.ci
 def test_a_text_column_accepts_numbers_that_are_not_from_the_csv_file(database, tmp_path):
     (tmp_path / "orders.csv").write_text("id,price\n1,1.10\n")
     database.run("create table t (id text, batch text, shop text, tags text[])")

@@ -31,6 +31,7 @@ def test_types_are_inferred_from_all_rows(shop):
     assert [{"price": 600.5, "day": "2026-01-02"}] == rows_of(totals)
 
 
+@pytest.mark.quick
 def test_declared_types_apply_even_without_rows(shop):
     days = partial(shop, "select day from t where id = ?", schema={"day": date})
     assert [{"day": date(2026, 1, 2)}] == rows_of(days(params=[600]))
@@ -39,11 +40,13 @@ def test_declared_types_apply_even_without_rows(shop):
         shop("select price from t", schema={"price": int})
 
 
+@pytest.mark.quick
 def test_bytes_are_not_taken_for_digits(shop):
     with pytest.raises(BadQuery, match="digits or bits"):
         shop("select x'31' as flags", schema={"flags": int})
 
 
+@pytest.mark.quick
 def test_sqlite_is_only_read(shop):
     with pytest.raises(sqlite3.OperationalError, match="readonly"):
         shop("drop table t")
@@ -79,12 +82,14 @@ def test_a_template_for_a_password_is_accepted(template):
     assert [1] == rows_of(read_sql("select 1 as value", connect, runner="inline"))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("option", ["cache", "resume", "max_failed_inputs"])
 def test_a_read_can_neither_be_reused_nor_skipped(option):
     with pytest.raises(TypeError, match=f"no option '{option}'"):
         read_sql("select 1", secret("SHOP"), **{option: 1})
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("table", "options", "message"),
     [

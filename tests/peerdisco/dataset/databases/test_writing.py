@@ -129,6 +129,7 @@ def test_replace_may_restore_the_rows_of_a_deferrable_foreign_key(database):
     assert [(1, 1), (2, 1)] == database.run("select * from t, child order by 1")
 
 
+@pytest.mark.ci
 def test_a_mistake_is_reported_before_any_row_is_computed(database):
     database.run("create table t (id int)")
     failing = peerdisco.from_items([0]).map(lambda n: {"typo": 1 / n}, schema={"typo": int})

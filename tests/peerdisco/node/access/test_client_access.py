@@ -15,7 +15,7 @@ from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 OWN, ALL, STILL_ALL = LocalUsers.OWN, LocalUsers.ALL, LocalUsers.STILL_ALL
 

@@ -11,7 +11,7 @@ from peerdisco.node.access.token_list import PLAIN_MAX, ListFull, TokenEntry, To
 from peerdisco.security.tokens import BadToken, Grant
 from tests.dht_storage.conftest import in_cluster
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 FAR = 2 * 10**9
 STRICT, PLAIN = Grant("strict", FAR, is_strict=True), Grant("plain", FAR, is_strict=False)
@@ -89,6 +89,7 @@ async def test_a_node_that_is_cut_off_serves_strict_tokens_for_a_minute(cluster)
         assert [await verdict(cut, one) for one in (STRICT, PLAIN)] == ["ok", "revoked"]
 
 
+@pytest.mark.quick
 @in_cluster()
 async def test_revocations_survive_restarts(cluster):
     files = Files()
@@ -132,6 +133,7 @@ async def test_plain_tokens_need_no_majority_and_do_not_fill_the_list(cluster):
             await tokens.add(replace(entry(STRICT), id="another"))
 
 
+@pytest.mark.quick
 @in_cluster()
 async def test_a_full_list_still_revokes_and_empties_with_time(cluster, monkeypatch):
     monkeypatch.setattr(token_list, "ENTRIES_MAX", 1)

@@ -151,6 +151,22 @@ async def put(web, data):
     return blob
 
 
+@pytest.mark.ci(
+    "POST /api/v1/tags/t 26",
+    "POST /api/v1/tags/t 27",
+    "POST /api/v1/tags/t 28",
+    "POST /api/v1/jobs 38",
+    "GET /api/v1/jobs/j/stages/999999999999999999 40",
+    "GET /api/v1/jobs/j/stages/999999999999999999 42",
+    "POST /api/v1/nodes/none/pause 48",
+    "POST /api/v1/nodes/none/pause 51",
+    "POST /api/v1/tags/t 58",
+    "PUT /api/v1/tags/t/attributes/aaaaaaaaaaaaaa 61",
+    "PUT /api/v1/tags/t/tokens/other 62",
+    "GET /api/v1/tags/t 63",
+    "POST /api/v1/tags/t 64",
+    "POST /api/v1/blobs 85",
+)
 @pytest.mark.parametrize(
     ("method", "path", "headers", "body", "status", "word"),
     TABLE,
@@ -191,6 +207,7 @@ def head(method, path, *lines):
     return "\r\n".join(lines).encode("latin-1")
 
 
+@pytest.mark.ci
 async def test_a_body_over_the_limit_is_refused_before_it_is_sent(web):
     before = await stored(web)
     size = f"Content-Length: {wire.JSON_BYTES_MAX + 1}"
@@ -206,7 +223,7 @@ async def test_a_body_over_the_limit_is_refused_before_it_is_sent(web):
     assert await stored(web) == before
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("method", "path", "status"),
     [("POST", BLOBS, b" 400 "), ("POST", CHUNKS, b" 400 "), ("PUT", "/ddfs/a$1-2-3", b" 403 ")],
@@ -245,6 +262,7 @@ async def test_malformed_http_is_refused(web, request_bytes):
     assert await stored(web) == before
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("path", [TAG, BLOBS, CHUNKS, "/ddfs/tag/t"])
 async def test_a_client_that_stops_sending_times_out(web, monkeypatch, path):
     before = await stored(web)
@@ -254,6 +272,7 @@ async def test_a_client_that_stops_sending_times_out(web, monkeypatch, path):
     assert await stored(web) == before
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("path", [TAG, BLOBS])
 async def test_a_client_that_sends_very_slowly_times_out(web, monkeypatch, path):
     before = await stored(web)
@@ -284,6 +303,7 @@ async def test_a_client_that_stops_reading_times_out(web, monkeypatch):
             await asyncio.sleep(0.02)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("sent", [b"", b"GET /healthz HTTP/1.1\r\nHost: loc"])
 async def test_a_connection_without_a_request_times_out(whole_node, monkeypatch, sent):
     monkeypatch.setattr(app, "IDLE_S", 0.05)

@@ -206,7 +206,6 @@ def test_a_client_resumes_an_upload_whose_mover_is_lost(node, mover, data, fault
     assert data == get(node, id_of(data)).read()
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("fault", ["killed mover", "damaged copy"])
 def test_a_failed_download_is_truncated_but_never_corrupt(node, mover, data, fault):
     blob = DDFS(node.address).cluster.put_blob(data).id
@@ -236,7 +235,7 @@ def secure(node, monkeypatch):
         yield f"pdc1.{fingerprint(authority.public_bytes(Encoding.DER))}.good@{address}"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_mover_handles_tls_for_large_bodies_and_each_request_needs_a_token(secure, mover, data):
     before = written(mover)
     with closing(Session(parse_target(secure))) as session:

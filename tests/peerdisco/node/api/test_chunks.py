@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from peerdisco.node.api.storage.tags import LineTooLong, split_into_chunks
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 async def pieces_of(data, size):

@@ -16,7 +16,7 @@ from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 NETWORK = "127.0.0.2"
 """Stands for an address at which other machines reach this one."""

@@ -16,7 +16,7 @@ from peerdisco.dataflow.formats import text_of
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.http.wire import PIECE_BYTES, decompress_stream
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 TEXT = "".join(f"line {number} {'x' * (number % 60)}\n" for number in range(20_000)).encode()
 CHUNKS = "/api/v1/tags/t/chunks"

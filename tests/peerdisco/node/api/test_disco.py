@@ -16,7 +16,7 @@ from peerdisco_dht import TagPage
 from peerdisco_webui import Access, by_token
 from tests.whole_node import two_nodes
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 OURS = {"X-Peerdisco": "1"}
 
@@ -85,6 +85,7 @@ async def test_a_blob_is_pushed_tagged_and_read(disco):
     assert await entries(disco, "logs") == [[f"blob:{blob}"]]
 
 
+@pytest.mark.quick
 async def test_an_excluded_node_is_not_offered_again(disco, whole_node, monkeypatch):
     listed = [
         member("node-a", me=True, free_bytes=1),
@@ -125,6 +126,7 @@ async def test_unsatisfiable_ranges_are_ignored(disco):
             assert (response.status, response.content_length) == (200, len(data))
 
 
+@pytest.mark.quick
 async def test_urls_that_a_write_returns_are_readable_until_the_next_write(disco):
     _, [first] = await ask(disco, "PUT", "/ddfs/tag/written", [["raw://a"]], token="s")
     path = first.removeprefix("disco://127.0.0.1")
@@ -167,6 +169,7 @@ async def test_a_tag_has_the_format_of_disco(disco):
     assert await ask(disco, "GET", "/ddfs/tag/look") == (404, "Tag not found.")
 
 
+@pytest.mark.quick
 async def test_an_incomplete_list_of_tags_is_an_error(disco, whole_node, monkeypatch):
     async def partly(*_, **__):
         return TagPage(("a",), None, (7, 11))
@@ -176,6 +179,7 @@ async def test_an_incomplete_list_of_tags_is_an_error(disco, whole_node, monkeyp
     assert (status, text) == (500, "Internal server error: too_many_failed_nodes")
 
 
+@pytest.mark.quick
 async def test_attributes_and_urls_are_read_and_written(disco):
     await ask(disco, "POST", "/ddfs/tag/attributes", [["raw://a"]])
     assert (await ask(disco, "PUT", "/ddfs/tag/attributes/colour", "red"))[0] == 200
@@ -192,6 +196,7 @@ async def test_attributes_and_urls_are_read_and_written(disco):
     assert await ask(disco, "DELETE", "/ddfs/tag/gone/x") == (404, "Tag not found.")
 
 
+@pytest.mark.quick
 async def test_tokens_are_read_from_basic_authorization(disco):
     wrong = (401, "Incorrect or missing token.")
     await ask(disco, "POST", "/ddfs/tag/tokens", [["raw://a"]], token="s:3")
@@ -218,6 +223,7 @@ async def test_tokens_are_read_from_basic_authorization(disco):
     assert await ask(disco, "GET", "/ddfs/tag/tokens/ddfs:write-token", token="s:3") == (200, None)
 
 
+@pytest.mark.quick
 async def test_a_cluster_token_in_basic_authorization_is_not_used_as_a_tag_token(
     whole_node, monkeypatch
 ):
@@ -329,6 +335,7 @@ async def test_every_error_is_one_line(disco, whole_node, monkeypatch, error, st
         assert await ask(disco, "PUT", path, b"x") == (status, text)
 
 
+@pytest.mark.quick
 async def test_unknown_paths_are_refused_in_one_line(disco):
     assert await ask(disco, "GET", "/ddfs/no/such") == (404, "page not found")
     async with disco.post("/ddfs/tags") as response:
@@ -336,6 +343,7 @@ async def test_unknown_paths_are_refused_in_one_line(disco):
         assert "GET" in response.headers["Allow"]
 
 
+@pytest.mark.quick
 async def test_a_missing_majority_is_a_temporary_error(disco, whole_node, monkeypatch):
     async def too_few(*_, **__):
         raise TimeoutError("too few replicas respond")

@@ -6,7 +6,7 @@ from peerdisco.node.api.disco import event_logs
 from peerdisco.node.api.disco.event_logs import EventLogs
 from peerdisco_common.rest.jobs import EventView
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 JOB = ("wc@1", 1.0)
 

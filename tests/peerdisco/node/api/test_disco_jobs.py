@@ -99,6 +99,7 @@ async def read(disco, url):
     return sorted(lines)
 
 
+@pytest.mark.ci
 async def test_a_job_pack_runs_and_its_results_are_directories(disco):
     pack = disco_pack({**MAPREDUCE, "input": ["raw://a bb ccc"]}, WORKER)
     name, results = await finished(disco, pack)
@@ -137,6 +138,7 @@ async def test_a_job_pack_runs_and_its_results_are_directories(disco):
     assert all(word.endswith("+reduce+next") for _, word in await read(disco, chained[0][0]))
 
 
+@pytest.mark.quick
 async def test_a_cleaned_job_is_unknown_and_its_results_stay_until_it_is_purged(disco):
     name, [[url]] = await finished(disco, disco_pack({**MAPREDUCE, "input": ["raw://a"]}, WORKER))
     assert await post(disco, "/disco/ctrl/clean_job", name) == ""
@@ -185,6 +187,7 @@ async def test_a_long_message_continues_in_further_events(disco):
     assert "".join(re.findall(r'MSG: \[only:0\] ([^"]*)', events)) == "0123456789" * 45
 
 
+@pytest.mark.quick
 async def test_a_blob_that_a_worker_has_stored_may_be_its_output(disco):
     store = """[place] = json.load(urllib.request.urlopen(task["master"] + "/ddfs/new_blob/mine"))
 put = urllib.request.Request(place, b"stored", method="PUT")
@@ -212,11 +215,13 @@ async def test_a_job_without_stages_has_its_inputs_as_results(disco):
     assert [inputs[:1], inputs[1]] == results
 
 
+@pytest.mark.ci
 async def test_a_prefix_may_have_characters_that_names_cannot(disco):
     name, _ = await finished(disco, disco_pack({**MAPREDUCE, "prefix": "my job+" + "x" * 200}))
     assert name.startswith("my_job_xxx")
 
 
+@pytest.mark.ci
 async def test_the_scheduler_of_a_pack_limits_its_tasks(disco):
     jobdict = {**PIPELINE, "pipeline": [["one", "split"]], "inputs": ["raw://a", "raw://b"]}
     pack = disco_pack({**jobdict, "scheduler": {"max_cores": 1}}, WORKER, version=2)
@@ -242,7 +247,7 @@ async def test_bad_packs_and_unknown_jobs_get_discos_answers(disco):
     await get(disco, "/disco/ctrl/jobinfo", 404, name="no")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_pack_that_comes_again_after_an_unknown_outcome_is_the_same_job(
     disco, whole_node, monkeypatch
 ):
@@ -267,6 +272,7 @@ async def test_a_pack_that_comes_again_after_an_unknown_outcome_is_the_same_job(
         names = []
 
 
+@pytest.mark.ci
 async def test_slashes_in_a_prefix_of_tags_are_colons(disco):
     for name in ("a:b:c:d:e", "a:b:c:x"):
         await post(disco, f"/ddfs/tag/{name}", [["raw://x"]])
@@ -366,6 +372,7 @@ async def test_malformed_requests_cause_no_internal_errors(disco, path, value, s
         assert answer.status in (status, 403 if status == 400 else status), await answer.text()
 
 
+@pytest.mark.ci
 async def test_a_web_page_cannot_submit_a_job(disco):
     for headers in (
         {"Origin": "http://evil.example"},
@@ -408,6 +415,7 @@ async def test_outputs_of_a_finished_stage_can_be_read_while_the_next_one_runs(d
     assert await post(disco, "/disco/ctrl/get_results", [0, [name]]) == [[name, ["dead", []]]]
 
 
+@pytest.mark.ci
 async def test_results_wait_for_the_active_one_among_many_jobs(disco):
     """A client that polls the same jobs in a loop relies on this wait to pace itself."""
     pack = disco_pack({**MAPREDUCE, "input": ["raw://a"]}, "#!/bin/sh\nexec sleep 20\n")
@@ -439,6 +447,7 @@ async def test_reading_past_the_last_event_returns_an_empty_response(disco):
         assert (200, "") == (response.status, await response.text())
 
 
+@pytest.mark.ci
 async def test_an_input_that_is_a_path_is_a_file_on_the_nodes(disco, tmp_path):
     (tmp_path / "100%25").write_text("word")
     jobdict = {**PIPELINE, "pipeline": [["only", "split"]], "inputs": [f"{tmp_path}/100%25"]}

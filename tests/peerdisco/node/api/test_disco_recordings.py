@@ -19,6 +19,8 @@ import pytest
 from tests.peerdisco.foreign.packs import PIPELINE, disco_pack
 from tests.whole_node import WholeNode
 
+pytestmark = pytest.mark.ci
+
 FILES = sorted((Path(__file__).parent / "recordings").glob("*.txt"))
 WORKER = (Path(__file__).parents[4] / "examples/workers/wordcount.sh").read_text()
 STAGES = [["map", "split"], ["reduce", "group_label"]]
@@ -99,7 +101,7 @@ def node():
     node.close()
 
 
-@pytest.mark.quick
+@pytest.mark.quick("nodes", "tags")
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_a_node_answers_as_recorded(node, path):
     node.clear()

@@ -13,7 +13,7 @@ from peerdisco import DDFS
 from peerdisco.node.api.storage import files
 from peerdisco_dht import Storage, StorageFull
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def post(node, tag, body, **query):
@@ -43,6 +43,7 @@ def test_a_table_gets_the_entries_of_ddfs_chunk(whole_node, ddfs, tmp_path, monk
     assert ddfs.urls(f"client:{encoding}") == ddfs.urls(encoding)
 
 
+@pytest.mark.quick
 def test_a_duplicate_file_name_is_refused_kept_or_replaced(whole_node, ddfs):
     def contents():
         return [file.read() for file in ddfs.pull("twice")]
@@ -56,6 +57,7 @@ def test_a_duplicate_file_name_is_refused_kept_or_replaced(whole_node, ddfs):
     assert [b"", b"other"] == contents()
 
 
+@pytest.mark.quick
 def test_a_file_that_is_added_while_another_is_replaced_stays(whole_node, ddfs, monkeypatch):
     post(whole_node, "shared", b"old", name="a")
     others = files._exclude_file
@@ -70,6 +72,7 @@ def test_a_file_that_is_added_while_another_is_replaced_stays(whole_node, ddfs, 
     assert [b"new", b"added"] == [file.read() for file in ddfs.pull("shared")]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("body", "query", "words"),
     [
@@ -88,6 +91,7 @@ def test_a_refused_upload_creates_no_tag(whole_node, ddfs, body, query, words):
     assert not ddfs.exists("refused")
 
 
+@pytest.mark.quick
 def test_a_browser_that_is_still_sending_learns_that_the_disk_is_full(whole_node, monkeypatch):
     monkeypatch.setattr(Storage, "put", AsyncMock(side_effect=StorageFull("the disk is full")))
     site = f"http://{whole_node.address}"

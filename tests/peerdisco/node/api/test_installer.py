@@ -5,6 +5,8 @@ import pytest
 
 from peerdisco import connect
 
+pytestmark = pytest.mark.ci
+
 PATH = "/api/v1/installer"
 
 
@@ -22,7 +24,6 @@ async def test_the_installer_requires_a_join_token(whole_node, web):
     assert (await web.head(PATH, headers=bearer(made["token"]))).status == 200
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("pieces", [[], [b"half"]])
 async def test_a_failure_while_packing_is_noticed(whole_node, web, monkeypatch, pieces):
     async def failing():

@@ -20,6 +20,8 @@ from peerdisco.node.coordination.state.status_messages import ArchivedJob
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco_common.urls import blob_id
 
+pytestmark = pytest.mark.ci
+
 BLOB = "blob:b3-" + "0" * 64
 TOO_LONG = base64.b64encode(bytes(BLOCK_LOGGED_BYTES_MAX + 1)).decode()
 
@@ -61,7 +63,6 @@ def refusal(request, *arguments, **more):
     return raised.value
 
 
-@pytest.mark.quick
 async def test_bad_requests_are_refused_and_leave_the_job_as_it_was(web, cluster, calls):
     path = f"/api/v1/jobs/{calls.job.name}"
     blocks = [
@@ -87,7 +88,6 @@ async def test_bad_requests_are_refused_and_leave_the_job_as_it_was(web, cluster
     assert [1, 2] == all_done(cluster, calls.job.name)[1]
 
 
-@pytest.mark.quick
 def test_item_requests_are_refused_for_a_plain_job_and_an_unknown_job(cluster, whole_node):
     name = unique_job_name("plain")
     spec = JobSpec(name, "ann@here", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
@@ -132,7 +132,6 @@ def test_a_job_that_was_killed_when_its_log_was_lost_is_shown_as_ended(cluster, 
     whole_node.do(archive.delete, name)
 
 
-@pytest.mark.quick
 async def test_a_rerun_of_a_map_survives_a_purge_and_executor_jobs_cannot_be_rerun(
     web, cluster, whole_node, calls
 ):

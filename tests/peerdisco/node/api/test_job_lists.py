@@ -9,6 +9,8 @@ from peerdisco import DDFS, Job, connect
 from peerdisco.client import Unavailable
 from peerdisco.disco.core import Disco
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture
 def cluster(whole_node):
@@ -67,7 +69,6 @@ def test_listing_all_jobs_reads_every_page(cluster, monkeypatch):
     assert names == [job.name for job in cluster.all_jobs()]
 
 
-@pytest.mark.quick
 async def test_listing_all_jobs_fails_rather_than_omit_jobs(web, whole_node, cluster, monkeypatch):
     name, views = ended(cluster), whole_node.node.api.jobs
     whole, gaps = views.list, []

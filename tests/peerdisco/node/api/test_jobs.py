@@ -15,7 +15,7 @@ from peerdisco.node.coordination.catalog.listing import JobList
 from peerdisco.node.coordination.state.status_messages import Event
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def count(line, params):

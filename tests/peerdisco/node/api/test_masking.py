@@ -5,7 +5,7 @@ import pytest
 from peerdisco.node.api.masking import mask_credentials
 from peerdisco.spec.masking import Mask
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize(

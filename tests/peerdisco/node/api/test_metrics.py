@@ -15,6 +15,8 @@ from peerdisco.node.api.cluster import metrics
 from peerdisco.node.api.cluster.cluster import ClusterApi
 from tests.peerdisco.end_to_end.conftest import wait_until
 
+pytestmark = pytest.mark.ci
+
 MANUAL = Path(__file__).parents[4] / "docs" / "reference" / "metrics.md"
 RULES = Path(__file__).parents[4] / "deploy" / "prometheus" / "alerts.yml"
 
@@ -39,6 +41,7 @@ async def test_a_scrape_shows_what_was_stored(web):
     assert after["peerdisco_cpu_seconds_total", "node"] > 0
 
 
+@pytest.mark.quick
 async def test_the_manual_lists_exactly_the_metrics_that_exist(web):
     listed = re.findall(r"`(peerdisco_\w+)", MANUAL.read_text())
     only_after_failures = {"peerdisco_schedule_problem"}
@@ -79,6 +82,7 @@ async def test_health_is_503_only_while_something_is_unavailable(web, monkeypatc
     assert (await scrape(web))["peerdisco_verdict", "danger"] == 1
 
 
+@pytest.mark.quick
 async def test_settings_have_the_values_and_defaults_of_this_node(web):
     listed = await (await web.get("/api/v1/settings")).json()
     settings = {one["name"]: one for one in listed["settings"]}

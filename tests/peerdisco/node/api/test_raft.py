@@ -15,6 +15,8 @@ from peerdisco_common.rest.raft import GroupState
 from peerdisco_election import Group, Inspector, is_damaged
 from tests.election.nodes import BRISK, Net
 
+pytestmark = pytest.mark.ci
+
 Handler = Callable[[str, bytes], Awaitable[bytes]]
 
 

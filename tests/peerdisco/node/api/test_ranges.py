@@ -5,7 +5,7 @@ import pytest
 from peerdisco_common.rest.errors import BadRequest, RangeNotSatisfiable
 from peerdisco_webui.http.conditions import byte_range
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from peerdisco import __version__
 from peerdisco.dataflow.formats import text_of
 from peerdisco_dht import Unavailable
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 async def test_health_names_the_program(web):

@@ -23,7 +23,7 @@ from peerdisco_dht import (
     StorageNode,
 )
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 ONE = {"kind": "prefix", "name": "logs:", "bytes": 1000}
 

@@ -14,7 +14,7 @@ from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco_common.rest.errors import BadRequest, TooLarge
 from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX, Caller
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 ADA = Caller(None, "ada", None)
 

@@ -62,6 +62,7 @@ async def test_a_protected_tag_needs_its_token_in_a_header(web, tag, caplog):
     assert await status(web, "PUT", f"{tag}/tokens/other", json={"token": "x"}) == 404
 
 
+@pytest.mark.ci
 async def test_history_is_newest_first(web, tag):
     ann = {"X-Peerdisco-User": "ann@here"}
     await status(web, "POST", tag, json={"urls": []}, headers=ann)
@@ -72,6 +73,7 @@ async def test_history_is_newest_first(web, tag):
     assert [event["what"] for event in history["events"]] == ["attribute", "append"]
 
 
+@pytest.mark.ci
 async def test_a_client_without_a_user_header_is_recorded_by_address(web, tag):
     await status(web, "POST", tag, json={"urls": []})
     await status(web, "POST", "/ddfs/tag/disco", json=[], headers={"X-Peerdisco-User": ""})
@@ -97,6 +99,7 @@ async def test_a_deleted_tag_can_be_restored_unless_deleted_for_good(web, tag):
     assert await status(web, "POST", f"{tag}/undelete") == 404
 
 
+@pytest.mark.ci
 async def test_a_repeated_change_is_applied_once(web, tag):
     for number, (method, path, body) in enumerate(
         [("POST", tag, {"urls": [["raw://x"]]}), ("PUT", tag, {"urls": [["raw://y"]]})]
@@ -156,7 +159,7 @@ async def test_a_stale_answer_has_no_etag():
                 assert "ETag" not in response.headers
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_blobs_are_read_under_conditions(web):
     async with web.post("/api/v1/blobs", data=b"0123456789") as response:
         blob = (await response.json())["id"]
@@ -194,6 +197,7 @@ def test_conditions_follow_the_rfc():
             not_modified({"If-None-Match": header}, "1")
 
 
+@pytest.mark.ci
 async def test_a_url_of_disco_for_a_blob_is_stored_with_the_blobs_own_url(web, tag):
     async with web.post("/api/v1/blobs", data=b"notes") as response:
         blob = (await response.json())["id"]

@@ -50,7 +50,6 @@ def lines(cluster, name):
     return sorted(result_iterator(Job(name, cluster).wait(show=False)))
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(
     ("entry", "headers"), [(URL, None), ([URL], None), ("wages", {"X-Peerdisco-Tag-Token": TOKEN})]
 )
@@ -62,6 +61,7 @@ async def test_a_job_in_json_reads_a_tag_with_its_token_and_hides_it(web, cluste
         cluster.rerun(answer["name"])
 
 
+@pytest.mark.quick
 async def test_a_token_that_an_open_tag_does_not_need_is_dropped(web, cluster):
     DDFS(cluster).put("open", ["raw://cy"])
     _, answer = await submit(web, URL.replace("wages", "open"))
@@ -69,7 +69,7 @@ async def test_a_token_that_an_open_tag_does_not_need_is_dropped(web, cluster):
     assert [] == await places_with_token(web, answer["name"])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("entry", "expected"),
     [(URL.replace("@", "-not@"), 401), (URL + "-missing", 404), (["raw://a", URL], 400)],
@@ -89,7 +89,7 @@ async def test_errors_never_show_a_token_from_a_tag_entry(web, cluster):
     assert [] == await places_with_token(web, answer["name"])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "pack",
     [
@@ -104,6 +104,7 @@ async def test_a_pack_of_disco_with_a_token_is_refused(web, pack):
     assert (word, "tag://wages has a token" in reason, TOKEN in reason) == ("error", True, False)
 
 
+@pytest.mark.quick
 def test_a_python_job_with_a_token_in_a_later_replica_url_is_refused(cluster):
     with pytest.raises(BadJob, match="tag://wages has a token"):
         Job("j", cluster).run(input=[["raw://a", URL]], map=echo)
@@ -120,6 +121,7 @@ async def test_the_arguments_that_a_disco_job_sends_to_its_tasks_have_no_token(w
     assert [] == await places_with_token(web, job.name)
 
 
+@pytest.mark.ci
 async def test_a_job_runs_again_only_with_the_token_of_the_tag(web, cluster, monkeypatch):
     first = Job("j", cluster).run(input=[URL], map=echo).name
     expected = [("ada", 1), ("bo", 1)]

@@ -17,7 +17,7 @@ from peerdisco_dht import Caller, Quota, QuotaKind, Tag, TagPage, Unavailable
 from peerdisco_dht.capacity.quotas import COUNT_AGE_S
 from peerdisco_webui.http.wire import Caller as WebCaller
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 ANONYMOUS = Caller()
 

@@ -7,6 +7,8 @@ from peerdisco.client.names import unique_job_name
 from peerdisco.messages import JobSpec
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 
+pytestmark = pytest.mark.ci
+
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
 
@@ -71,7 +73,6 @@ async def test_failed_attempts_are_in_the_task_and_in_the_timeline(web):
     assert ["node-a"] == [change["node"] for change in timeline["coordinators"]]
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(
     ("path", "status"),
     [
@@ -85,7 +86,6 @@ async def test_an_invalid_task_query_is_refused(web, path, status):
     await get(web, f"/api/v1/jobs/none/{path}", status)
 
 
-@pytest.mark.quick
 async def test_tasks_of_an_unknown_job_are_not_found(web):
     for path in ("stages/0/tasks", "timeline"):
         assert "none" in (await get(web, f"/api/v1/jobs/none/{path}", 404))["detail"]
@@ -125,7 +125,6 @@ async def test_a_rerun_outlives_the_original_job(web):
     assert "ready" == (await get(web, third))["state"]
 
 
-@pytest.mark.quick
 async def test_a_job_whose_inputs_are_gone_does_not_run_again(web):
     async with web.post("/api/v1/tags/words", json={"urls": [["raw://word"]]}) as response:
         assert response.status == 200

@@ -26,6 +26,8 @@ from peerdisco_common.urls import JOB_TAG, blob_id
 from peerdisco_webui import Access
 from peerdisco_webui.app import ROUTES
 
+pytestmark = pytest.mark.ci
+
 WRITE = {"X-Peerdisco": "1"}
 SECRET = "s3cret-of-the-job"
 TAG_TOKEN = "s3cret-of-the-tag"
@@ -129,7 +131,6 @@ def test_a_name_that_is_unknown_or_ambiguous_revokes_nothing(cluster):
     assert all(connect(one.client).members() for one in twins)
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(
     "body", [{"readonly": True}, {"ttl_s": 0}, {"ttl_s": 1e30}, {"name": "a\nb"}, {"name": "-"}, []]
 )
@@ -137,6 +138,7 @@ async def test_invalid_token_options_are_refused(web, body):
     assert (await ask(web, "", "/api/v1/tokens", "POST", json=body))[0] == 400
 
 
+@pytest.mark.quick
 def test_an_expired_read_only_token_does_not_become_the_trusted_users_access(whole_node):
     token, _ = whole_node.node.access.issue("client", -5, read_only=True, strict=True)
     with pytest.raises(Refused, match="has expired"):
@@ -231,7 +233,6 @@ def contents(cluster, tmp_path_factory):
     return [*names, items.name], hidden
 
 
-@pytest.mark.quick
 async def test_a_read_only_token_changes_nothing_and_sees_no_secret_on_any_route(
     whole_node, cluster, stranger, contents
 ):

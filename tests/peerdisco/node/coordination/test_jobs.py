@@ -58,6 +58,7 @@ async def test_an_ended_job_is_archived_and_its_group_dissolved_everywhere(world
     assert not any(node.execution.segments for node in world.nodes.values())
 
 
+@pytest.mark.ci
 async def test_results_get_discos_tag_when_the_job_asks(world, pack):
     await world.start("n0")
     await submit(world, "n0", pack(save_results=True))
@@ -66,6 +67,7 @@ async def test_results_get_discos_tag_when_the_job_asks(world, pack):
     assert await world.tag("disco:results:job@1") == status.results
 
 
+@pytest.mark.ci
 async def test_a_trivial_job_on_one_node_needs_few_commits_in_series(world, pack):
     await world.start("n0")
     await submit(world, "n0", pack(stages=(MAP, StageSpec("reduce", Grouping.GROUP_ALL))))
@@ -73,6 +75,7 @@ async def test_a_trivial_job_on_one_node_needs_few_commits_in_series(world, pack
     assert world.commits <= 5
 
 
+@pytest.mark.ci
 async def test_a_node_accepts_many_jobs_in_turn(world, pack):
     """Each is quick then; hundreds at once would all time out."""
     world.config = replace(world.config, submissions_max=2)
@@ -85,6 +88,7 @@ async def test_a_node_accepts_many_jobs_in_turn(world, pack):
     assert {handle.name for handle in await asyncio.gather(*jobs)} == {f"job@{n}" for n in range(6)}
 
 
+@pytest.mark.ci
 async def test_a_job_without_inputs_is_ready_at_once(world, pack):
     await world.start("n0")
     await submit(world, "n0", pack(inputs=()))
@@ -102,6 +106,7 @@ async def test_tags_are_expanded_and_may_name_tags(world, pack):
     assert status.inputs == 3
 
 
+@pytest.mark.ci
 async def test_a_long_job_keeps_what_it_reads_although_its_tag_is_replaced(world, pack):
     """Regression: garbage collection took blobs that only a running job still needed."""
     world.config = replace(world.config, keep_inputs_after_s=0.02)
@@ -140,6 +145,7 @@ async def test_a_long_job_holds_the_blobs_that_it_names_only_until_it_ends(world
     await world.until(lambda: blob.id not in world.blob_ids())
 
 
+@pytest.mark.quick
 async def test_a_missing_tag_is_named_in_the_error(world, pack):
     await world.start("n0")
     await submit(world, "n0", pack(inputs=("tag://nowhere",)))
@@ -150,6 +156,7 @@ async def test_a_missing_tag_is_named_in_the_error(world, pack):
     assert "'nowhere'" in status.error.message
 
 
+@pytest.mark.quick
 async def test_tags_that_cannot_be_read_now_are_read_later(world, pack):
     await world.start_storage()
     await world.start("n0")
@@ -172,6 +179,7 @@ async def test_an_archive_that_cannot_be_written_now_is_written_later(world, pac
     assert outage.count
 
 
+@pytest.mark.ci
 async def test_a_waiting_client_learns_of_the_end_before_the_job_is_archived(world, pack):
     await world.start_storage()
     await world.start("n0")
@@ -200,6 +208,7 @@ async def test_a_job_is_ready_when_the_tag_of_its_saved_results_is_there(world, 
     assert await world.tag("disco:results:job@1") == status.results
 
 
+@pytest.mark.ci
 async def test_a_deterministic_user_error_ends_the_job_with_the_users_traceback(world, pack, fails):
     await world.start("n0", "n1", "n2")
     world.misbehave = lambda node, task: fails() if task.task == 1 else None
@@ -213,6 +222,7 @@ async def test_a_deterministic_user_error_ends_the_job_with_the_users_traceback(
     assert len(tried) == 1, "another attempt would raise the same"
 
 
+@pytest.mark.quick
 async def test_a_task_that_fails_on_one_node_succeeds_on_another(world, pack, fails):
     await world.start("n0", "n1", "n2")
     bad = fails(ErrorKind.NODE, "disk full")
@@ -244,6 +254,7 @@ def _jobs(world):
     return [job for node in world.nodes.values() for job in node.coordination.agent._jobs.values()]
 
 
+@pytest.mark.ci
 async def test_a_job_runs_where_its_python_is(world, pack):
     """Regression: during an upgrade, nodes with another Python first failed each task once."""
     world.pythons = {"n1": "3.0", "n2": "3.0"}
@@ -337,6 +348,7 @@ async def test_a_dead_voter_is_replaced_so_that_a_job_survives_failures_one_by_o
     assert await world.counts(await world.ended(reader, "job@1")) == ANSWER
 
 
+@pytest.mark.quick
 async def test_a_voter_that_cannot_read_its_log_is_replaced(world, pack):
     """It must not begin anew, having forgotten its votes. It is back before gossip misses it."""
     await world.start("n0", "n1", "n2", "n3")
@@ -353,6 +365,7 @@ async def test_a_voter_that_cannot_read_its_log_is_replaced(world, pack):
     assert await world.counts(await world.ended(victim, "job@1")) == ANSWER
 
 
+@pytest.mark.ci
 async def test_an_unreadable_record_delays_no_other_job_after_a_restart(world, pack, monkeypatch):
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
@@ -383,7 +396,7 @@ async def test_a_group_of_one_grows_with_the_cluster(world, pack):
     assert await world.counts(await world.ended("n1", "job@1")) == ANSWER
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_the_same_submission_at_two_nodes_is_one_job(world, pack):
     await world.start("n0", "n1", "n2", "n3", "n4")
     first, second = await asyncio.gather(submit(world, "n0", pack()), submit(world, "n4", pack()))
@@ -411,6 +424,7 @@ async def test_another_pack_under_the_same_name_is_refused(world, pack):
         await submit(world, "n0", pack(inputs=("raw://x",)))
 
 
+@pytest.mark.ci
 async def test_an_invalid_job_pack_is_refused(world):
     await world.start("n0")
     with pytest.raises(JobRefused):
@@ -467,6 +481,7 @@ async def test_a_running_job_can_be_purged(world, pack):
         await world.nodes["n1"].jobs.status("job@1")
 
 
+@pytest.mark.ci
 async def test_an_unknown_job_raises_no_such_job(world):
     await world.start("n0")
     for ask in ("status", "kill", "results"):
@@ -491,6 +506,7 @@ async def test_any_node_lists_live_and_archived_jobs(world, pack):
     assert [job.name for job in (await directory.list("old")).jobs] == ["old@1"]
 
 
+@pytest.mark.ci
 async def test_a_listing_is_complete_although_few_summaries_are_cached(world, pack):
     world.config = replace(world.config, summaries_cached_max=1)
     await world.start("n0")
@@ -518,6 +534,7 @@ async def test_a_list_says_when_ended_jobs_may_be_lacking(world, pack):
     assert not found.whole
 
 
+@pytest.mark.ci
 async def test_waiting_returns_when_something_has_changed(world, pack):
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
@@ -535,6 +552,7 @@ async def test_waiting_returns_when_something_has_changed(world, pack):
     assert (await waiting).version > seen.version
 
 
+@pytest.mark.ci
 async def test_a_restarted_node_goes_on_with_its_groups(world, pack):
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
@@ -557,7 +575,7 @@ async def test_a_damaged_log_of_one_job_keeps_no_node_from_starting(world, pack,
     assert "event=group_unreadable job=job@1" in caplog.text
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_job_may_end_while_a_restarted_node_reads_its_record(world, pack):
     await world.start_storage()
     await world.start("n0")
@@ -589,7 +607,7 @@ async def test_a_voter_that_slept_through_the_end_forgets_the_group(world, pack)
     await world.until(lambda: not world.stored[sleeper])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_node_that_joins_an_ended_group_deletes_it_despite_a_known_leader(world, pack):
     await world.start("n0", "n1", "n2", "n3")
     handle = await submit(world, "n0", pack())
@@ -640,6 +658,7 @@ async def test_a_job_is_taken_although_its_first_voter_is_gone(world, pack):
     assert await world.counts(await world.ended("n1", "job@1")) == ANSWER
 
 
+@pytest.mark.ci
 async def test_forming_a_group_completes_although_the_submission_is_cancelled(world, pack):
     """A slow disk takes longer than callers wait, and they ask again."""
     await world.start_storage()
@@ -712,7 +731,7 @@ async def test_old_voters_can_still_join_during_a_membership_change(world):
     await world.until(world.leader)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("left_out", ["n3", "n1"])
 async def test_a_voter_that_was_never_removed_may_join_although_another_was(world, left_out):
     """A voter was never reached, its stand-in was sent away again, and the leader is gone."""
@@ -728,7 +747,7 @@ async def test_a_voter_that_was_never_removed_may_join_although_another_was(worl
     assert joined == (left_out == "n3"), "who was left out may have forgotten how he voted"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_leader_that_cannot_commit_reports_no_status(world):
     """It may lack what another leader has committed, the end of the job among it."""
     await world.start("n0", "n1", "n2")

@@ -9,7 +9,7 @@ import pytest
 
 from peerdisco.node.coordination.state.history import PRINTED_MAX
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

@@ -154,6 +154,7 @@ async def test_a_job_whose_results_cannot_be_stored_can_be_killed(world, pack, w
     assert await world.tag_names() == ["disco:job:job@1"]
 
 
+@pytest.mark.ci
 async def test_a_kill_removes_a_results_tag_whose_write_was_not_confirmed(world, pack, monkeypatch):
     save_results = Archive.save_results
 
@@ -230,7 +231,7 @@ async def test_a_finished_partition_is_listed_only_when_it_can_be_read(world, pa
     assert listed.output.url.removeprefix("blob:") in world.blob_ids()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_job_that_was_ready_is_never_active_again(world, pack):
     await world.start_storage()
     await world.start(*NODES)
@@ -243,6 +244,7 @@ async def test_a_job_that_was_ready_is_never_active_again(world, pack):
     assert (status.status, status.results) == (JobPhase.READY, ready.results)
 
 
+@pytest.mark.ci
 async def test_the_next_coordinator_does_not_store_the_results_of_a_purged_job(world, pack):
     world.lose("job/over")
     world.config = replace(world.config, sweep_interval_s=9.0)
@@ -257,6 +259,7 @@ async def test_the_next_coordinator_does_not_store_the_results_of_a_purged_job(w
     assert not world.blob_ids()
 
 
+@pytest.mark.ci
 async def test_a_side_result_is_committed_before_the_next_stage_begins(world, pack):
     """Tasks read it from the committed state."""
     await world.start("n0")

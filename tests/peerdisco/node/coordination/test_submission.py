@@ -12,7 +12,7 @@ from peerdisco.node.coordination.state.messages import Form, ResponseCode
 from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco_common.codec import encode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 VOTERS = ("n0", "n1", "n2")
 
@@ -40,6 +40,7 @@ async def test_a_submission_whose_pack_cannot_be_stored_is_cleaned_up(world, pac
     assert await state_of(world) is RecordState.DONE
 
 
+@pytest.mark.quick
 async def test_a_submission_that_takes_too_long_says_so(world, pack):
     world.config = replace(world.config, submit_timeout_s=0.1)
     await world.start("n0")
@@ -47,6 +48,7 @@ async def test_a_submission_that_takes_too_long_says_so(world, pack):
         await world.nodes["n0"].jobs.submit(pack(is_large=True))
 
 
+@pytest.mark.quick
 async def test_a_job_without_a_majority_is_reported_as_paused(world, pack):
     """And that in time for a client that waits for the answer."""
     world.config = replace(world.config, status_timeout_s=0.2)
@@ -71,6 +73,7 @@ async def test_a_job_whose_record_is_unreadable_is_reported_as_unreachable(
         await world.nodes["n0"].jobs.status("job@1")
 
 
+@pytest.mark.quick
 async def test_a_job_that_never_got_a_group_can_be_purged(world, pack):
     world.config = replace(world.config, ask_timeout_s=0.2)
     await world.start(*VOTERS)

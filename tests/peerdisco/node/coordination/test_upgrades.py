@@ -90,6 +90,7 @@ async def test_a_job_finishes_on_its_original_release_while_one_such_node_remain
     assert {f"word of {wire}": TASKS} == await world.counts(status)
 
 
+@pytest.mark.quick
 async def test_a_coordinator_of_an_older_release_is_asked_for_no_tasks(world, pack):
     """It would give them to any node."""
     await start(world, 1, ["n0"])
@@ -126,7 +127,7 @@ async def test_a_new_job_does_not_wait_for_the_last_old_node(world, pack, reason
     assert ALL_PAUSED not in messages(status)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pack):
     """It can decode all that it gets, and as a coordinator would not go on with its own workers."""
     await start(world, 1)

@@ -38,6 +38,7 @@ async def restart(world):
     world.gates["map"].set()
 
 
+@pytest.mark.ci
 async def test_a_job_without_voters_is_listed_and_reported(world, jobs):
     voterless = world.nodes["d"].coordination.groups.voterless
     await crash(world, VOTERS[:1])
@@ -77,7 +78,7 @@ async def test_a_node_that_has_just_started_does_not_call_a_job_lost(world, jobs
         await world.nodes["e"].jobs.status(JOB)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_job_whose_voters_were_removed_is_lost_at_once_and_names_a_survivor(world, jobs):
     await crash(world, VOTERS[:2])
     world.removed = [*VOTERS[:2]]
@@ -87,6 +88,7 @@ async def test_a_job_whose_voters_were_removed_is_lost_at_once_and_names_a_survi
     assert not world.stored["c"]
 
 
+@pytest.mark.quick
 async def test_a_lost_job_that_was_killed_stays_so_when_its_voters_return(world, jobs):
     await crash(world)
     world.removed = [*VOTERS]
@@ -99,7 +101,7 @@ async def test_a_lost_job_that_was_killed_stays_so_when_its_voters_return(world,
     assert [one.status for one in (await jobs.list()).jobs] == [JobPhase.KILLED]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_lost_job_is_purged_with_its_inputs(world, jobs):
     for tag in (f"disco:input:{JOB}", f"disco:inputs:{JOB}"):
         await world.tags.replace(tag, [["raw://a"]])

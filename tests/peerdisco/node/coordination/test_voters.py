@@ -16,7 +16,7 @@ from peerdisco.node.coordination.voters import VoterUpkeep, choose_voters, plan_
 from peerdisco_common.codec import decode, encode
 from tests.peerdisco.node.coordination.world import RAFT
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 ALL = ["n0", "n1", "n2", "n3", "n4"]
 OWN_ZONES = {node: node for node in ALL}

@@ -27,6 +27,7 @@ def wires_in_logs(world):
     return {event.wire for event in world.events() if isinstance(event, JobSubmitted)}
 
 
+@pytest.mark.ci
 def test_a_job_gets_the_wire_version_that_all_known_nodes_support():
     wires = {"a": (1, 3), "b": (1, 2)}
     assert 2 == common_wire(wires)
@@ -71,7 +72,7 @@ async def test_in_the_midst_of_an_upgrade_a_job_runs_on_the_older_release(world,
     assert {"n0": {1}, "n1": set(), "n2": {1}, "n3": set()} == wires_of(world)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_job_that_needs_the_newest_wire_leaves_old_nodes_out(world, pack):
     world.wires, world.effort = {"n1": 1}, lambda: 0.05
     await world.start("n0", "n1", "n2", "n3", slots=1)
@@ -93,7 +94,7 @@ async def test_an_old_node_that_joins_later_has_nothing_to_do_with_a_newer_job(w
     assert set() == wires_of(world)["n2"]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_node_that_goes_back_to_an_old_release_is_replaced_as_a_voter(world, pack):
     """It must not lead: it would hand out tasks by its own rules. Yet it keeps the log."""
     await world.start("n0", "n1", "n2", slots=1)
@@ -116,7 +117,7 @@ async def test_a_node_that_goes_back_to_an_old_release_is_replaced_as_a_voter(wo
     await world.until(lambda: not world.stored[back])
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_first_release_cannot_decode_the_record_of_an_active_newer_job():
     """What it reads as `JobRecord` it takes part in. Once the job is over, it may know."""
     record = JobRecord(RecordState.ACTIVE, ("n0",), b"digest", wire=2)
@@ -128,6 +129,7 @@ def test_the_first_release_cannot_decode_the_record_of_an_active_newer_job():
     assert "x" == owner_of("job/x", encode([99, "whatever comes"]))
 
 
+@pytest.mark.ci
 async def test_a_node_does_not_join_a_group_with_an_unsupported_wire_version(world):
     world.wires = {"n0": 2}
     await world.start("n0")
@@ -137,7 +139,7 @@ async def test_a_node_does_not_join_a_group_with_an_unsupported_wire_version(wor
     assert not world.stored["n0"]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_the_first_node_after_a_power_cut_waits_for_the_others_wire_versions(world, pack):
     """It was upgraded, they were not: a group that they cannot join would never form."""
     await world.start_storage()

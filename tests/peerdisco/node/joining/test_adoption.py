@@ -19,6 +19,8 @@ from peerdisco.node.joining.seed_joiner import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco_common.codec import decode, encode
 
+pytestmark = pytest.mark.ci
+
 OURS, THEIRS = ClusterSecret(bytes(32)), ClusterSecret(bytes(range(32)))
 SEEDS = (("10.0.0.1", 8990),)
 

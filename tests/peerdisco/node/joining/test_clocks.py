@@ -10,6 +10,8 @@ from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
 from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
+pytestmark = pytest.mark.ci
+
 H = 3600.0
 
 

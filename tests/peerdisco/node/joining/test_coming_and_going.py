@@ -123,7 +123,7 @@ def test_a_blob_is_never_on_an_ephemeral_node_alone(scene):
     assert has_intact(scene.cluster.node("a"), scene.do("x", put).id)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_an_ephemeral_node_founds_no_cluster(scene):
     scene.cluster.start("a", (), scene.ready, None, EPHEMERAL)
     scene.until(lambda: scene.ended)
@@ -131,6 +131,7 @@ def test_an_ephemeral_node_founds_no_cluster(scene):
     assert [] == list(disk_of(scene.cluster.node("a")).files.paths("identity"))[1:]
 
 
+@pytest.mark.quick
 def test_an_ephemeral_node_takes_only_its_own_directory(scene):
     scene.start("a", "b")
     scene.start("x", place=EPHEMERAL)
@@ -164,7 +165,7 @@ def test_temporary_results_keep_a_node_until_they_are_purged(scene):
     scene.until(lambda: not scene.runs("x"), 10.0)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_node_takes_no_tasks_shortly_before_its_time_is_up(scene):
     scene.start("a")
     scene.start("x", place=EPHEMERAL, exit_after_s=50.0)
@@ -179,7 +180,7 @@ def test_a_node_takes_no_tasks_shortly_before_its_time_is_up(scene):
     scene.until(lambda: not scene.runs("x"), 5.0)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_jobs_survive_when_all_ephemeral_nodes_are_reclaimed_at_once():
     faults = tuple(Fault(at, "reclaim", params={"back_s": 1.0}) for at in (1.0, 4.0))
     outcome = execute(
@@ -219,7 +220,7 @@ def drain(scene):
     return api, LayoutRequest(action=LayoutAction.REMOVE, node="d")
 
 
-@pytest.mark.quick
+@pytest.mark.ci("True")
 @pytest.mark.parametrize("is_graceful", [True, False])
 def test_a_drained_node_leaves_when_it_is_stopped(scene, is_graceful):
     api, removal = drain(scene)

@@ -8,7 +8,7 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.node.joining.identity import GENERATION_PATH, KEY_PATH, load_identity, load_secret
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 async def test_a_restarted_node_has_the_next_generation(tmp_path):

@@ -19,6 +19,8 @@ from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 from peerdisco.security.tokens import parse_token
 from peerdisco_common.addresses import format_address
 
+pytestmark = pytest.mark.ci
+
 SECRET = ClusterSecret(bytes(range(32)))
 KEY = bytes(32)
 NOW = 1000.0

@@ -37,6 +37,7 @@ def test_one_node_announces_the_layout_and_another_one_after_its_death():
         assert teller not in spread.tellers(witness, NAMES)
 
 
+@pytest.mark.ci
 def test_a_node_that_cannot_reach_the_announcer_gets_the_layout_elsewhere():
     with World(22) as world:
         spread = Spread(world, NAMES)
@@ -164,7 +165,7 @@ def test_a_small_cluster_recovers_from_a_damaged_log_of_the_layout():
         assert not world.failures
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_layout_group_is_recovered_when_all_voters_are_lost():
     """If the voters return, they follow."""
     with World(31) as world:
@@ -196,6 +197,7 @@ def test_the_layout_group_is_recovered_when_all_voters_are_lost():
         assert not world.failures
 
 
+@pytest.mark.ci
 def test_a_recovered_group_has_three_voters_again():
     """Regression: the new log stayed on one node, and would have been lost with it."""
     with World(35) as world:
@@ -213,7 +215,7 @@ def test_a_recovered_group_has_three_voters_again():
         assert [len(spread.group(name).voters) for name in names] == [3, 3, 3]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_change_with_unknown_outcome_is_not_reported_as_refused(monkeypatch):
     async def lose_touch(*_, timeout):
         raise Unknown(f"no majority for {timeout:.0f} s")
@@ -296,7 +298,6 @@ def test_an_unreachable_node_gets_no_data(monkeypatch, caplog):
         spread.until_all_hold_data(NAMES)
 
 
-@pytest.mark.quick
 def test_an_unreachable_node_does_not_prevent_another_from_voting(monkeypatch):
     """Its zone would make it the preferred voter."""
     with World(30) as world:

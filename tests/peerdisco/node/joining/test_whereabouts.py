@@ -76,7 +76,6 @@ class Story:
         return member.address, member.state
 
 
-@pytest.mark.quick
 def test_a_clone_stops_and_names_the_address_of_the_original():
     """Both would vote under one id, and get each other's requests."""
     with World(32) as world:
@@ -105,6 +104,7 @@ def test_a_frozen_node_stops_when_it_wakes_beside_its_successor():
         assert ((successor.ip, PEER_PORT), MemberState.ALIVE) == story.believed("copy")
 
 
+@pytest.mark.ci
 def test_a_node_and_its_clone_that_start_together_both_stop():
     with World(34) as world:
         story = Story(world)

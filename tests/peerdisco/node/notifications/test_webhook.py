@@ -67,7 +67,7 @@ def run(nodes):
     return run
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_the_commands_set_test_and_remove_the_webhook(cluster, receiver, run):
     assert run("webhook", "set", stdin=receiver.url + "\n").exit_code == 0
     test_id = json.loads(run("webhook", "test", "--json").output)["id"]
@@ -85,6 +85,7 @@ def test_the_commands_set_test_and_remove_the_webhook(cluster, receiver, run):
         cluster.webhook.test()
 
 
+@pytest.mark.ci
 def test_mistakes_are_explained_without_the_url(cluster, receiver):
     def check(reason, action, *arguments, **options):
         with pytest.raises(PeerdiscoError, match=reason) as error:

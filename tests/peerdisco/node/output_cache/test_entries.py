@@ -117,7 +117,7 @@ async def test_a_daily_job_over_a_rolling_window_does_not_grow(cluster):
     assert (await cache.storage.tags.get(cache.tag)).entries == 4
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3)
 async def test_a_cache_tag_is_compacted_only_when_usage_rows_outweigh_its_entries(cluster):
     cache = await Cache(cluster).opened()
@@ -132,6 +132,7 @@ async def test_a_cache_tag_is_compacted_only_when_usage_rows_outweigh_its_entrie
     assert await cache.numbers() == list(range(300))
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_entries_expire_after_the_longest_lifetime_even_before_a_sweep(cluster):
     cache = await Cache(cluster).opened()
@@ -179,6 +180,7 @@ async def test_missing_blobs_and_damaged_rows_harm_no_other_entry(cluster):
     assert await cache.numbers() == [1, 3]
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_the_newest_entry_of_a_key_wins_and_the_sweep_frees_the_others(cluster):
     cache = await Cache(cluster).opened()
@@ -190,6 +192,7 @@ async def test_the_newest_entry_of_a_key_wins_and_the_sweep_frees_the_others(clu
     assert not await cache.has(old)
 
 
+@pytest.mark.ci
 @in_cluster(3)
 async def test_removing_entries_frees_only_blobs_without_another_owner(cluster):
     cache = await Cache(cluster).opened()
@@ -225,7 +228,7 @@ async def test_over_a_quota_nothing_is_cached_and_all_tasks_give_one_warning(clu
     assert await cache.entries.names() == ([cache.tag], True)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3)
 async def test_beyond_the_limits_an_entry_is_a_miss(cluster, monkeypatch):
     cache = await Cache(cluster).opened()
@@ -272,7 +275,7 @@ async def test_a_miss_names_the_changed_fingerprint_parts_per_job_name_and_owner
     assert await entries.open(replace(same, name="a@6"), 0) == ""
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @in_cluster(3)
 async def test_only_nodes_can_read_the_cache_of_protected_inputs(cluster):
     cache = await Cache(cluster, replace(spec_of(), protected_tags=("secret",))).opened()
@@ -288,6 +291,7 @@ async def test_only_nodes_can_read_the_cache_of_protected_inputs(cluster):
     assert await cache.entries.names() == ([], True)
 
 
+@pytest.mark.quick
 @in_cluster(3)
 async def test_a_sweep_reads_no_tag_before_it_is_due(cluster, monkeypatch):
     cache = await Cache(cluster).opened()

@@ -96,6 +96,7 @@ async def echo(sender, body):
     return sender.encode() + b" " + body
 
 
+@pytest.mark.ci
 async def test_a_call_is_answered_and_the_sender_is_known():
     async with Pair() as pair:
         for peers in pair.peers:
@@ -105,6 +106,7 @@ async def test_a_call_is_answered_and_the_sender_is_known():
         assert expected == await pair.peers[0].call(IDS[0], "echo", b"hello", timeout=5)
 
 
+@pytest.mark.ci
 async def test_a_raising_handler_is_a_connection_error_for_the_caller():
     async def broken(sender, body):
         raise RuntimeError("boom")
@@ -117,7 +119,7 @@ async def test_a_raising_handler_is_a_connection_error_for_the_caller():
             await pair.peers[0].call(IDS[1], "no such method", b"", timeout=5)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_disk_error_reaches_the_caller_and_is_not_logged_as_a_bug(
     caplog,
 ):
@@ -145,6 +147,7 @@ async def test_a_silent_handler_is_a_timeout_for_the_caller():
                 await pair.peers[0].call(IDS[1], "silent", body, timeout=0.2)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("callee", IDS)
 async def test_a_handler_runs_to_its_end_although_its_caller_gave_up(callee):
     """Wherever it runs; ended half way it would leave its work to nobody."""
@@ -172,6 +175,7 @@ async def _give_up(pair, callee, handler, begun):
     await asyncio.wait([call])
 
 
+@pytest.mark.ci
 async def test_a_node_has_no_more_calls_to_itself_than_a_peer_may_have(
     monkeypatch,
 ):
@@ -196,6 +200,7 @@ async def test_a_node_has_no_more_calls_to_itself_than_a_peer_may_have(
         assert await peers.call(IDS[0], "hanging", b"", timeout=5) == b"done"
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("callee", IDS)
 async def test_a_bug_in_a_handler_is_logged_although_its_caller_gave_up(callee, caplog):
     begun, go_on = asyncio.Event(), asyncio.Event()
@@ -214,7 +219,7 @@ async def test_a_bug_in_a_handler_is_logged_although_its_caller_gave_up(callee, 
     assert "slow" in record.getMessage()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_node_that_stops_waits_for_no_call_to_itself():
     async def silent(sender, body):
         await asyncio.sleep(60)
@@ -233,6 +238,7 @@ async def test_a_node_that_stops_waits_for_no_call_to_itself():
         )
 
 
+@pytest.mark.ci
 async def test_calls_share_a_stream_and_do_not_wait_for_each_other():
     go = asyncio.Event()
 
@@ -254,6 +260,7 @@ async def test_calls_share_a_stream_and_do_not_wait_for_each_other():
         assert len(pair.streams()) == 1
 
 
+@pytest.mark.ci
 async def test_a_long_body_does_not_use_the_stream():
     async with Pair() as pair:
         pair.peers[1].serve("echo", echo)
@@ -304,7 +311,7 @@ async def test_a_silent_stream_is_closed():
         assert pair.streams() != old
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_an_invalid_frame_ends_the_stream():
     async with Pair() as pair, pair.peers[0]._socket(IDS[1], "/calls", None) as socket:
         await socket.send_bytes(b"nonsense")
@@ -312,6 +319,7 @@ async def test_an_invalid_frame_ends_the_stream():
         assert message.type is aiohttp.WSMsgType.CLOSE
 
 
+@pytest.mark.ci
 async def test_a_fetch_streams_and_a_broken_one_never_looks_complete():
     async def pieces(sender, body):
         for _ in range(3):
@@ -362,7 +370,7 @@ async def test_fetches_that_take_long_hold_up_nothing_else():
         await asyncio.wait(fetches)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_push_streams_and_a_broken_one_is_noticed_by_the_receiver():
     seen: list[str] = []
 
@@ -393,6 +401,7 @@ async def test_a_push_streams_and_a_broken_one_is_noticed_by_the_receiver():
         assert ["broken"] == seen
 
 
+@pytest.mark.ci
 async def test_a_link_delivers_frames_in_order_and_reports_its_loss():
     async with Pair() as pair:
         for number in range(50):
@@ -406,6 +415,7 @@ async def test_a_link_delivers_frames_in_order_and_reports_its_loss():
         assert IDS[1] in pair.lost
 
 
+@pytest.mark.ci
 async def test_a_stream_that_opens_while_the_node_stops_ends_at_once():
     """Its request was on the way already. It would be cut off later, with its timers running."""
     everybody = cast("TransportSecurity", SimpleNamespace(identify=lambda *_: "a peer"))
@@ -418,6 +428,7 @@ async def test_a_stream_that_opens_while_the_node_stops_ends_at_once():
             assert aiohttp.WSMsgType.CLOSED == (await late.receive(timeout=5)).type
 
 
+@pytest.mark.ci
 async def test_a_stream_that_fails_after_its_caller_gave_up_is_no_bug(
     caplog,
 ):
@@ -430,6 +441,7 @@ async def test_a_stream_that_fails_after_its_caller_gave_up_is_no_bug(
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("method", ["call", "push"])
 async def test_a_truncated_request_is_not_logged_as_an_error(method, caplog):
     caplog.set_level(logging.INFO)
@@ -456,7 +468,7 @@ async def test_a_truncated_request_is_not_logged_as_an_error(method, caplog):
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_mover_request_on_a_closing_connection_gets_a_400():
     """A TLS connection that is closing still has its transport, but no socket."""
     everybody = cast("TransportSecurity", SimpleNamespace(identify=lambda *_: "a peer"))
@@ -472,6 +484,7 @@ async def test_a_mover_request_on_a_closing_connection_gets_a_400():
         assert 400 == (await session.get(server.make_url("/mover"))).status
 
 
+@pytest.mark.ci
 async def test_a_node_of_another_cluster_is_refused_both_ways():
     async with Pair((SECRET, bytes(32))) as pair:
         for peers in pair.peers:
@@ -481,6 +494,7 @@ async def test_a_node_of_another_cluster_is_refused_both_ways():
                 await pair.peers[one].call(IDS[other], "echo", b"", timeout=5)
 
 
+@pytest.mark.ci
 async def test_a_caller_without_a_certificate_reaches_nothing():
     async with Pair() as pair:
         pair.peers[1].serve("echo", echo)
@@ -500,6 +514,7 @@ async def test_a_link_to_a_peer_that_accepts_but_stays_silent_times_out():
                         pass
 
 
+@pytest.mark.ci
 async def test_a_refused_connection_reports_the_system_error():
     """ConnectionError is the promise that the peer has not taken the request."""
     async with Pair() as pair:
@@ -509,7 +524,7 @@ async def test_a_refused_connection_reports_the_system_error():
         assert str(refused.value) == f"127.0.0.1:{pair.ports[1]}: {os.strerror(errno.ECONNREFUSED)}"
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_node_that_took_over_an_address_gets_nothing_meant_for_another():
     """Not even over a connection that was made to whoever is there. The words name the cause."""
     taken: list[bytes] = []

@@ -9,12 +9,15 @@ import socket
 import weakref
 from asyncio.sslproto import SSLProtocol
 
+import pytest
 from aiohttp import web
 
 from peerdisco.host.tls import MutualTls
 from peerdisco.node.peers import Peers
 from peerdisco.security.secrets import node_id_of_private
 from peerdisco_webui.http.listener import UNAUTHENTICATED_MAX
+
+pytestmark = pytest.mark.quick
 
 NODES = [(node_id_of_private(key), key) for key in (b"1" * 32, b"2" * 32)]
 

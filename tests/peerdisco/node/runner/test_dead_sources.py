@@ -10,7 +10,7 @@ from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.shuffle.client import ShuffleClient
 from peerdisco.node.runner.shuffle.messages import OutputSelection
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 class SilentPeers:

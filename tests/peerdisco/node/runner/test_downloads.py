@@ -10,7 +10,7 @@ from peerdisco.node.runner.spool import Spool
 from peerdisco.worker.messages import ExtentWanted
 from peerdisco_common.background import background
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 DATA = random.Random(1).randbytes(50_000)
 WINDOW = 1000

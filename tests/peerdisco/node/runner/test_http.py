@@ -10,7 +10,7 @@ from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.http import NoDocument, fetch_http
 from peerdisco.node.runner.spool import SpoolFile
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 TEXT = b"".join(b"visit %d\n" % number**3 for number in range(5000))
 BODIES = {

@@ -14,7 +14,7 @@ from tests.peerdisco.node.runner.conftest import (
     files_of,
 )
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 A, B, C, D = (letter * 1000 for letter in (b"a", b"b", b"c", b"d"))
 
@@ -90,6 +90,7 @@ async def test_the_least_recently_used_copy_makes_room(world, node):
     assert (4, [B, C]) == (world.asked["dht/blob/get"], node.files())
 
 
+@pytest.mark.quick
 async def test_copies_in_use_stay_beyond_the_limit(node):
     async with node.held(A, B, C):
         await node.read(D)
@@ -107,6 +108,7 @@ async def test_a_failed_fetch_leaves_nothing_and_is_repeated(node):
     await node.read(A)
 
 
+@pytest.mark.quick
 async def test_a_missing_blob_is_an_error_until_the_node_has_a_replica(node):
     url = url_of(b"late")
     with pytest.raises(LookupError):

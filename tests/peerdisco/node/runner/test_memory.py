@@ -80,6 +80,7 @@ def test_the_largest_task_is_ended_and_its_stage_reserves_twice_its_peak(node):
     assert 2 == max(running for _, running in node.began[-4:])
 
 
+@pytest.mark.quick
 def test_a_task_may_use_more_memory_than_it_reserved(node):
     node.submit(1024, 1020, 1020, 1020, 3000)
     node.scene.until(lambda: len(node.began) > 4)
@@ -87,7 +88,7 @@ def test_a_task_may_use_more_memory_than_it_reserved(node):
     assert "ready" == node.end()[0]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_a_task_within_its_reservation_is_spared(node):
     node.submit(2040, 2030)
     node.scene.until(lambda: len(node.began) == 3)
@@ -103,6 +104,7 @@ def test_a_nested_job_reserves_no_memory(node):
     assert "reserves" not in events
 
 
+@pytest.mark.quick
 def test_a_task_too_large_for_any_node_fails_the_job_and_reports_its_memory(node):
     node.submit(5120)
     state, events = node.end()
@@ -133,7 +135,7 @@ def test_a_new_coordinator_knows_what_a_stage_reserves(node):
     assert {4080} == {reserved for reserved, _ in others[0].began[before:]}
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("inputs", "machine", "options"),
     [

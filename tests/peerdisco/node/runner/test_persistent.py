@@ -20,7 +20,7 @@ from tests.peerdisco.node.runner.conftest import (
 )
 from tests.peerdisco.node.runner.task_requests import request_of
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 class Model:
@@ -81,6 +81,7 @@ async def test_no_spare_persistent_process_is_started_after_a_failure(machine, r
         assert [False] * 3 == alive(machine)
 
 
+@pytest.mark.quick
 async def test_a_task_on_another_device_replaces_the_process(machine, run):
     pool = WorkerPool(machine.processes, ExecutionConfig(slots=2))
     for device in (0, 0, 1):
@@ -88,6 +89,7 @@ async def test_a_task_on_another_device_replaces_the_process(machine, run):
     assert [False, True] == alive(machine)
 
 
+@pytest.mark.quick
 async def test_only_processes_whose_gpu_share_is_needed_are_ended(machine, run):
     pool = WorkerPool(machine.processes, ExecutionConfig(slots=4))
     await run(pool, "elsewhere", (1,), gpus=GPU)

@@ -23,7 +23,7 @@ from tests.peerdisco.node.runner.conftest import (
 )
 from tests.peerdisco.node.runner.task_requests import request_of, saying
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 async def run(pool, request):
@@ -42,6 +42,7 @@ async def test_processes_are_prepared_before_they_are_needed_and_end_with_the_po
     assert [False] == alive(machine)
 
 
+@pytest.mark.quick
 async def test_short_tasks_of_one_job_share_a_process_up_to_the_task_limit(machine):
     pool = WorkerPool(machine.processes, ExecutionConfig(worker_tasks_max=3))
     request = request_of(machine)
@@ -99,6 +100,7 @@ async def test_idle_processes_that_have_ended_cost_no_attempt(machine, count):
     assert [False] * count + [True] == alive(machine)
 
 
+@pytest.mark.quick
 async def test_a_task_fails_after_several_processes_exit_before_starting_it(machine):
     """The job's imports may crash whatever process loads them."""
     machine.processes.faults.crash = 1.0
@@ -119,6 +121,7 @@ async def test_a_process_that_dies_amid_a_task_is_lost(machine):
     assert [False] == alive(machine)
 
 
+@pytest.mark.quick
 async def test_a_process_that_dies_while_it_waits_for_an_answer_is_lost(machine):
     """If the node were blamed, a task that runs out of memory would be tried again and again."""
     request = request_of(machine)
@@ -141,6 +144,7 @@ async def test_a_kill_for_lack_of_memory_is_reported_as_out_of_memory(machine):
     assert lost.value.out_of_memory
 
 
+@pytest.mark.quick
 async def test_a_task_has_a_time_limit(machine):
     pool = WorkerPool(machine.processes, ExecutionConfig())
     request = saying("stall", request_of(machine))

@@ -60,6 +60,7 @@ async def test_a_workers_death_is_noticed_although_its_forked_child_lives(jobs):
     assert "my last line" in lost.error.traceback
 
 
+@pytest.mark.ci
 async def test_printed_lines_arrive_while_a_task_runs_and_cancelling_kills_it(jobs):
     def endless(line, params):
         print(os.getpid())
@@ -74,6 +75,7 @@ async def test_printed_lines_arrive_while_a_task_runs_and_cancelling_kills_it(jo
         await until(lambda: os.kill(int(pid), 0))
 
 
+@pytest.mark.ci
 async def test_a_file_url_is_a_file_of_the_nodes_own_disk(jobs, tmp_path):
     node = await begin(jobs, map=words)
     (tmp_path / "own file.txt").write_text("a a\n")
@@ -102,6 +104,7 @@ async def test_a_changed_side_result_is_a_cache_miss(jobs):
     assert "a side result" in why(await jobs.run(node))
 
 
+@pytest.mark.quick("file")
 @pytest.mark.parametrize("scheme", ["file", "local"])
 async def test_a_file_is_restored_until_it_is_rewritten(jobs, tmp_path, scheme):
     """Even with its size and its time of modification, as by `cp -p`."""

@@ -16,8 +16,6 @@ from peerdisco.spec.warning_texts import NOT_CACHED
 from tests.peerdisco.node.runner.cached_jobs import Jobs, unchanged, why, words
 from tests.peerdisco.node.runner.conftest import bytes_of
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.fixture
 async def jobs(world):
@@ -41,6 +39,7 @@ def file_of(node, outcome, name):
     return bytes_of(node, path_of(outcome, name))
 
 
+@pytest.mark.quick
 async def test_large_cached_outputs_come_back_the_same(world, any_way):
     def noise(line, params):
         import random
@@ -58,6 +57,7 @@ async def test_large_cached_outputs_come_back_the_same(world, any_way):
         assert file_of(one, first, name) == file_of(one, again, name)
 
 
+@pytest.mark.ci
 async def test_cached_outputs_come_back_on_another_node_without_a_worker(jobs, one):
     two = await jobs.start("two")
     first = await jobs.run(one)
@@ -74,6 +74,7 @@ async def test_cached_outputs_come_back_on_another_node_without_a_worker(jobs, o
     await jobs.check(one, again)
 
 
+@pytest.mark.quick("moved-0-2-one", "moved-0-2-two", "movers die-0-2-one")
 @pytest.mark.parametrize("name", ["one", "two"])
 @pytest.mark.parametrize(("before", "now"), [(0, 2), (2, 0), (2, 2)])
 @pytest.mark.usefixtures("any_way")
@@ -92,6 +93,7 @@ async def test_restored_outputs_are_listed_within_the_new_jobs_limit(jobs, one, 
         assert file_of(node, fresh, file) == file_of(node, again, file)
 
 
+@pytest.mark.quick("streamed-data-two")
 @pytest.mark.parametrize("name", ["one", "two"])
 @pytest.mark.parametrize("file", ["data", "index"])
 @pytest.mark.usefixtures("any_way")
@@ -110,6 +112,7 @@ async def test_any_damage_is_a_miss_that_leaves_the_source_alone(jobs, one, name
     await jobs.check(node, again)
 
 
+@pytest.mark.quick
 async def test_a_damaged_output_is_not_restored_again(jobs, one):
     first = await jobs.run(one, cached=False)
     again = await jobs.run(one, cached=False, stored=left_by(first))
@@ -118,6 +121,7 @@ async def test_a_damaged_output_is_not_restored_again(jobs, one):
     await jobs.check(one, await jobs.run(one, cached=False, stored=left_by(first)))
 
 
+@pytest.mark.quick
 async def test_a_disk_without_links_gets_a_copy(jobs, one):
     def refuse(*arguments, **options):
         raise PermissionError
@@ -129,6 +133,7 @@ async def test_a_disk_without_links_gets_a_copy(jobs, one):
     await jobs.check(one, again)
 
 
+@pytest.mark.quick
 async def test_a_silent_node_is_waited_for_once(jobs, one, world):
     two = await jobs.start("two")
     first = await jobs.run(one, cached=False)
@@ -138,6 +143,7 @@ async def test_a_silent_node_is_waited_for_once(jobs, one, world):
     assert 1 == world.asked["shuffle/index"]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("final", [False, True])
 async def test_a_collected_blob_is_a_miss_and_its_entry_is_replaced(jobs, one, world, final):
     await jobs.run(one, final=final)
@@ -147,6 +153,7 @@ async def test_a_collected_blob_is_a_miss_and_its_entry_is_replaced(jobs, one, w
     assert ("job@2", ()) == (again.made_by, again.warnings)
 
 
+@pytest.mark.ci
 async def test_results_and_side_results_belong_to_the_new_job(jobs, one, world):
     def putting(line, params):
         functions.put("seen", b"yes")
@@ -161,18 +168,21 @@ async def test_results_and_side_results_belong_to_the_new_job(jobs, one, world):
     assert again.made_by
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("final", [False, True])
 async def test_final_results_and_intermediate_outputs_are_not_interchangeable(jobs, one, final):
     await jobs.run(one, final=final)
     assert "stored in different ways" in why(await jobs.run(one, final=not final))
 
 
+@pytest.mark.ci
 async def test_a_task_without_outputs_is_restored(jobs, one):
     await jobs.run(one, [Input(("raw://",))])
     again = await jobs.run(one, [Input(("raw://",))])
     assert ("job@1", ()) == (again.made_by, again.outputs)
 
 
+@pytest.mark.quick
 async def test_a_failure_to_store_is_a_warning(jobs, one, world):
     await jobs.run(one, cached=False, job="same@1")  # which fetches the pack
     await world.stop(world.ddfs)
@@ -181,6 +191,7 @@ async def test_a_failure_to_store_is_a_warning(jobs, one, world):
     assert [] == jobs.entries
 
 
+@pytest.mark.ci
 async def test_another_version_of_a_library_misses_the_cache_but_not_a_resume(jobs, one):
     jobs.libraries["numpy"] = "2.0"
     first = await jobs.run(one)
@@ -193,6 +204,7 @@ async def test_another_version_of_a_library_misses_the_cache_but_not_a_resume(jo
     assert (await jobs.run(one)).made_by
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("earlier", ["0123abcd", ""], ids=["another build", "before 0.4.0"])
 async def test_a_node_takes_nothing_from_the_cache_that_another_build_has_made(jobs, earlier):
     first = await jobs.run(await jobs.start("earlier", earlier))
@@ -202,6 +214,7 @@ async def test_a_node_takes_nothing_from_the_cache_that_another_build_has_made(j
     assert (await jobs.run(one, cached=False, stored=left_by(first))).made_by
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["jobname", "attempt", "taskid", "host"])
 async def test_a_changed_task_attribute_that_was_read_is_a_cache_miss(jobs, one, world, name):
     jobs.pack = await world.pack({"map": lambda line, params: [(getattr(functions.Task, name), 1)]})
@@ -212,6 +225,7 @@ async def test_a_changed_task_attribute_that_was_read_is_a_cache_miss(jobs, one,
     assert (name in ("taskid", "host")) == bool(same.made_by)
 
 
+@pytest.mark.ci
 async def test_the_origin_of_an_input_affects_the_cache_only_if_the_task_reads_it(jobs, one, world):
     made = await jobs.run(one, cached=False)
     output = made.outputs[0]
@@ -260,6 +274,13 @@ async def site():
     await runner.cleanup()
 
 
+@pytest.mark.quick(
+    "old0-new0-new-False-paths0",
+    "old0-new0-new-False-paths1",
+    "old0-new0-new-True-paths0",
+    "old1-new1-new-False-paths0",
+)
+@pytest.mark.ci
 @pytest.mark.parametrize("paths", [["a"], ["gone", "a"]])
 @pytest.mark.parametrize("compresses", [False, True])
 @pytest.mark.parametrize(
@@ -285,6 +306,7 @@ async def test_a_document_is_restored_until_its_validator_changes(
     assert [(text, 1)] == await world.results(await jobs.run(one, inputs, final=True))
 
 
+@pytest.mark.quick
 async def test_a_document_that_is_read_in_ranges_is_restored_too(jobs, one, site):
     site.parts, site.text, inputs = 0, "word" * 100_000, [Input((f"{site.url}/a",))]
     site.headers = {"ETag": '"1"', "Accept-Ranges": "bytes"}
@@ -295,6 +317,7 @@ async def test_a_document_that_is_read_in_ranges_is_restored_too(jobs, one, site
     assert "an input has changed" in why(await jobs.run(one, inputs))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("url", "info", "has_version"),
     [
@@ -314,6 +337,7 @@ def test_fsspec_metadata_is_a_version_only_if_it_would_reveal_a_change(url, info
     assert has_version == bool(versions.by_url[url])
 
 
+@pytest.mark.ci
 async def test_a_changed_redirect_target_is_a_cache_miss_despite_an_equal_etag(jobs, one, site):
     site.headers, inputs = {"ETag": '"1"'}, [Input((f"{site.url}/latest",))]
     await jobs.run(one, inputs)
@@ -321,6 +345,7 @@ async def test_a_changed_redirect_target_is_a_cache_miss_despite_an_equal_etag(j
     assert "an input has changed" in why(await jobs.run(one, inputs))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "headers",
     [{}, {"ETag": 'W/"1"'}, dict.fromkeys(("Date", "Last-Modified"), formatdate(1e9, usegmt=True))],

@@ -32,7 +32,7 @@ from tests.peerdisco.node.runner.conftest import (
     until,
 )
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 TEXT = "".join(f"the quick {number % 7} fox\n" for number in range(500))
 ABSENT = "b3-" + "0" * 64

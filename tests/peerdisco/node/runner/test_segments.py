@@ -29,7 +29,7 @@ from peerdisco.node.runner.spool import PIECE_BYTES, Spool
 from peerdisco.spec.output_index import ENTRY, checksum_of, count_of, digest_of, encode_index
 from peerdisco_common.codec import encode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 PATH = "segments/job@1/3.0/7"
 DATA = bytes(range(256)) * 20

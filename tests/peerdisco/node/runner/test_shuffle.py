@@ -102,6 +102,7 @@ def shuffle(world):
     return make
 
 
+@pytest.mark.ci("moved-3000-5000-True")
 @pytest.mark.parametrize(
     ("size", "buffer", "is_listed"),
     [(10, 1 << 30, False), (3000, 5000, True), (70_000, 1 << 30, False)],
@@ -140,7 +141,7 @@ async def test_tiny_outputs_are_read_from_a_merged_file(world, shuffle, monkeypa
         assert job.expected(first) == await world.results(await job.reduce(first))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize("node", [0, 1])
 @pytest.mark.parametrize("place", [0, -1])
 async def test_a_damaged_merged_file_does_not_rerun_any_map_task(world, shuffle, node, place):
@@ -166,7 +167,8 @@ DAMAGE = {
 }
 
 
-@pytest.mark.quick
+@pytest.mark.quick("emptied-data-maps0-False", "emptied-data-maps1-False")
+@pytest.mark.ci("emptied-data-maps1-True", "emptied-index-maps0-False", "emptied-index-maps0-True")
 @pytest.mark.parametrize("is_listed", [False, True])
 @pytest.mark.parametrize("maps", [(2, 4), (3, 5)])
 @pytest.mark.parametrize("name", ["data", "index"])
@@ -178,12 +180,14 @@ async def test_all_damaged_maps_of_a_node_are_named_at_once(shuffle, damage, nam
     assert InputsLost(maps) == await job.reduce(6, is_listed=is_listed)
 
 
+@pytest.mark.quick
 async def test_a_reduce_that_gets_too_few_records_fails(shuffle):
     job = await shuffle()
     job.made.pop()
     assert "records instead of" in (await job.reduce(0)).error.message
 
 
+@pytest.mark.quick
 async def test_a_download_continues_where_it_broke(world, shuffle):
     job = await shuffle(3000, fetch_buffer_bytes=20_000, fetch_tries=4)  # all cuts may hit one
     world.cuts = [5000, 3, 4000]
@@ -191,7 +195,7 @@ async def test_a_download_continues_where_it_broke(world, shuffle):
     assert [] == world.cuts
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_node_that_does_not_respond_is_named_by_its_bundle(world, shuffle):
     job = await shuffle()
     await world.stop(job.nodes[1])

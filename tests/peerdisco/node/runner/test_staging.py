@@ -17,7 +17,7 @@ from tests.peerdisco.node.runner.conftest import (
     bytes_of,
 )
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 SEGMENT = "segments/job@1/3.0/7"
 

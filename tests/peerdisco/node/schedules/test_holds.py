@@ -122,6 +122,7 @@ def test_a_union_with_the_target_counts_as_an_append(cluster, add, mail):
         cluster.schedules.resolve("load", "undo")
 
 
+@pytest.mark.ci
 def test_an_append_to_a_folder_holds_the_schedule_and_cannot_be_undone(
     cluster, add, mail, tmp_path
 ):
@@ -166,6 +167,7 @@ def test_undo_is_refused_without_the_earlier_versions(cluster, add, mail):
     assert entries(cluster) == ["a", "b", "a", "b", "first"]
 
 
+@pytest.mark.quick
 def test_appends_that_cannot_duplicate_rows_do_not_hold_the_schedule(cluster, add, mail):
     write(cluster, 1)
     program = """
@@ -194,6 +196,7 @@ def test_using_the_interval_in_a_child_process_also_holds_the_schedule(cluster, 
     assert fail(cluster).held
 
 
+@pytest.mark.ci
 def test_run_interval_raises_inside_a_task(cluster, add):
     add("list(peerdisco.map(lambda _: peerdisco.run_interval().start, [1]))")
     assert "Call it in the program" in fail(cluster).error
@@ -205,6 +208,7 @@ def test_hold_false_prevents_a_hold_and_survives_a_replacement(cluster, add, mai
     assert fail(cluster).state == "failed"
 
 
+@pytest.mark.ci
 def test_a_backup_restores_the_hold(cluster, add, mail, tmp_path):
     add(RAW + MAIL, mail, keep_runs=50)
     held = fail(cluster)
@@ -220,6 +224,7 @@ def test_a_backup_restores_the_hold(cluster, add, mail, tmp_path):
     assert cluster.schedules.resolve("load", "accept").since == held.runs[0].time
 
 
+@pytest.mark.ci
 def test_a_backup_during_an_appending_run_restores_a_hold(cluster, add, mail, tmp_path):
     add(f"{RAW}while not os.path.exists(sys.argv[1]): time.sleep(0.02)", mail)
     cluster.schedules.trigger("load")
@@ -234,6 +239,7 @@ def test_a_backup_during_an_appending_run_restores_a_hold(cluster, add, mail, tm
     assert "restored backup may contain rows" in cluster.schedules.show("load").held
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(("source", "state"), [(RAW, "waiting"), (RAW + "sys.exit(1)", "held")])
 def test_a_purge_records_the_outcome_first(cluster, add, monkeypatch, source, state):
     follow = scheduler.Scheduler._follow_run
@@ -283,6 +289,7 @@ def test_a_backfill_does_not_move_the_schedule_position(cluster, add):
     assert (view.since, view.runs[0].is_backfill) == (since.timestamp(), True)
 
 
+@pytest.mark.quick
 def test_a_replacement_warns_of_dropped_options_and_can_be_rolled_back(cluster, add, tmp_path):
     (settings := tmp_path / "my settings.ini").touch()
     add("print('old')", timeout=60, memory="1G", env={"REGION": "north"}, files=[settings])
@@ -309,6 +316,7 @@ def test_repeating_the_first_start_warns_that_the_position_moves_back(cluster, a
     assert restored.since == pytest.approx(position, abs=1e-6)
 
 
+@pytest.mark.ci
 def test_the_error_of_a_differing_restart_names_the_value(cluster, add, mail):
     restart = "if not os.path.exists(sys.argv[1]): open(sys.argv[1], 'w'); os.kill(os.getpid(), 9)"
     add(

@@ -73,6 +73,7 @@ def command(nodes):
     return run
 
 
+@pytest.mark.ci("query")
 @pytest.mark.parametrize("kind", REWRITES)
 def test_a_running_total_holds_its_schedule_and_can_be_undone(cluster, add, tmp_path, kind):
     peerdisco.from_items([{"id": 1, "amount": 100}], peer=cluster).write("tag://totals")
@@ -144,6 +145,7 @@ def refused(cluster, add, tmp_path):
     return fail(cluster)
 
 
+@pytest.mark.ci
 def test_the_printed_commands_keep_both_nights(cluster, refused, command, nodes):
     assert refused.held.endswith("would have removed rows of an earlier load from tag://orders")
     assert re.search(r"has 2 rows.* only 0 .*--allow-shrink", refused.error)
@@ -202,6 +204,7 @@ load(rows(2, 3, 4, 4, 4))
 """
 
 
+@pytest.mark.ci("partitions")
 @pytest.mark.parametrize("kind", ["dates", "partitions", "folder"])
 def test_other_ways_to_replace_an_interval_are_checked_too(cluster, add, tmp_path, kind):
     add(START + OTHER_LOADS, tmp_path, kind, since=datetime(2020, 1, 1, tzinfo=UTC))

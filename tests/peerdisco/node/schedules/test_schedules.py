@@ -49,7 +49,6 @@ def test_mistakes_are_refused_when_a_schedule_is_added(cluster, add):
         add()
 
 
-@pytest.mark.quick
 def test_a_failure_is_reported_and_the_repaired_program_covers_its_interval(cluster, add, nodes):
     since = datetime(2020, 1, 1, tzinfo=UTC)
     add("sys.exit('<b>oops')", timezone="Asia/Tokyo", since=since, keep_runs=1)
@@ -67,7 +66,6 @@ def test_a_failure_is_reported_and_the_repaired_program_covers_its_interval(clus
     wait_until(lambda: not cluster.jobs(prefix=failed.name).jobs, "the old run's purge")
 
 
-@pytest.mark.quick
 def test_only_changes_of_the_contents_by_others_start_runs(cluster, add, tmp_path):
     ddfs, gate = peerdisco.DDFS(cluster), tmp_path / "gate"
     ddfs.tag("orders", [["raw://first"]])
@@ -84,6 +82,7 @@ def test_only_changes_of_the_contents_by_others_start_runs(cluster, add, tmp_pat
     expect_runs(cluster, 2)
 
 
+@pytest.mark.ci
 def test_a_blocked_run_starts_with_the_replaced_program(cluster, add):
     cluster.secrets.set("KEY", "value")
     add(secrets=["KEY"])

@@ -34,7 +34,7 @@ def roster(host):
     return encode_gossip(MemberList("a" * 32, (Row("b" * 32, 1, 0, 1, host, 8990),)))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("path", "data", "options", "waits"),
     [
@@ -65,6 +65,7 @@ async def test_a_node_with_remote_peers_waits_for_the_network(
         await starting
 
 
+@pytest.mark.ci
 async def test_a_client_port_taken_during_the_start_is_a_one_line_error(machine):
     """A node may wait long for its cluster between checking its ports and serving clients."""
     peer_port, http_port = free_ports(LOOPBACK, 2)
@@ -101,6 +102,7 @@ asyncio.run(hang())
     assert b"ERROR   - peerdisco.node.startup.daemon stop_cut_short" in done.stderr
 
 
+@pytest.mark.ci
 def test_a_node_keeps_its_capacity_until_another_is_given(tmp_path):
     given = [None, 4, None, 2, None]
     assert [choose_capacity(tmp_path, capacity) for capacity in given] == [1, 4, 4, 2, 2]

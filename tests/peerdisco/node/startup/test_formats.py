@@ -9,7 +9,7 @@ from peerdisco.node.startup import startup
 from peerdisco.node.startup.formats import FORMAT, OLDEST, STEPS
 from peerdisco.node.startup.startup import claim_directory
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 RECORDED = Path(__file__).parents[3] / "released"
 

@@ -8,7 +8,7 @@ from peerdisco.node.startup.settings import known_settings, parse_settings, sett
 from peerdisco.spec.job_options import checked
 from peerdisco_dht import StorageConfig
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def test_every_component_has_settings_with_defaults():

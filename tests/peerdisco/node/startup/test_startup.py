@@ -27,9 +27,10 @@ from peerdisco.node.startup.startup import (
     find_busy_port,
 )
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
+@pytest.mark.quick
 def test_a_new_directory_is_made_and_claimed_once(tmp_path):
     root = tmp_path / "new" / "data"
     with (
@@ -42,6 +43,7 @@ def test_a_new_directory_is_made_and_claimed_once(tmp_path):
         assert (root / "format").exists()
 
 
+@pytest.mark.quick
 def test_a_foreign_directory_is_refused_and_not_changed(tmp_path):
     (tmp_path / "thesis.doc").write_text("precious")
     with (
@@ -52,12 +54,14 @@ def test_a_foreign_directory_is_refused_and_not_changed(tmp_path):
     assert ["thesis.doc"] == sorted(entry.name for entry in tmp_path.iterdir())
 
 
+@pytest.mark.quick
 def test_the_root_of_a_new_disk_counts_as_empty(tmp_path):
     (tmp_path / "lost+found").mkdir()
     with claim_directory(tmp_path):
         assert (tmp_path / "format").exists()
 
 
+@pytest.mark.quick
 def test_an_unusable_directory_is_refused_with_a_hint(tmp_path):
     (tmp_path / "file").write_text("")
     with (
@@ -67,6 +71,7 @@ def test_an_unusable_directory_is_refused_with_a_hint(tmp_path):
         pass
 
 
+@pytest.mark.quick
 def test_the_first_start_skips_busy_ports_and_later_ones_keep_the_port(tmp_path):
     busy, free = free_ports("127.0.0.1", 2)
     with socket.socket() as other:
@@ -79,11 +84,13 @@ def test_the_first_start_skips_busy_ports_and_later_ones_keep_the_port(tmp_path)
     assert (peer, client) == choose_ports(tmp_path, None, None)
 
 
+@pytest.mark.quick
 def test_a_node_keeps_its_name(tmp_path):
     names = [choose_node_name(tmp_path, told) for told in (None, "ada", None, "eve", None)]
     assert [socket.gethostname(), "ada", "ada", "eve", "eve"] == names
 
 
+@pytest.mark.quick
 def test_a_name_that_is_not_valid_utf_8_is_accepted(tmp_path):
     assert choose_node_name(tmp_path, os.fsdecode(b"J\xf6rg")) == "J?rg"
     assert choose_node_name(tmp_path, None) == "J?rg"
@@ -91,6 +98,7 @@ def test_a_name_that_is_not_valid_utf_8_is_accepted(tmp_path):
     assert choose_node_name(tmp_path, None) == "J\N{REPLACEMENT CHARACTER}rg"
 
 
+@pytest.mark.quick
 def test_ports_are_checked_for_ipv4_and_ipv6():
     """Regression: a port that was taken only for IPv6 caused a raw asyncio error."""
     peer, client = free_ports("127.0.0.1", 2)
@@ -105,6 +113,7 @@ def test_ports_are_checked_for_ipv4_and_ipv6():
         assert told == find_busy_port("", peer, "127.0.0.1", client)
 
 
+@pytest.mark.quick
 def test_a_start_on_a_full_disk_leaves_the_directory_usable(tmp_path):
     (tmp_path / "lock").write_text("")
     (tmp_path / "format.new").write_text("")
@@ -113,6 +122,7 @@ def test_a_start_on_a_full_disk_leaves_the_directory_usable(tmp_path):
     assert not (tmp_path / "format.new").exists()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("message", "error", "told"),
     [
@@ -128,6 +138,7 @@ def test_errors_of_the_http_server_are_logged_unless_clients_cause_them(message,
     assert _is_worth_logging(record) is told
 
 
+@pytest.mark.quick
 async def test_a_connection_that_closes_twice_logs_no_traceback(caplog):
     """This is a bug of CPython, on a real transport; where it is fixed, nothing is logged."""
 
@@ -177,6 +188,7 @@ def test_only_the_journal_gets_lines_without_a_timestamp(tmp_path, *, is_journal
     assert is_journal is (re.match(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", line) is None)
 
 
+@pytest.mark.quick
 def test_a_machine_may_have_any_name(tmp_path, monkeypatch):
     monkeypatch.setattr(socket, "gethostname", lambda: os.fsdecode(b"J\xf6rg"))
     assert "J?rg" == choose_node_name(tmp_path, None)
@@ -184,12 +196,14 @@ def test_a_machine_may_have_any_name(tmp_path, monkeypatch):
     assert "a?[31mb" == choose_node_name(tmp_path, "a\x1b[31mb")
 
 
+@pytest.mark.quick
 def test_names_that_cannot_be_announced_are_refused():
     check_names("北" * 100, None, "127.0.0.1:1")
     with pytest.raises(ConfigurationError, match=r"420 bytes together, at most 400"):
         check_names("北" * 100, "z" * 120, None)
 
 
+@pytest.mark.quick
 def test_a_user_without_a_home_must_name_a_data_directory(monkeypatch):
     """As in a container that runs as a numeric user."""
     for name in ("HOME", "PEERDISCO_DATA", "STATE_DIRECTORY", "XDG_STATE_HOME"):
@@ -205,6 +219,7 @@ def test_a_user_without_a_home_must_name_a_data_directory(monkeypatch):
     assert Path("/state/peerdisco") == data_directory(None)
 
 
+@pytest.mark.quick
 async def test_an_international_name_is_converted_for_certificates(tmp_path, monkeypatch):
     """Browsers and join tokens use its DNS form."""
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(2, 1, 0, "", ("127.0.0.1", 0))])

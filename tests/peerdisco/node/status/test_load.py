@@ -11,6 +11,8 @@ from peerdisco.spec.resources import Reserved
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
+pytestmark = pytest.mark.ci
+
 NAMES = ("ada", "bob", "eve", "old")
 
 

@@ -17,7 +17,7 @@ from peerdisco_common.codec import encode
 from peerdisco_dht import Condition, Layout, RepairProgress, StorageNode
 from peerdisco_gossip import Member, MemberState
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 NAMES = ("ada", "bob", "eve")
 SINCE = 7

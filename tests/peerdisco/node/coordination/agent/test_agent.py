@@ -29,7 +29,7 @@ from peerdisco.spec.task_messages import (
 )
 from peerdisco_common.codec import decode, encode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 class Play:

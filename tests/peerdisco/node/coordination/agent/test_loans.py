@@ -81,7 +81,7 @@ async def test_jobs_within_jobs_end_and_never_work_in_more_slots_than_there_are(
     assert slots == site.busiest
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_slot_is_lent_to_the_awaited_job_only_and_only_during_the_wait(site):
     await site.start("n0", 1)
     await site.hold("outer", 1)
@@ -109,6 +109,7 @@ async def test_a_lent_slot_is_free_only_when_lender_and_borrower_have_ended(site
     assert 1 == site.most("other")
 
 
+@pytest.mark.quick
 async def test_a_queued_attempt_does_not_get_the_slot_of_a_borrower():
     queue = SlotQueue(Capacity(1), Policy.FAIR)
     outer, inner, other = (SlotClaim(name=name, submitted=0) for name in ("a", "b", "c"))
@@ -139,7 +140,7 @@ async def test_a_wide_task_adds_free_slots_to_a_lent_one(site):
     await site.ready("outer")
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_memory_and_gpus_are_not_lent_and_the_job_says_so_after_a_minute(site, capsys):
     await site.start("n0", 1, gpus=1, memory_bytes=4 * GB)
     await site.hold("outer", 1, gpus=GPU, memory_bytes=3 * GB)
@@ -160,7 +161,7 @@ async def test_memory_and_gpus_are_not_lent_and_the_job_says_so_after_a_minute(s
         assert not select_urgent(printed, is_active=False)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_job_without_a_slot_for_a_minute_reports_who_holds_the_slots(site):
     await site.start("n0", 2)
     await site.hold("long", 2)

@@ -9,7 +9,7 @@ from peerdisco.node.coordination import CoordinationConfig, NoNodeFits
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 class RunSite(Site):
@@ -79,6 +79,7 @@ async def test_a_task_that_waits_for_a_run_does_not_block_the_jobs_of_the_run(si
     await site.ready("big")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("options", [{"memory_bytes": 2 * GB}, {"gpus": 600}])
 async def test_a_job_that_cannot_fit_beside_its_run_needs_another_node(site, options):
     await site.start("n0", memory_bytes=3 * GB, gpus=1)
@@ -93,6 +94,7 @@ async def test_a_job_that_cannot_fit_beside_its_run_needs_another_node(site, opt
     assert site.nodes("child") == {"n1"}
 
 
+@pytest.mark.quick
 async def test_a_run_uses_an_ephemeral_node_only_if_no_other_node_fits(site):
     await site.start("n0")
     await site.start("spot", gpus=1)

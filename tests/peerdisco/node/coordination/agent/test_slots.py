@@ -10,7 +10,7 @@ from peerdisco.messages import Capacity
 from peerdisco.node.coordination.agent.slots import Shares, SlotClaim
 from peerdisco.node.coordination.scheduling.config import Policy
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def claims(shares, count):

@@ -14,8 +14,6 @@ from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.fixture
 def site(world, pack):
@@ -55,6 +53,7 @@ async def test_a_turn_is_longer_if_the_model_loads_slowly(site):
     assert turns(site) == [("a", 15), ("b", 15), ("a", 1), ("b", 1)]
 
 
+@pytest.mark.ci
 async def test_a_stream_of_new_jobs_does_not_starve_an_old_job(site):
     await site.start("n0", 1)
     site.seconds["old"] = 11
@@ -79,6 +78,7 @@ async def test_a_query_waits_for_only_one_task_of_a_long_job(site, nodes, slots,
     assert (await site.status("long")).stages[0].done == nodes * slots
 
 
+@pytest.mark.ci
 async def test_a_query_with_many_stages_keeps_its_slot_for_only_one_turn(site):
     await site.start("n0", 1)
     site.seconds = {"long": 11, "query": 0.9}
@@ -88,6 +88,7 @@ async def test_a_query_with_many_stages_keeps_its_slot_for_only_one_turn(site):
     assert [job for job, _ in turns(site)] == ["long", "query", "long", "query"]
 
 
+@pytest.mark.ci
 async def test_a_kept_slot_is_released_while_the_stage_waits_for_another_node(site):
     await site.start("n0", 1)
     await site.start("n1", 1)
@@ -120,6 +121,7 @@ def ask(site, monkeypatch):
     return ask
 
 
+@pytest.mark.ci
 async def test_throttled_tasks_leave_their_slots_to_other_jobs_only(site, ask):
     await site.start("n0", 2)
     site.seconds["paid"] = 1000
@@ -134,6 +136,7 @@ async def test_throttled_tasks_leave_their_slots_to_other_jobs_only(site, ask):
     assert not site.of("late")
 
 
+@pytest.mark.ci
 async def test_the_number_of_throttled_tasks_is_bounded(site, ask):
     await site.start("n0", 1)
     for job in "abcdef":

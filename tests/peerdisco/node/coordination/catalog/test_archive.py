@@ -56,7 +56,7 @@ def test_job_names_are_ordered_by_their_timestamps(jobs):
     assert expected == sorted(stamps, key=newest_first)
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_list_is_incomplete_while_it_is_unknown_whether_a_tag_is_a_job(world):
     await world.start_storage()
     archive = await archive_on(world, "n0")
@@ -68,6 +68,7 @@ async def test_a_list_is_incomplete_while_it_is_unknown_whether_a_tag_is_a_job(w
     assert (["oob:j", "plain"], True) == await archive.names("")
 
 
+@pytest.mark.ci
 async def test_the_uploads_of_a_job_that_never_started_are_deleted_with_it(world):
     archive = await archive_on(world, "n0")
     for name in ("never-heard-of", "given-up"):
@@ -78,6 +79,7 @@ async def test_the_uploads_of_a_job_that_never_started_are_deleted_with_it(world
     assert await world.tag_names() == []
 
 
+@pytest.mark.ci
 async def test_many_results_are_released_a_few_at_a_time(world):
     """Regression: releasing six thousand one by one took a minute, and the purge timed out."""
 
@@ -93,7 +95,7 @@ async def test_many_results_are_released_a_few_at_a_time(world):
     deleting.cancel()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_failure_to_release_a_result_raises_its_own_error(world):
     await world.start_storage()
     archive = await archive_on(world, "n0")

@@ -5,7 +5,7 @@ import pytest
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 OURS = JobRecord(RecordState.ACTIVE, ("n0", "n1", "n2"), b"digest")
 

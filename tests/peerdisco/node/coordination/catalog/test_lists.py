@@ -46,7 +46,7 @@ async def test_a_job_without_a_coordinator_is_listed(world, pack):
         assert found.whole
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_list_says_when_a_node_does_not_answer(world, pack):
     world.gates["map"] = asyncio.Event()
     await world.start("n0", "n1", "n2", "n3")
@@ -83,7 +83,7 @@ async def test_a_page_of_jobs_reads_no_records_but_its_own(world, pack):
     assert found.whole
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_list_does_not_wait_for_ended_jobs_that_nobody_can_read(world, pack, monkeypatch):
     """Regression: each took as long as a read may, so a list of a hundred never came."""
     world.config = replace(world.config, list_timeout_s=0.2)
@@ -105,7 +105,7 @@ async def test_a_list_does_not_wait_for_ended_jobs_that_nobody_can_read(world, p
     assert [["job@1:1:0"], False] == [[job.name for job in found.jobs], found.whole]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_search_that_times_out_continues_on_the_next_page_without_a_gap(world, pack):
     """Also on a node that remembers few jobs; one that cannot be read is skipped, and said."""
     world.config = replace(world.config, summaries_cached_max=3)

@@ -32,6 +32,7 @@ from peerdisco_common.codec import decode
 from tests.peerdisco.node.coordination.details.logged_job import Job
 
 
+@pytest.mark.quick
 async def test_task_details_list_inputs_outputs_and_attempts():
     job = Job(2)
     job.fail(job.begin(0, "n1", 1.0), 2.0)
@@ -52,6 +53,7 @@ async def test_task_details_list_inputs_outputs_and_attempts():
     assert [(AttemptState.RUNNING, 0.0)] == [(one.state, one.until) for one in running.attempts]
 
 
+@pytest.mark.quick
 async def test_the_task_that_ended_its_job_has_failed():
     job = Job(2)
     job.fail(job.begin(0, "n1", 1.0), 2.0)
@@ -81,6 +83,7 @@ async def test_tasks_can_be_filtered_by_state():
     assert [] == await numbers(TaskFilter.ALL, stage=1)
 
 
+@pytest.mark.quick
 async def test_a_reduce_task_names_its_partition():
     job = Job(2)
     for task in range(2):
@@ -107,6 +110,7 @@ async def test_statistics_list_attempts_by_node_and_the_coordinators():
     ) == found.spans
 
 
+@pytest.mark.quick
 async def test_a_stage_that_opens_during_a_collection_is_left_for_the_next():
     job = Job(1)
     steps = StatisticsCollector().collect(job.state, 5.0)
@@ -120,6 +124,7 @@ async def test_a_stage_that_opens_during_a_collection_is_left_for_the_next():
     assert {0} >= {span.stage for span in found.spans}
 
 
+@pytest.mark.quick
 async def test_a_backup_that_came_too_late_was_stopped():
     job = Job(1)
     first = job.begin(0, "n1", 0.0)
@@ -130,6 +135,7 @@ async def test_a_backup_that_came_too_late_was_stopped():
     ]
 
 
+@pytest.mark.quick
 async def test_an_attempt_that_was_lost_and_succeeds_after_all_is_listed_once():
     job = Job(1)
     attempt = job.begin(0, "n1", 0.0)
@@ -153,6 +159,7 @@ async def test_slow_tasks_stand_out_from_their_stage():
     ) == (await job.survey(40.0)).slow
 
 
+@pytest.mark.quick
 async def test_a_stage_has_quantiles_and_names_the_tasks_that_read_too_much():
     job = Job(100)
     for task in range(100):
@@ -222,6 +229,7 @@ async def test_attempts_of_thousands_of_slots_are_merged_although_they_overlap()
     assert 6001.0 == max(span.until for span in spans)
 
 
+@pytest.mark.quick
 async def test_the_archive_has_the_same_tasks():
     job = Job(250)
     for task in range(250):
@@ -264,6 +272,7 @@ async def test_any_node_knows_the_tasks_of_a_job_that_has_ended(world, pack, inp
         await details.read_statistics("job@2")
 
 
+@pytest.mark.quick
 async def test_attempts_on_a_dead_node_are_lost():
     job = Job(1)
     job.begin(0, "n1", 0.0)

@@ -20,7 +20,7 @@ from peerdisco.spec.task_messages import Finished, Output
 from peerdisco.spec.timing import MICROSECONDS, Timing
 from tests.peerdisco.node.coordination.details.logged_job import STAGES, Job
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 NODES = ("n0", "n1", "n2")
 
@@ -76,6 +76,7 @@ async def test_healthy_jobs_get_no_diagnosis_however_their_tasks_vary(spread):
         assert not await run.sentence()
 
 
+@pytest.mark.quick
 async def test_too_few_tasks_are_diagnosed():
     said = await Run().stage(each(1), labels=1).stage(each(30)).sentence()
     assert "reduce has only 1 task where 6 could run at once, and took 30 s" in said
@@ -84,6 +85,7 @@ async def test_too_few_tasks_are_diagnosed():
     assert not await Run(3).stage(lambda task, _: 0.5 if task else 45).sentence()
 
 
+@pytest.mark.quick
 async def test_a_long_task_of_a_query_is_pointed_out_unless_its_calls_were_spread():
     query = (replace(STAGES[0], plan=(PlanStep("read", (), (0,), "map"),)), *STAGES[1:])
 
@@ -99,6 +101,7 @@ async def test_a_long_task_of_a_query_is_pointed_out_unless_its_calls_were_sprea
     assert not await Run(1, query).stage(each(30), counters=((SPREAD, 1),)).sentence()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("slow", [2, 3])
 async def test_a_heavy_key_is_named_only_if_its_task_is_the_slow_one(slow):
     run = Run().stage(each(1), heavy_keys=(("'the'", 600),))
@@ -107,12 +110,14 @@ async def test_a_heavy_key_is_named_only_if_its_task_is_the_slow_one(slow):
     assert (await run.sentence()).partition(":")[0] == (expected if slow == 2 else "")
 
 
+@pytest.mark.quick
 async def test_imports_are_named_and_make_no_task_an_outlier():
     run = Run().stage(each(1), loading_s=20)
     assert "Imports and loading took about 20 s of the job's 24 s" in await run.sentence()
     assert not (await run.survey(run.now)).slow
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("loading_s", [0, 50])
 async def test_an_environment_is_named_unless_another_cause_is_as_large(loading_s):
     run = Run()
@@ -124,6 +129,7 @@ async def test_an_environment_is_named_unless_another_cause_is_as_large(loading_
     assert not said if loading_s else "waited 50 s of its 55 s" in said
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("work_s", "cpu_s", "waits"),
     [(each(10), 0.1, True), (each(10), 3, False), (each(0.2), 0.001, False), (each(10), 0, False)],
@@ -136,6 +142,7 @@ async def test_tasks_that_wait_long_for_something_outside_are_named(work_s, cpu_
     assert "map mostly wait" in said and "2.4 s of CPU in 4 min 0 s" in said if waits else not said
 
 
+@pytest.mark.quick
 async def test_one_waiting_task_does_not_make_its_stage_count_as_waiting():
     run = Run().stage(lambda task, _: 0.1 if task else 300, cpu=MICROSECONDS // 10)
     assert not describe_longest_wait(
@@ -143,11 +150,13 @@ async def test_one_waiting_task_does_not_make_its_stage_count_as_waiting():
     )
 
 
+@pytest.mark.quick
 async def test_a_slow_node_is_diagnosed():
     run = Run(60).stage(lambda _, node: 10 if node == "n1" else 2)
     assert "Node n1 needs 5 times as long as the others" in await run.sentence()
 
 
+@pytest.mark.quick
 async def test_waiting_for_slots_held_by_other_jobs_is_diagnosed():
     run = Run()
     run.beat(others=2)
@@ -157,6 +166,7 @@ async def test_waiting_for_slots_held_by_other_jobs_is_diagnosed():
     assert "Other jobs held the slots, which cost about 40 s of this job's 44 s" in said
 
 
+@pytest.mark.quick
 async def test_a_job_that_limits_itself_blames_neither_others_nor_its_tasks():
     run = Run(2)
     run.state.spec = replace(run.state.spec, options=RunOptions(max_cores=1))
@@ -166,6 +176,7 @@ async def test_a_job_that_limits_itself_blames_neither_others_nor_its_tasks():
     assert not await run.sentence()
 
 
+@pytest.mark.quick
 def test_a_task_with_a_backup_counts_once_while_it_runs_and_when_it_is_done():
     def counters():
         status = job_status("j", run.state, coordinator="n0", term=1, voters=())
@@ -180,6 +191,7 @@ def test_a_task_with_a_backup_counts_once_while_it_runs_and_when_it_is_done():
     assert counters() == (("rows", 9),)
 
 
+@pytest.mark.quick
 def test_a_snapshot_has_the_name_of_a_counter_once():
     run = Run().stage(each(1), counters=(("a long name", 1),))
     assert encode_snapshot(run.state).count(b"a long name") == 1

@@ -19,7 +19,7 @@ from peerdisco.node.coordination.inputs.resolving import (
 from peerdisco_common.rest.file_names import Part, chunk_url, file_url
 from peerdisco_dht import Unavailable
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 class Tags:
@@ -68,6 +68,7 @@ async def test_the_origin_of_a_pushed_file_is_its_name():
     assert [item.urls for item in found] == [(f"blob:{blob}",)] * 2 + [("raw://x",)]
 
 
+@pytest.mark.quick
 async def test_origins_are_dropped_if_the_input_list_is_too_large(monkeypatch):
     blob = "b3-" + "a" * 64
     entries = [[f"blob:{blob}", file_url(blob, "x" * 200, 1.0)]] * 3

@@ -11,7 +11,7 @@ from peerdisco.spec.call_limits import ASK_S, CallCounts, CallLimits, CallReques
 from peerdisco.worker.calls.permits import Permits
 from tests.provider import most_within
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 STEP_S = 0.01
 
@@ -90,6 +90,7 @@ def paces(allowed, seconds, *, bad_share=0.0):
     return found, throttle
 
 
+@pytest.mark.quick
 def test_refusals_bring_the_rate_to_that_of_the_server():
     rates = paces(50, 200)[0][20:]
     assert all(35 <= rate <= 55 for rate in rates)
@@ -132,6 +133,7 @@ def test_a_server_that_only_refuses_is_given_up_in_the_end():
     assert paces(0, int(HOPELESS_S) + 10)[1].is_hopeless
 
 
+@pytest.mark.quick
 def test_the_rate_is_back_soon_after_an_outage():
     _, throttle = paces(0, 60)
     for now in range(60, 95):
@@ -139,6 +141,7 @@ def test_the_rate_is_back_soon_after_an_outage():
     assert throttle.rate > 1000
 
 
+@pytest.mark.quick
 def test_a_successor_continues_from_the_calls_in_the_log():
     gate = Gate(CallLimits(max_calls=10), CallCounts(0, spent=7), 0.0, is_successor=True)
     assert gate.spent == 7

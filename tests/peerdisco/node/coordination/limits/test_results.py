@@ -9,7 +9,7 @@ from peerdisco.node.coordination.limits import results as module
 from peerdisco.node.coordination.limits.results import RememberedResults, Unusable
 from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

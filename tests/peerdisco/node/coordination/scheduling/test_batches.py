@@ -122,6 +122,7 @@ def test_many_quick_items_take_one_trial_task_plus_one_task_per_slot():
     assert len(cluster.begun) == 1 + WIDTH
 
 
+@pytest.mark.quick
 def test_very_many_slow_items_leave_the_slots_idle_only_for_a_moment():
     cluster = Cluster([100_000], lambda _: 3600)
     cluster.run(lambda: len(cluster.begun) > 1)
@@ -137,6 +138,7 @@ def test_the_remainder_of_a_trial_is_one_batch_if_its_items_fit():
     assert sum(one.first < batches.TRIAL_ITEMS for one in cluster.begun) == 2
 
 
+@pytest.mark.ci
 def test_items_of_an_hour_run_side_by_side_and_once():
     cluster = Cluster([WIDTH], lambda _: 3600).run()
     cluster.check(WIDTH)
@@ -144,12 +146,14 @@ def test_items_of_an_hour_run_side_by_side_and_once():
     assert len(cluster.begun) == WIDTH
 
 
+@pytest.mark.ci
 def test_all_slots_finish_together():
     cluster = Cluster([2000], lambda _: 0.02).run()
     cluster.check(2000)
     assert cluster.now < 1.05 * 2000 * 0.02 / WIDTH
 
 
+@pytest.mark.ci
 def test_slow_items_after_quick_ones_are_spread_after_the_first_slow_batch():
     cluster = Cluster([50_000 + WIDTH], lambda item: 1e-6 if item < 50_000 else 3600).run()
     cluster.check(50_000 + WIDTH)
@@ -164,6 +168,7 @@ def test_the_tasks_of_a_long_job_are_bounded(monkeypatch):
     assert cluster.now < 1.02 * 100_000 * 10 / WIDTH
 
 
+@pytest.mark.ci
 def test_max_cores_limits_the_running_batches():
     assert Cluster([500], lambda _: 0.1, max_cores=2).run().widest == 2
 
@@ -181,6 +186,7 @@ def test_a_crash_belongs_to_its_item():
     assert errors == dict.fromkeys((7, 12_345), CRASH.error.message)
 
 
+@pytest.mark.ci
 def test_a_job_whose_items_all_crash_ends_early():
     cluster = Cluster([1_000_000], lambda _: 0.05, crashes=lambda _: True).run()
     assert cluster.state.phase is JobPhase.DEAD
@@ -205,10 +211,12 @@ def test_each_item_has_one_result_whoever_coordinates(seed, many, monkeypatch):
     cluster.check(sum(sizes))
 
 
+@pytest.mark.ci
 def test_a_job_without_items_is_ready_at_once():
     Cluster([], lambda _: 1).run().check(0)
 
 
+@pytest.mark.ci
 def test_new_calls_of_an_open_job_are_spread_although_earlier_ones_were_quick():
     cluster = Cluster([1], lambda item: 100 if item else 1e-6, is_open=True)
     cluster.run(lambda: cluster.now > 1)
@@ -217,6 +225,7 @@ def test_new_calls_of_an_open_job_are_spread_although_earlier_ones_were_quick():
     assert cluster.now < 103
 
 
+@pytest.mark.quick
 def test_add_items_is_idempotent_and_ignored_after_the_job_closes():
     cluster = Cluster([2], lambda _: 1, is_open=True)
     for _ in range(2):

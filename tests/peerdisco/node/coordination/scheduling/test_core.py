@@ -39,7 +39,7 @@ from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, InputsLost, Output, TaskError
 from peerdisco_common.codec import decode, encode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 CONFIG = CoordinationConfig()
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))

@@ -48,7 +48,7 @@ async def test_a_task_begins_while_the_last_one_before_it_runs(world, pack):
     assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_waiting_attempt_does_not_yield_its_slot_to_another_that_would_wait(world, pack):
     """Regression: after short tasks, a node was given several for its free slot."""
     gate = world.gates["first:0"] = asyncio.Event()
@@ -61,7 +61,7 @@ async def test_a_waiting_attempt_does_not_yield_its_slot_to_another_that_would_w
     assert [0, 1] == sorted(one.task for one in ran(world, "along"))
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_waiting_attempt_leaves_its_slot_to_a_copy_of_a_slow_task(world, pack):
     gate = world.gates["first:20"] = asyncio.Event()
     inputs = [f"raw://w{number}" for number in range(40)]
@@ -73,6 +73,7 @@ async def test_a_waiting_attempt_leaves_its_slot_to_a_copy_of_a_slow_task(world,
     assert len(inputs) == len(await world.counts(await world.ended("n0", "job@1")))
 
 
+@pytest.mark.ci
 async def test_waiting_attempts_leave_their_slots_to_another_job(world, pack):
     gate = world.gates["first:0"] = asyncio.Event()
     await world.start("n0", slots=2)

@@ -90,7 +90,7 @@ async def test_jobs_that_share_a_node_keep_their_devices_and_so_their_loaded_mod
     assert [{(0,)}, {(1,)}] == [{one.devices for one in site.of(job)} for job in "ab"]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_each_stage_runs_on_the_nodes_that_fit_it(site):
     await site.start("n0", labels=("disk=ssd",))
     await site.start("n1", gpus=1)
@@ -230,6 +230,7 @@ async def test_a_job_warns_once_and_waits_while_its_only_node_is_away(site, worl
     await site.ready("a")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("error", "text"),
     [
@@ -276,6 +277,7 @@ async def test_a_node_full_of_long_tasks_stops_taking_attempts_that_it_cannot_be
     assert site.of("next")[0].task.attempt <= 2
 
 
+@pytest.mark.ci
 async def test_the_default_memory_of_a_cluster_is_a_limit_and_reserves_nothing(site, world):
     world.config = type(world.config)(job=JobDefaults(memory_bytes=8 * GB))
     await site.start("n0", 4, memory_bytes=16 * GB)
@@ -299,7 +301,7 @@ async def test_a_job_that_a_task_waits_for_does_not_wait_for_that_task(site, mem
     assert {memory_bytes or 0} == {one.task.memory_bytes for one in site.of("inner")}
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_the_status_says_for_what_a_job_waits_only_while_it_does(site, world):
     await site.start("n0")
     await site.start("n1", gpus=1)

@@ -115,7 +115,7 @@ async def test_an_optional_library_missing_on_all_nodes_excludes_no_node(site, n
     assert {"n0", "n1", "n2"} == site.used()
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_job_fails_at_once_if_no_node_has_its_library(site):
     await site.start(**{f"n{number}": "" for number in range(8)})
     await site.world.crash("n7")
@@ -153,6 +153,7 @@ async def test_a_job_waits_for_a_paused_node_that_has_its_library(site):
     assert JobPhase.READY is (await site.after(5)).status
 
 
+@pytest.mark.ci
 async def test_a_paused_node_without_the_library_is_not_waited_for(site):
     await site.start(n0="", n1="")
     site.world.nodes["n1"].pauses.change(True)
@@ -160,7 +161,7 @@ async def test_a_paused_node_without_the_library_is_not_waited_for(site):
     assert "n0, n1 cannot import" in (await site.after(0.5)).error.message
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_later_stage_whose_only_node_lacks_the_library_fails_the_job_at_once(site):
     site.world.equipment["n1"] = {"gpus": 1}
     await site.start(n0="1.5", n1="", n2="1.5")
@@ -184,6 +185,7 @@ async def test_a_job_that_loses_its_only_node_and_coordinator_waits(site, help_c
     assert 10 == (await site.world.counts(await site.after(20)))["all"]
 
 
+@pytest.mark.ci
 async def test_a_job_that_has_begun_fails_if_no_ready_node_can_return(site, monkeypatch):
     monkeypatch.setattr("peerdisco.node.coordination.scheduling.readiness.GONE_WAIT_S", 3.0)
     await site.start(n0="1.5", n1="", n2="")
@@ -196,6 +198,7 @@ async def test_a_job_that_has_begun_fails_if_no_ready_node_can_return(site, monk
     assert "no node: n1, n2 cannot import" in (await site.after(10)).error.message
 
 
+@pytest.mark.ci
 async def test_a_failing_job_does_not_wait_for_nodes_that_lack_what_its_items_need(site):
     await site.start(n0="1.5", n1="", n2="")
     site.world.misbehave = lambda *_: Failed(TaskError(ErrorKind.NODE, "disk full", node="n0"))
@@ -216,7 +219,7 @@ async def test_library_version_mismatches_warn_once_across_a_coordinator_change(
     ] == warning.splitlines()[1:]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_the_shortest_job_is_warned_too(site):
     site.world.effort = None
     await site.start(n0="1.4", n1="1.4")
@@ -247,6 +250,7 @@ async def test_ready_nodes_start_at_once_and_the_end_of_the_job_cancels_other_bu
     await site.world.until(lambda: not site.held.total())
 
 
+@pytest.mark.ci
 async def test_a_job_fails_with_the_reasons_of_all_nodes_when_the_last_has_given_up(site):
     site.broken = {"n0": "turned off", "n1": "no wheel", "n2": "no wheel"}
     site.build_s["n2"] = 4
@@ -257,6 +261,7 @@ async def test_a_job_fails_with_the_reasons_of_all_nodes_when_the_last_has_given
     assert ["on n0: turned off", "on n1, n2: no wheel"] == lines[1:]
 
 
+@pytest.mark.ci
 async def test_a_node_that_restarts_unnoticed_while_it_builds_builds_again(site):
     site.build_s["n1"], site.broken["n0"] = 2, "turned off"
     await site.start(n0="", n1="", n2="")
@@ -268,7 +273,7 @@ async def test_a_node_that_restarts_unnoticed_while_it_builds_builds_again(site)
     assert JobPhase.READY is (await site.after(40)).status
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 async def test_a_job_that_fails_on_the_ready_node_waits_for_the_one_that_builds(site):
     full = Failed(TaskError(ErrorKind.NODE, "the disk is full"))
     site.world.misbehave = lambda node, _: full if node == "n0" else None

@@ -29,7 +29,7 @@ from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco_common.codec import encode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 ALIVE = ["a", "b", "c"]
 BUSY = TaskError(ErrorKind.USER, "ConnectionError: busy", is_transient=True)

@@ -24,7 +24,7 @@ from peerdisco.spec.task_messages import (
     TaskError,
 )
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 CACHED = Reuse((Recipe("a1"), Recipe("b2")), 60.0)

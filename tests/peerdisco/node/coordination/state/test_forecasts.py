@@ -9,6 +9,8 @@ from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.task_messages import Finished, Output
 from tests.peerdisco.node.coordination.world import STORAGE
 
+pytestmark = pytest.mark.ci
+
 SINGLE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))
 MANY = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 MAPS, FIRST = 100, 4
@@ -51,13 +53,13 @@ async def test_forecast_warns_of_an_overloaded_single_reduce(world, pack, size, 
     assert 'partitions="auto"' in warning
 
 
+@pytest.mark.quick
 async def test_the_heaviest_keys_are_named(world, pack):
     keys = (("'the'", 500_000), ("None", 100_000), ("'rare'", 1000))
     (warning,) = await first_maps(world, pack, MANY, 1000, 1_000_000, keys)
     assert "'the' (50 million, 50%), None (10 million, 10%)." in warning
 
 
-@pytest.mark.quick
 async def test_the_heaviest_keys_of_a_later_stage_are_named(world, pack):
     def finished(node, task):
         output, keys = Output(0, f"segment://{node}/x", 1000, 10**8), (("'bot'", 10**8),)
@@ -83,7 +85,6 @@ async def test_the_log_of_an_earlier_release_gets_no_forecast(world, pack):
     assert not await first_maps(world, pack, SINGLE, 1 << 30, 1_000_000)
 
 
-@pytest.mark.quick
 async def test_a_new_coordinator_repeats_no_warning(world, pack):
     leave_space(world, 1 << 30)
     before = await first_maps(world, pack, SINGLE, 100 << 20, 1_000_000, (("1", 900_000),))

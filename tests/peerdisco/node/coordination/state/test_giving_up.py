@@ -57,6 +57,7 @@ async def test_a_job_that_no_node_can_run_ends_within_a_minute(world, pack, erro
     assert ("out of memory" if error.out_of_memory else error.message) in status.error.message
 
 
+@pytest.mark.ci
 async def test_max_failed_inputs_does_not_delay_the_end_of_a_job_that_no_node_can_run(world, pack):
     await world.start(*NODES)
     await submit(world, pack, FULL, options=RunOptions(max_failed_inputs=0.5))

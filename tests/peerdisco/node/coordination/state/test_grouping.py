@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group
 from peerdisco.spec.stage_messages import Grouping
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 PARTS = st.lists(
     st.builds(

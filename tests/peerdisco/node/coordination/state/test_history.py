@@ -14,7 +14,7 @@ from peerdisco.node.coordination.state.history import (
 from peerdisco.node.coordination.state.status_messages import Event
 from peerdisco.spec.column_orders import order_of
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def test_a_print_loop_pushes_out_neither_events_nor_warnings():

@@ -8,7 +8,7 @@ from peerdisco.node.coordination.state.partitions import SHARES_MAX, TASK_RECORD
 from peerdisco.spec.bundle_messages import Sums
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def cut(records, **fields):

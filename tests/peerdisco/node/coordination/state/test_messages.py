@@ -23,7 +23,7 @@ from peerdisco.spec.task_messages import (
 )
 from peerdisco_common.codec import BadMessage, decode, encode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 SPEC = JobSpec("j@1", "me@here", (StageSpec("map", Grouping.SPLIT),), (("tag://t",),), 2, "3.11")
 ERROR = TaskError(ErrorKind.USER, "boom", "trace", "raw://x", 7, "n0")

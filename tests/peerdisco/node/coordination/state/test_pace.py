@@ -5,7 +5,7 @@ import pytest
 from peerdisco.node.coordination.state.pace import estimate_end
 from tests.peerdisco.node.coordination.details.logged_job import Job
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 
 def waves(job, tasks, slots, took_s, start=0.0):

@@ -353,6 +353,7 @@ def warnings(job):
     return [event.message for event in job.state.history.list_all() if "differ" in event.message]
 
 
+@pytest.mark.ci
 def test_a_rerun_with_identical_outputs_reruns_no_reader():
     job = half_reduced(lambda attempt, record: record % 2)
     job.tell(NodeLost("n0", 5.0))
@@ -360,6 +361,7 @@ def test_a_rerun_with_identical_outputs_reruns_no_reader():
     assert [] == warnings(job)
 
 
+@pytest.mark.ci
 def test_a_rerun_with_different_outputs_reruns_its_readers_and_warns():
     job = half_reduced(lambda attempt, record: (record + (attempt > INPUTS)) % 2)
     job.tell(NodeLost("n0", 5.0))
@@ -371,6 +373,7 @@ def test_a_rerun_with_different_outputs_reruns_its_readers_and_warns():
     assert ["stopped", "done"] == [attempt.state for attempt in job.state.task((1, 0)).past]
 
 
+@pytest.mark.ci
 def test_tasks_that_have_not_read_a_changed_output_stay_done():
     stages = (MAP_REDUCE[0], StageSpec("each", Grouping.SPLIT))
     job = half_reduced(lambda attempt, record: record // INPUTS ^ (attempt > INPUTS), stages)
@@ -378,6 +381,7 @@ def test_tasks_that_have_not_read_a_changed_output_stay_done():
     assert [(0, 2), (1, 4), (1, 5)] == sorted(job.run_out())
 
 
+@pytest.mark.ci
 def test_results_stay_in_the_order_of_their_labels_when_labels_are_new_or_gone():
     first, again = (5, 3, 3, 7, 3, 3), {0: 1, 3: 4}
     job = half_reduced(lambda attempt, record: first[record])
@@ -423,6 +427,7 @@ def test_an_attempt_that_may_have_missed_a_side_result_does_not_count(is_lost):
     assert (2, 2) in job.run_out()
 
 
+@pytest.mark.ci
 def test_a_rerun_with_identical_side_results_does_not_become_the_last_writer():
     job = Job(MAP_REDUCE, lambda attempt, record: record % 2)
     job.put = lambda attempt: SideResults(f"blob:side-{attempt}", 1, ("key",))
@@ -461,6 +466,7 @@ def test_maps_that_run_again_still_count_when_a_slow_reduce_ends_the_job(restart
     assert before == job.status().stages[0]
 
 
+@pytest.mark.quick
 def test_the_bad_records_of_a_map_that_runs_again_count_towards_the_limit():
     job = Job(MAP_REDUCE, lambda attempt, record: 0, max_bad_records=2 * len(RECORDS) - 1)
     job.counter = bad_records.COUNTER
@@ -472,6 +478,7 @@ def test_the_bad_records_of_a_map_that_runs_again_count_towards_the_limit():
     assert bad_records.TOO_MANY in job.state.fatal_error.message
 
 
+@pytest.mark.quick
 def test_an_input_that_fails_the_second_time_is_not_in_the_totals():
     job = Job(MAP_REDUCE, lambda attempt, record: 0, max_failed_inputs=0.5)
     for task in range(INPUTS):
@@ -482,6 +489,7 @@ def test_an_input_that_fails_the_second_time_is_not_in_the_totals():
     assert [len(RECORDS) - EACH] * 2 == [stage.records_in for stage in job.status().stages]
 
 
+@pytest.mark.ci
 @settings(max_examples=40)
 @given(seed=st.integers(0, 2**32), stages=pipelines, cut=st.floats(0, 1))
 def test_attempts_of_a_round_with_schema_updates_are_discarded(seed, stages, cut):
@@ -558,6 +566,7 @@ def test_each_input_is_read_once_however_decisions_flip(
     assert len(RECORDS) == job.status().records
 
 
+@pytest.mark.quick
 def test_other_join_keys_regroup_the_files_that_remain():
     def files_of(wire, *marks):
         files = encode_files({f"raw://{number}": number for number in (1, 2)})
@@ -586,6 +595,7 @@ def test_other_join_keys_regroup_the_files_that_remain():
     assert files_of(6, [2]) == [[1, 2]]  # An earlier release must replay the log in the same way.
 
 
+@pytest.mark.ci
 def test_a_flipped_decision_stops_later_attempts_and_moves_the_scan():
     job = contributing(Job(deciding(), lambda attempt, record: attempt, wire=5), lambda n: n)
     job.run((0, 0))

@@ -61,7 +61,7 @@ from peerdisco.spec.task_messages import (
 )
 from peerdisco_common.codec import decode, encode
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 NODES = ["n0", "n1", "n2"]
 WORDS = ["a b a", "b c", "a", "c c d"]
@@ -214,6 +214,7 @@ def test_any_interleaving_of_losses_and_repeats_ends_with_the_right_outputs(seed
     check_consistent(play.state)
 
 
+@pytest.mark.quick
 @given(
     seed=st.integers(0, 2**32),
     steps=st.integers(0, 60),
@@ -272,6 +273,7 @@ def test_an_attempt_gets_the_outputs_that_are_made_while_it_runs():
     assert expected_answer() == play.answer()
 
 
+@pytest.mark.quick
 def test_an_output_that_is_recomputed_after_it_was_read_counts_once():
     play, slow, early = overlapping()
     play.tell(NodeLost("n0", 5.0))
@@ -284,6 +286,7 @@ def test_an_output_that_is_recomputed_after_it_was_read_counts_once():
     assert expected_answer() == play.answer()
 
 
+@pytest.mark.quick
 def test_a_task_that_yielded_its_slot_restarts_when_all_its_inputs_exist():
     play, slow, early = overlapping()
     attempt = play.state.attempts[early]
@@ -295,6 +298,7 @@ def test_a_task_that_yielded_its_slot_restarts_when_all_its_inputs_exist():
     assert (attempt.stage, attempt.task) in play.ready()
 
 
+@pytest.mark.quick
 def test_lost_temporary_results_are_recomputed():
     play = Play(spec_of(temporary=True))
     play.run_out()
@@ -333,6 +337,7 @@ def test_every_state_field_is_in_the_snapshot_or_derived():
     assert set() == places - stored - derived
 
 
+@pytest.mark.quick
 def test_the_parts_of_a_state_outlast_a_snapshot():
     state = JobState()
     state.sampling.fix("blob:ranges")
@@ -483,6 +488,7 @@ def test_what_the_code_printed_becomes_events_of_the_job():
     assert [(node, f"MSG: [map:0] {line}") for node, line in expected] == printed
 
 
+@pytest.mark.quick
 def test_the_event_of_a_failed_attempt_names_its_input_once():
     for message, told in (("boom", "boom (in a.txt)"), ("a.txt is damaged", "a.txt is damaged")):
         play = Play(spec_of())
@@ -499,6 +505,7 @@ def test_a_repeated_attempt_number_is_ignored():
     assert play.state.attempts[number].task == 0
 
 
+@pytest.mark.quick
 def test_a_lost_attempt_that_succeeds_late_still_counts():
     play = Play(spec_of())
     number = play.assign((0, 0), "n0")
@@ -520,6 +527,7 @@ def test_a_repeated_report_does_not_bring_back_outputs_that_were_lost():
     assert not play.state.task((0, 0)).done
 
 
+@pytest.mark.quick
 def test_lost_outputs_that_nobody_needs_are_not_recomputed():
     play = Play(spec_of())
     play.run_out()
@@ -544,6 +552,7 @@ def test_a_lost_node_reopens_producers_as_far_back_as_needed():
     assert play.answer() == ["a a a"]
 
 
+@pytest.mark.quick
 def test_inputs_lost_before_the_producer_ran_again_do_not_count_against_it():
     play = Play(spec_of(inputs=["a"]))
     play.finish(play.assign((0, 0), "n0"))
@@ -586,6 +595,7 @@ def failure(kind, message="boom"):
     return Failed(TaskError(kind, message))
 
 
+@pytest.mark.quick
 def test_the_same_user_error_twice_fails_the_job():
     play = Play(spec_of())
     play.tell(AttemptEnded(play.assign((0, 0), "n0"), failure(ErrorKind.USER), 4.0))
@@ -617,6 +627,7 @@ def test_each_kind_of_failure_is_counted_by_itself(kind, allowed):
     assert play.state.fatal_error is not None
 
 
+@pytest.mark.quick
 def test_a_task_whose_attempts_keep_getting_lost_fails_the_job():
     play = Play(spec_of())
     for _ in range(LOSSES_MAX):
@@ -638,6 +649,7 @@ def test_a_task_whose_inputs_stay_unreachable_fails_the_job_after_many_attempts(
     assert play.state.fatal_error.kind is ErrorKind.NODE
 
 
+@pytest.mark.quick
 def test_inputs_of_the_job_that_no_replica_serves_are_an_input_failure():
     play = Play(spec_of(attempts_max=1))
     play.tell(AttemptEnded(play.assign((0, 0), "n0"), InputsLost(()), 4.0))
@@ -645,6 +657,7 @@ def test_inputs_of_the_job_that_no_replica_serves_are_an_input_failure():
     assert play.state.fatal_error.kind is ErrorKind.INPUT
 
 
+@pytest.mark.quick
 def test_nothing_changes_after_the_job_has_ended():
     play = Play(spec_of())
     number = play.assign((0, 0), "n0")
@@ -673,6 +686,7 @@ def test_a_first_stage_of_group_all_runs_once_even_without_inputs():
     assert list_inputs(play.state, (0, 0)) == ()
 
 
+@pytest.mark.quick
 def test_a_job_without_stages_has_its_inputs_as_results():
     play = Play(spec_of([], inputs=["a"]))
     assert play.state.complete
@@ -687,6 +701,7 @@ def test_the_history_is_bounded():
     assert play.state.history.events_total > EVENTS_MAX
 
 
+@pytest.mark.quick
 def test_log_events_survive_their_encoding():
     play = storm(7, 60)
     batch = EventBatch(tuple(play.log))

@@ -2,6 +2,7 @@
 
 import random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -74,6 +75,7 @@ def test_snapshots_restore_a_job_whose_tasks_ran_while_its_inputs_were_listed(se
     assert encode_snapshot(restored) == encode_snapshot(state)
 
 
+@pytest.mark.ci
 def test_a_snapshot_encodes_no_task_that_never_ran_or_finished_with_its_block(monkeypatch):
     """Regression: one of 100,000 tasks held its node's event loop for 2.5 s."""
     state = begun([1000])

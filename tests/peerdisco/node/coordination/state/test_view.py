@@ -19,7 +19,7 @@ from peerdisco.node.coordination.state.view import job_status, job_summary
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 
-pytestmark = pytest.mark.quick
+pytestmark = pytest.mark.ci
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))
 
