@@ -177,6 +177,8 @@ $(AZURITE_STAMP): requirements.lock | $(STAMP)
 	@npm install --silent --ignore-scripts --no-save --prefix $(VENV)/azurite azurite@3.35.0 \
 	  && touch $@ || $(call skip,Azurite with npm)
 
+# These clients have their own folder, so they cannot conflict with the other libraries.
+$(CLIENTS_STAMP): PIP += --no-warn-conflicts
 $(CLIENTS_STAMP): tests/api_clients.txt requirements.lock | $(STAMP)
 	@rm -rf $(VENV)/api-clients
 	@PIP_TARGET=$(VENV)/api-clients $(INSTALL) || $(call skip,$<)

@@ -244,6 +244,7 @@ class Session:
     @contextmanager
     def _response(self, request: NodeRequest) -> Iterator[HTTPResponse]:
         """Yield the successful response, and pool its connection again if it was fully read."""
+        refuse_if_simulating()
         connection, response = self._send(request)
         complete = False
         try:
@@ -257,7 +258,6 @@ class Session:
 
     def _send(self, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
         """Try each node in turn, and repeat with backoff until a node responds or time runs out."""
-        refuse_if_simulating()
         deadline = time.monotonic() + request.total_timeout_s
         self._prefer_responsive_node(deadline)
         started = time.monotonic()
