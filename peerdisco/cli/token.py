@@ -64,14 +64,17 @@ def create(
     "--ttl", type=duration, help="The token's lifetime, such as 90m or 365d.  [default: 1d]"
 )
 @_name
+@click.option("--token-only", is_flag=True, help="Print only the value for --join, for scripts.")
 @client_command
-def join(cluster: Cluster, output: Printer, ttl: float | None, name: str) -> None:
+def join(cluster: Cluster, output: Printer, ttl: float | None, name: str, token_only: bool) -> None:
     """Create a command that joins any number of machines. Keep it secret.
 
     If this node's client port is open, the command also opens the client port of each new node.
     """
     created = cluster.tokens.join(name=name, ttl_s=ttl)
     command = " ".join((created.command, *map(shlex.quote, created.options)))
+    if token_only:
+        command = created.command.split()[-1]
     output.value({"join": command, **_id(created.id, is_strict=bool(name or ttl))}, command)
     _warn(created.notices)
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import hmac
+import math
 import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -33,6 +34,7 @@ _ID_DIGITS = 12
 STRICT_MARK = b"\xd1\x5c\x0a\x01"
 _TOKEN = re.compile(r"(pdc?1)\.([a-z2-7]{24})\.([A-Za-z0-9_-]+)@(.+)")
 _HTTP_OPTION = re.compile(r" --http \S+$")
+_ADDRESS = re.compile(r"[^@\s]*:\d+|[\d.]+")
 _GRANT_IN_TOKEN = re.compile(r"(?:pdc?1\.[a-z2-7]{24}\.|http://:)([A-Za-z0-9_-]+)@")
 
 
@@ -98,9 +100,11 @@ def parse_token(text: str, prefix: str) -> Token:
             "`peerdisco token join` prints a join token"
         )
     if match is None or match[1] != prefix:
+        is_address = prefix == JOIN_PREFIX and _ADDRESS.fullmatch(command)
+        advice = ". This is an address: in a script, use `peerdisco token join --token-only`"
         raise BadToken(
             f"invalid token: expected {prefix}.<fingerprint>.<grant>@host:port; copy the whole "
-            "string that the other node printed"
+            f"string that the other node printed{advice if is_address else ''}"
         )
     port = DEFAULT_PEER_PORT if prefix == JOIN_PREFIX else DEFAULT_HTTP_PORT
     hosts = match[4].split(",")
@@ -127,10 +131,7 @@ def read_grant(secret: ClusterSecret, purpose: str, grant: str) -> Grant | None:
 
     Returns None unless this cluster has signed it for `purpose`.
     """
-    try:
-        raw = base64.urlsafe_b64decode(grant + "=" * (-len(grant) % 4))
-    except ValueError:
-        raw = b""
+    raw = _decode_grant(grant)
     body = raw[:-_MAC_BYTES]
     mac = raw[-_MAC_BYTES:]
     genuine = hmac.compare_digest(mac, _sign(secret, purpose, body))
@@ -138,6 +139,19 @@ def read_grant(secret: ClusterSecret, purpose: str, grant: str) -> Grant | None:
         return None
     digest = hashlib.sha256(mac).hexdigest()
     return Grant(digest[:_ID_DIGITS], int.from_bytes(body[:6], "big"), body[6:10] == STRICT_MARK)
+
+
+def read_expiry(grant: str) -> float:
+    """Return when a grant claims to expire, without verifying it. Other tokens never expire."""
+    raw = _decode_grant(grant)
+    return int.from_bytes(raw[:6], "big") if len(raw) == 6 + _NONCE_BYTES + _MAC_BYTES else math.inf
+
+
+def _decode_grant(grant: str) -> bytes:
+    try:
+        return base64.urlsafe_b64decode(grant + "=" * (-len(grant) % 4))
+    except ValueError:
+        return b""
 
 
 def check_grant(secret: ClusterSecret, purpose: str, grant: str, now: float) -> Grant:

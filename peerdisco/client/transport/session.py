@@ -49,6 +49,7 @@ from peerdisco.client.transport.connection import (
     pinned_context,
     preload_body,
 )
+from peerdisco.client.transport.expiry import ClockAhead, explain_expiry, warn_of_expiry
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.liveness import NodeUnresponsive
 from peerdisco.spec.running_task import RUNNING
@@ -267,7 +268,7 @@ class Session:
             failures: dict[Address, Exception] = {}
             wrong_cluster: WrongCluster | None = None
             busy: Refused | None = None
-            full: Refused | None = None
+            lasting: Refused | None = None
             for address in self.addresses:
                 remaining_s = deadline - time.monotonic()
                 if remaining_s <= 0 and (failures or busy):
@@ -286,17 +287,17 @@ class Session:
                 if response.status < 400:
                     self._note_success(address)
                     return connection, response
-                refusal = _parse_refusal(response)
+                refusal = explain_expiry(self.target.token, response) or _parse_refusal(response)
                 refusal.url = f"http://{format_address(address)}{request.path}"
                 connection.close()
                 if response.status == STATUS_BUSY:
                     busy = last_busy = refusal
-                elif response.status == STATUS_FULL:
-                    full = refusal
+                elif response.status == STATUS_FULL or isinstance(refusal, ClockAhead):
+                    lasting = refusal
                 else:
                     raise refusal
-            if full is not None and busy is None:
-                raise full  # all responding nodes are out of space; waiting will not help
+            if lasting is not None and busy is None:
+                raise lasting  # All responding nodes have refused, and waiting will not help.
             if wrong_cluster is not None and not failures and busy is None:
                 raise wrong_cluster
             kinds = set(map(type, failures.values()))
@@ -468,6 +469,7 @@ class Session:
             if not moved and now < self._discovered_at + interval_s:
                 return
             self._discovered_at = now
+        warn_of_expiry(self.target.token)
         self._discover(address)
 
     def _discover(self, address: Address) -> None:
