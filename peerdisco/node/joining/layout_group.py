@@ -626,7 +626,8 @@ class LayoutGroup:
     def _list_voter_candidates(self, members: Sequence[MemberView], now: float) -> list[MemberView]:
         """Return the members that may become voters, each with its recorded failure zone.
 
-        A node that an operator has removed is excluded, because it may be switched off at any time.
+        A node that an operator has removed or given up is excluded, because it may be switched off
+        at any time.
         """
         layout = self._machine.layout
         entries = {node.id: node for node in layout.nodes}
@@ -638,7 +639,7 @@ class LayoutGroup:
                 alive=member.alive and self._unfit_until.get(member.node.id, now) <= now,
             )
             for member in members
-            if member.node.id not in gone
+            if member.node.id not in gone and member.node.id not in layout.lost
             if member.is_upgraded or member.node.id in entries or not layout.has_register_sets
         ]
 
