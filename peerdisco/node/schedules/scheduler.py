@@ -33,7 +33,7 @@ from peerdisco.node.schedules.watched_tags import WatchedTags
 from peerdisco.node.status.schedule_alerts import encode_alerts
 from peerdisco.spec import run_logs
 from peerdisco.spec.job_names import job_name
-from peerdisco.spec.wire_versions import Feature, supporting_nodes
+from peerdisco.spec.wire_versions import Feature, common_wire, supporting_nodes
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.rest.schedules import RunState
@@ -78,7 +78,7 @@ class Scheduler:
         announce: Callable[[bytes], None],
     ) -> None:
         self.ports = ports
-        self.store = ScheduleStore(ports.registers)
+        self.store = ScheduleStore(ports.registers, lambda: common_wire(ports.members.wires()))
         self.watched = WatchedTags(ports.tags)
         self._jobs = jobs
         self._records = JobRecords(ports.registers)
@@ -155,6 +155,7 @@ class Scheduler:
         if not schedules:
             self._publish(b"")
             return ROUND_S
+        await self.store.convert_all()
         now = await self.now()
         failed = [name for name, entry in schedules.items() if entry.error and not entry.paused]
         overdue = [name for name, entry in schedules.items() if core.is_overdue(entry, now)]

@@ -118,6 +118,22 @@ class Hold(Message, frozen=True, array_like=True):
     shrinking_table: str = ""
 
 
+class Hidden(Message, frozen=True, array_like=True):
+    """What the stored form of a schedule hides from older releases; see `stored_form.py`.
+
+    Attributes:
+        backfills: The backfills, with their positions in the history.
+        accepted: The positions and the true states of the accepted runs.
+        active: The definition that an active backfill uses.
+        has_added_pause: Whether the schedule is paused only for the sake of older releases.
+    """
+
+    backfills: tuple[tuple[int, Run], ...] = ()
+    accepted: tuple[tuple[int, RunState], ...] = ()
+    active: Definition | None = None
+    has_added_pause: bool = False
+
+
 class Schedule(Message, frozen=True, array_like=True):
     """The whole state of a schedule. See also `ScheduleView`.
 
@@ -146,6 +162,7 @@ class Schedule(Message, frozen=True, array_like=True):
         request_id: The ID of the latest request for a backfill, a rollback or a decision about
             `hold`, by which its retries are recognized.
         allow_shrink: Whether the next regular run may remove rows of an earlier load.
+        hidden: Set only in the stored form.
     """
 
     definition: Definition
@@ -177,6 +194,7 @@ class Schedule(Message, frozen=True, array_like=True):
     previous_version: int = 0
     request_id: str = ""
     allow_shrink: bool = False
+    hidden: Hidden | None = None
 
     @property
     def regular_runs(self) -> list[Run]:

@@ -7,6 +7,8 @@ from collections.abc import Callable, Mapping
 
 from peerdisco.node.schedules.core import HISTORY_RUNS_MIN
 from peerdisco.node.schedules.state import Schedule
+from peerdisco.node.schedules.stored_form import from_stored_form, to_stored_form
+from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import Registers
 from peerdisco_dht.errors import Limit, Unavailable
@@ -25,9 +27,14 @@ class ScheduleStore:
     """Reads and updates the cluster's stored schedules.
 
     It works on any node. All methods may raise StorageError.
+
+    Args:
+        common_wire: Returns the highest protocol version that all nodes support.
     """
 
-    def __init__(self, registers: Registers) -> None:
+    def __init__(self, registers: Registers, common_wire: Callable[[], int]) -> None:
+        self._common_wire = common_wire
+        self._converted_for = 0
         self._registers = registers
         self._changing = asyncio.Lock()
         self._decoded: dict[bytes, Schedule] = {}
@@ -37,9 +44,7 @@ class ScheduleStore:
         """Return all schedules by name, including removed ones that await their cleanup."""
         _, encoded = await self._read_encoded()
         known = self._decoded
-        self._decoded = {
-            data: known.get(data) or decode(data, Schedule) for data in encoded.values()
-        }
+        self._decoded = {data: known.get(data) or _decode(data) for data in encoded.values()}
         return {name: self._decoded[data] for name, data in sorted(encoded.items())}
 
     async def change(self, name: str, change: Change) -> Schedule | None:
@@ -50,12 +55,13 @@ class ScheduleStore:
         async with self._changing:
             for _ in range(TRIES_MAX):
                 version, encoded = await self._read_encoded()
-                old = decode(encoded.pop(name), Schedule) if name in encoded else None
+                stored = encoded.pop(name, None)
+                old = _decode(stored) if stored else None
                 new = change(old)
-                if new == old:
-                    return new
                 if new is not None:
-                    encoded[name] = encode(new)
+                    encoded[name] = self._encode(new)
+                if encoded.get(name) == stored:
+                    return new
                 if len(encoded) > SCHEDULES_MAX:
                     raise Limit(f"a cluster can have at most {SCHEDULES_MAX} schedules")
                 if new is not None and _history_size(new) > _history_size(old):
@@ -68,9 +74,28 @@ class ScheduleStore:
         """Replace a schedule if it still equals `old`, and return whether it now equals `new`."""
         return await self.change(name, lambda current: new if current == old else current) == new
 
+    async def convert_all(self) -> None:
+        """Store all schedules in the form that suits the releases that are now running."""
+        wire = self._common_wire()
+        if wire == self._converted_for:
+            return
+        for name, schedule in (await self.read()).items():
+            if to_stored_form(schedule) != schedule:
+                await self.change(name, lambda current: current)
+        self._converted_for = wire
+
+    def _encode(self, schedule: Schedule) -> bytes:
+        # Nodes of 0.7.0 handle holds and backfills themselves, and must find them in place.
+        is_plain = self._common_wire() == Feature.HOLDS.since
+        return encode(schedule if is_plain else to_stored_form(schedule))
+
     async def _read_encoded(self) -> tuple[int, dict[str, bytes]]:
         found = await self._registers.read(KEY)
         return (found.version, decode(found.value, dict[str, bytes])) if found else (0, {})
+
+
+def _decode(data: bytes) -> Schedule:
+    return from_stored_form(decode(data, Schedule))
 
 
 def _history_size(schedule: Schedule | None) -> int:
