@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with status 1 if a node is dead, data is unavailable, a schedule is failed, held or "
-    "overdue, or a notification was not delivered.",
+    help="Exit with status 1 if a node is dead, data is unavailable or cannot be stored, a "
+    "schedule has a problem, a secret cannot be decrypted, or a notification was not delivered.",
 )
 @client_command
 def status(check: bool, cluster: Cluster, output: Printer) -> None:
@@ -45,7 +45,8 @@ def _needs_attention(view: ClusterView) -> bool:
     facts = view.facts
     is_broken = view.verdict.level == "danger" or view.dead or facts.lost_blobs or not facts.ready
     schedules = facts.failed_schedules + facts.held_schedules + facts.overdue_schedules
-    return bool(is_broken or schedules or facts.undelivered_notifications)
+    will_fail = not facts.can_store or set(facts.hazards) - {"disk_low"}
+    return bool(is_broken or will_fail or schedules or facts.undelivered_notifications)
 
 
 @click.command()

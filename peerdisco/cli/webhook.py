@@ -10,6 +10,7 @@ import click
 from peerdisco.cli.output import client_command
 from peerdisco.cli.secret import read_secret_value
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.webhook import Format
 from peerdisco_common.terminal import escape_line
 
 if TYPE_CHECKING:
@@ -29,9 +30,22 @@ def webhook() -> None:
 @click.argument("url", required=False)
 @click.option("--secret", metavar="NAME", help="Take the URL from this secret.")
 @click.option("--successes", is_flag=True, help="Also report every successful run.")
+@click.option(
+    "--format",
+    "service",
+    type=click.Choice([service.value for service in Format]),
+    default=Format.JSON.value,
+    show_default=True,
+    help="The service that receives the messages. Slack and Mattermost accept json.",
+)
 @client_command
 def set_webhook(
-    url: str | None, secret: str | None, successes: bool, cluster: Cluster, output: Printer
+    url: str | None,
+    secret: str | None,
+    successes: bool,
+    service: str,
+    cluster: Cluster,
+    output: Printer,
 ) -> None:
     """Set the cluster's webhook, replacing any earlier one.
 
@@ -40,7 +54,7 @@ def set_webhook(
     """
     if url is None and secret is None:
         url = read_secret_value("URL")
-    view = cluster.webhook.set(url, secret=secret, successes=successes)
+    view = cluster.webhook.set(url, secret=secret, successes=successes, format=service)
     output.value(view, f"{_describe_events(view)} To try it, run `peerdisco webhook test`.")
 
 
@@ -79,6 +93,7 @@ def _describe(view: WebhookView) -> Iterator[str]:
 
     yield _describe_events(view)
     yield f"Its URL is in the secret {view.secret}."
+    yield f"Its format is {view.format}."
     yield f"Set by {view.changed_by} at {moment(view.changed_at)} UTC."
     if view.delivered_at:
         yield f"Last notification delivered at {moment(view.delivered_at)} UTC."

@@ -5,11 +5,11 @@ from __future__ import annotations
 from urllib.parse import quote
 
 from peerdisco.client.earlier_nodes import newer_route
-from peerdisco.client.errors import PeerdiscoError
+from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.names import owner
 from peerdisco.client.transport.session import Session
 from peerdisco_common.rest.messages import USER_HEADER
-from peerdisco_common.rest.webhook import NewWebhook, WebhookTest, WebhookView
+from peerdisco_common.rest.webhook import Format, NewWebhook, WebhookTest, WebhookView
 
 PATH = "/api/v1/webhook"
 TEST_TIMEOUT_S = 60.0
@@ -26,7 +26,12 @@ class Webhook:
         self._session = session
 
     def set(
-        self, url: str | None = None, *, secret: str | None = None, successes: bool = False
+        self,
+        url: str | None = None,
+        *,
+        secret: str | None = None,
+        successes: bool = False,
+        format: str = "json",  # noqa: A002 - like the command's option
     ) -> WebhookView:
         """Set the webhook, replacing any earlier one. Waiting messages go to the new URL.
 
@@ -34,8 +39,14 @@ class Webhook:
             url: An HTTP or HTTPS URL, which is stored as the secret `peerdisco.webhook`.
             secret: Instead of `url`, the name of an existing secret that contains the URL.
             successes: Whether to report every successful run too.
+            format: `json`, which Slack and Mattermost accept too, `teams`, `google-chat`, `discord`
+                or `healthchecks`. The last format always reports successful runs.
         """
-        wanted = NewWebhook(url=url or "", secret=secret or "", successes=successes)
+        if format not in list(Format):
+            raise BadInput(f"unknown format {format!r}: use one of {', '.join(Format)}")
+        wanted = NewWebhook(
+            url=url or "", secret=secret or "", successes=successes, format=Format(format)
+        )
         with newer_route("webhook"):
             return self._session.call("PUT", PATH, WebhookView, value=wanted, headers=_author())
 

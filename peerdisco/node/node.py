@@ -50,6 +50,7 @@ from peerdisco.node.joining.layout_group import LayoutGroup
 from peerdisco.node.joining.members import ClusterMembers, PermanentMembers
 from peerdisco.node.joining.reachability import Reachability
 from peerdisco.node.joining.seed_joiner import SeedJoiner, keep_saving_members, known_addresses
+from peerdisco.node.notifications import hazards
 from peerdisco.node.notifications.core import NotificationsConfig
 from peerdisco.node.notifications.notifier import Notifier
 from peerdisco.node.notifications.sender import Sender
@@ -442,6 +443,12 @@ class Node:
             lambda: self.api.cluster.health(),
             mask_credentials,
             partial(self.membership.set_metadata, webhook_alerts.KEY),
+            hazards.HazardCheck(
+                self._secrets,
+                self.scheduler,
+                self._list_python_versions,
+                partial(self.membership.set_metadata, hazards.KEY),
+            ),
             config,
         )
 

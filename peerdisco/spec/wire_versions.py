@@ -94,6 +94,7 @@ class Feature(enum.Enum):
     PARTIAL_VARIANCES = 7, "A dataset's tasks aggregate variances before the shuffle."
 
     SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."
+    WEBHOOK_FORMATS = 8, "Notifications can have the format of a chat program or a watchdog."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -206,6 +206,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         held_schedules: The number of schedules that wait for a person's decision.
         undelivered_notifications: How many webhook messages could not be delivered so far, or were
             dropped.
+        hazards: Which of `disk_low`, `secret_unreadable` and `program_unrunnable` apply.
+        can_store: Whether enough disks have space for an upload.
     """
 
     cluster: str
@@ -240,6 +242,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     max_failed_inputs: float = 0.0
     held_schedules: int = 0
     undelivered_notifications: int = 0
+    hazards: tuple[str, ...] = ()
+    can_store: bool = True
 
 
 class Level(enum.StrEnum):

@@ -21,7 +21,20 @@ class Event(enum.StrEnum):
     SUCCEEDED = "schedule_succeeded"
     TOLERANCE_LOST = "fault_tolerance_lost"
     TOLERANCE_RESTORED = "fault_tolerance_restored"
+    DISK_LOW = "disk_low"
+    SECRET_UNREADABLE = "secret_unreadable"  # noqa: S105 - a name, not a value
+    PROGRAM_UNRUNNABLE = "program_unrunnable"
     TEST = "test"
+
+
+class Format(enum.StrEnum):
+    """The kind of service that receives the notifications."""
+
+    JSON = "json"
+    TEAMS = "teams"
+    GOOGLE_CHAT = "google-chat"
+    DISCORD = "discord"
+    HEALTHCHECKS = "healthchecks"
 
 
 class Notification(msgspec.Struct, frozen=True, kw_only=True):
@@ -45,12 +58,15 @@ class Notification(msgspec.Struct, frozen=True, kw_only=True):
     detail: str
 
 
-class NewWebhook(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class NewWebhook(
+    msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
+):
     """The body of a request that sets the webhook, either by its URL or by a secret's name."""
 
     url: str = ""
     secret: str = ""
     successes: bool = False
+    format: Format = Format.JSON
 
 
 class WebhookView(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +80,7 @@ class WebhookView(msgspec.Struct, frozen=True, kw_only=True):
         waiting: The messages that remain to be delivered, oldest first.
         dropped: How many messages were dropped undelivered since the webhook was last set.
         last_dropped: The last few dropped messages.
+        format: A value of `Format`. Later releases may add values.
     """
 
     secret: str = ""
@@ -75,6 +92,7 @@ class WebhookView(msgspec.Struct, frozen=True, kw_only=True):
     waiting: tuple[Notification, ...] = ()
     dropped: int = 0
     last_dropped: tuple[Notification, ...] = ()
+    format: str = Format.JSON.value
 
 
 class WebhookTest(msgspec.Struct, frozen=True, kw_only=True):

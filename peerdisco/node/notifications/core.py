@@ -22,7 +22,7 @@ from peerdisco.node.notifications.outbox import Outbox, Report
 from peerdisco.node.schedules.requests import REVOKED
 from peerdisco_common.codec import Message
 from peerdisco_common.rest.schedules import RunState, ScheduledRunView, ScheduleView
-from peerdisco_common.rest.webhook import Event
+from peerdisco_common.rest.webhook import Event, Format
 
 CURSOR_RUNS = 3
 """A cursor names several runs, so that it keeps its place if one of them leaves the history."""
@@ -36,7 +36,8 @@ class NotificationsConfig:
 
     Attributes:
         check_interval_s: The interval between checks for events to report.
-        overdue_after_s: How long a schedule must stay overdue before that is reported.
+        overdue_after_s: How long an overdue schedule, a nearly full disk or a similar problem must
+            last before it is reported.
         tolerance_after_s: How long the cluster must be unable to lose a node before that is
             reported.
         timeout_s: How long the webhook may take to respond.
@@ -65,6 +66,7 @@ class Webhook(Message, frozen=True, array_like=True):
     successes: bool
     changed_at: float
     changed_by: str
+    format: str = Format.JSON.value
 
 
 class Alarm(Message, frozen=True, array_like=True):
@@ -100,6 +102,7 @@ class State(Message, frozen=True, array_like=True):
 
     Attributes:
         had_tolerance: Whether the cluster has ever had enough nodes to survive a failure.
+        hazards: The alarms for `Health.hazards`, by their event.
     """
 
     webhook: Webhook | None = None
@@ -107,14 +110,26 @@ class State(Message, frozen=True, array_like=True):
     cursors: dict[str, Cursor] = field(default_factory=dict)
     had_tolerance: bool = False
     intolerance: Alarm = Alarm()
+    hazards: dict[str, Alarm] = field(default_factory=dict)
+
+    @property
+    def has_problem(self) -> bool:
+        """Whether a problem has been reported that has not ended yet."""
+        alarms = (self.intolerance, *self.hazards.values())
+        is_troubled = any(cursor.is_troubled for cursor in self.cursors.values())
+        return is_troubled or any(alarm.is_reported for alarm in alarms)
 
 
 class Health(NamedTuple):
-    """Whether the cluster can survive the loss of a node, with a summary sentence for users."""
+    """Whether the cluster can survive the loss of a node, with a summary sentence for users.
+
+    `hazards` are conditions that will make later work fail; see `hazards.py`.
+    """
 
     can_lose_node: bool
     has_enough_nodes: bool
     headline: str
+    hazards: tuple[Report, ...] = ()
 
 
 def set_webhook(
@@ -126,7 +141,7 @@ def set_webhook(
     was none, scheduled runs that have already finished are not reported.
     """
     if state.webhook is not None:
-        cleared = replace(state.outbox, error="", dropped=0, last_dropped=())
+        cleared = replace(state.outbox, error="", dropped=0, last_dropped=(), retry_at=0.0)
         return replace(state, webhook=webhook, outbox=cleared)
     cursors = {view.name: Cursor(_newest_names(_finished_runs(view))) for view in schedules}
     return State(webhook, Outbox(prefix), cursors)
@@ -210,7 +225,13 @@ def _follow_health(
     if alarm.is_reported != state.intolerance.is_reported:
         event = Event.TOLERANCE_LOST if alarm.is_reported else Event.TOLERANCE_RESTORED
         reports.append(Report(event, detail=health.headline))
-    return replace(state, had_tolerance=had_tolerance, intolerance=alarm)
+    hazards = {}
+    for hazard in health.hazards:
+        before = state.hazards.get(hazard.event, Alarm())
+        hazards[hazard.event] = _advance_alarm(before, True, now, config.overdue_after_s)
+        if hazards[hazard.event].is_reported and not before.is_reported:
+            reports.append(hazard)
+    return replace(state, had_tolerance=had_tolerance, intolerance=alarm, hazards=hazards)
 
 
 def _advance_alarm(alarm: Alarm, holds: bool, now: float, delay_s: float) -> Alarm:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from peerdisco.node.coordination.ports import STORAGE_ERRORS
 from peerdisco.node.notifications import core
 from peerdisco.node.notifications.core import Health, NotificationsConfig, State
+from peerdisco.node.notifications.hazards import HazardCheck
 from peerdisco.node.notifications.sender import Sender
 from peerdisco.node.notifications.store import NotificationStore
 from peerdisco.node.schedules.core import Now, describe
@@ -58,8 +59,10 @@ class Notifier:
         health: Callable[[], Health],
         mask: Callable[[str], str],
         announce: Callable[[bytes], None],
+        hazards: HazardCheck,
         config: NotificationsConfig,
     ) -> None:
+        self._hazards = hazards
         self.store = store
         self.sender = sender
         self.ports = scheduler.ports
@@ -136,6 +139,7 @@ class Notifier:
             self._woken.clear()
             try:
                 await self._check()
+                await self._check_hazards()
             except FAILURES as error:
                 logger.info("event=notifications_unknown error=%s", error)
 
@@ -157,6 +161,12 @@ class Notifier:
         if alerts != self._announced:
             self._announced = alerts
             self._announce(alerts)
+
+    async def _check_hazards(self) -> None:
+        if self._find_able()[:1] == [self.ports.me]:
+            await self._hazards.refresh()
+        else:
+            self._hazards.withdraw()
 
     async def _observe(self, state: State) -> State:
         if state.webhook is None:

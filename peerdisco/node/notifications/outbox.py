@@ -43,6 +43,7 @@ class Outbox(Message, frozen=True, array_like=True):
         prefix: A random prefix for message IDs, so that they differ from the IDs for an earlier
             webhook.
         count: How many messages were ever added.
+        retry_at: The time before which the webhook has asked to receive nothing, or 0.
     """
 
     prefix: str = ""
@@ -52,6 +53,7 @@ class Outbox(Message, frozen=True, array_like=True):
     delivered_at: float = 0.0
     dropped: int = 0
     last_dropped: tuple[Report, ...] = ()
+    retry_at: float = 0.0
 
 
 def add(outbox: Outbox, reports: Iterable[Report], now: float) -> Outbox:

@@ -20,7 +20,7 @@ import msgspec
 from yarl import URL
 
 from peerdisco_common.proxies import SCHEMES, to_encoded_url
-from peerdisco_common.rest.webhook import Notification
+from peerdisco_common.retry_after import parse_retry_after
 
 INVALID_URL = "the webhook's URL is invalid: it must look like https://host/path, without spaces"
 _TRANSIENT = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
@@ -31,11 +31,15 @@ class NotDelivered(Exception):
 
     Attributes:
         is_rejected: Whether the webhook has refused this message, but might accept others.
+        retry_after_s: How long the webhook has asked to wait, or 0.
     """
 
-    def __init__(self, reason: str, *, is_rejected: bool = False) -> None:
+    def __init__(
+        self, reason: str, *, is_rejected: bool = False, retry_after_s: float = 0.0
+    ) -> None:
         super().__init__(reason)
         self.is_rejected = is_rejected
+        self.retry_after_s = retry_after_s
 
 
 def parse_url(text: str) -> URL:
@@ -50,7 +54,7 @@ def parse_url(text: str) -> URL:
 
 
 async def post(
-    url: URL, message: Notification, proxy_for: Callable[[URL], URL | None], timeout_s: float
+    url: URL, message: object, proxy_for: Callable[[URL], URL | None], timeout_s: float
 ) -> None:
     """Send a message as JSON, without following redirects. Raises NotDelivered."""
     body = msgspec.json.encode(message)
@@ -70,7 +74,11 @@ async def post(
         raise NotDelivered(f"cannot reach the webhook: {_describe(error)}") from None
     if status >= HTTPStatus.BAD_REQUEST:
         is_rejected = status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in _TRANSIENT
-        raise NotDelivered(f"the webhook responded with HTTP {status}", is_rejected=is_rejected)
+        raise NotDelivered(
+            f"the webhook responded with HTTP {status}",
+            is_rejected=is_rejected,
+            retry_after_s=parse_retry_after(response.headers) or 0.0,
+        )
     if status >= HTTPStatus.MULTIPLE_CHOICES:
         raise NotDelivered(
             f"the webhook responded with a redirect (HTTP {status}), which is never followed: "

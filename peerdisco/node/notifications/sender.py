@@ -6,6 +6,7 @@ between, its successor sends the message again, with the same ID.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable
 
@@ -16,13 +17,16 @@ from peerdisco.machine import Machine
 from peerdisco.node.access.secret_store import SecretStore
 from peerdisco.node.notifications import outbox
 from peerdisco.node.notifications.core import NotificationsConfig, State
+from peerdisco.node.notifications.formats import build_request
 from peerdisco.node.notifications.outbox import Outbox, Report
 from peerdisco.node.notifications.posting import NotDelivered, parse_url, post
 from peerdisco.node.notifications.store import NotificationStore
-from peerdisco.node.notifications.wording import build_notification
 from peerdisco.spec.variables import MissingSecret
 
 logger = logging.getLogger(__name__)
+
+RETRY_AFTER_S_MAX = 3600.0
+"""The longest wait that a webhook can request."""
 
 
 class Sender:
@@ -53,10 +57,11 @@ class Sender:
             raise NotDelivered(str(error)) from None
         return parse_url(text)
 
-    async def send(self, secret: str, report: Report) -> None:
-        """Send one notification to the webhook URL stored in a secret. Raises NotDelivered."""
-        message = build_notification(report, self.cluster_id)
-        url = await self.find_url(secret)
+    async def send(self, state: State, report: Report) -> None:
+        """Send one notification to the webhook of `state`. Raises NotDelivered."""
+        assert state.webhook is not None
+        url = await self.find_url(state.webhook.secret)
+        url, message = build_request(url, state, report, self.cluster_id)
         await post(url, message, self._machine.proxy_for, self._config.timeout_s)
 
     async def send_waiting(self, now: float) -> bool:
@@ -67,6 +72,8 @@ class Sender:
         block the other messages.
         """
         tried: set[str] = set()
+        loop = asyncio.get_running_loop()
+        clock_offset_s = now - loop.time()
         state = await self._store.read()
         for _ in range(outbox.WAITING_MAX):
             report = next(
@@ -74,11 +81,14 @@ class Sender:
             )
             if report is None or state.webhook is None:
                 break
+            # A time beyond the limit comes from a clock that has been set back since then.
+            if now < state.outbox.retry_at <= now + 2 * RETRY_AFTER_S_MAX:
+                break
             tried.add(report.id)
             try:
-                await self.send(state.webhook.secret, report)
+                await self.send(state, report)
             except NotDelivered as error:
-                state = await self._note_failure(str(error), state, now)
+                state = await self._note_failure(error, state, loop.time() + clock_offset_s)
                 if not error.is_rejected:
                     break
             else:
@@ -89,11 +99,15 @@ class Sender:
         logger.info("event=notification_delivered id=%s kind=%s", report.id, report.event)
         return await self._change(lambda old: outbox.note_delivery(old, report.id, now))
 
-    async def _note_failure(self, error: str, before: State, now: float) -> State:
+    async def _note_failure(self, failure: NotDelivered, before: State, now: float) -> State:
+        error = str(failure)
         if error != before.outbox.error:
             logger.warning("event=notification_delayed error=%s", error)
         oldest_time = now - self._config.retry_for_s
-        return await self._change(lambda old: outbox.note_failure(old, error, oldest_time))
+        retry_at = failure.retry_after_s and now + min(failure.retry_after_s, RETRY_AFTER_S_MAX)
+        return await self._change(
+            lambda old: outbox.note_failure(replace(old, retry_at=retry_at), error, oldest_time)
+        )
 
     async def _change(self, change: Callable[[Outbox], Outbox]) -> State:
         async def change_outbox(state: State) -> State:

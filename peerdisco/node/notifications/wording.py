@@ -5,6 +5,7 @@ Pure: it does no I/O and reads no clock.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from html import escape
 
 from peerdisco.node.notifications.outbox import Report
@@ -32,6 +33,15 @@ _SENTENCES: dict[str, tuple[str, str]] = {
         "Stop no other node, and see `peerdisco status`.",
     ),
     Event.TOLERANCE_RESTORED: ("The cluster has regained its fault tolerance", ""),
+    Event.DISK_LOW: ("Disks are nearly full", "Free some space, and see `peerdisco nodes`."),
+    Event.SECRET_UNREADABLE: (
+        "Secrets cannot be decrypted, because the cluster secret has changed",
+        "Store them again with `peerdisco secret set` or `peerdisco webhook set`.",
+    ),
+    Event.PROGRAM_UNRUNNABLE: (
+        "No node has the Python version that these schedules need",
+        "Store their programs again with `peerdisco schedule add --replace`.",
+    ),
     Event.TEST: ("This is a test of the cluster's webhook", ""),
 }
 """What happened and what to do, for each event."""
@@ -39,14 +49,20 @@ _UNKNOWN = ("The cluster reports an event", "See `peerdisco status`.")
 """The sentences for an event that a node of a later release has stored."""
 
 
-def build_notification(report: Report, cluster: str) -> Notification:
-    """Format a report as the message for the webhook. `cluster` is the cluster's ID."""
+def describe_report(report: Report, quote: Callable[[str], str] = str) -> str:
+    """Return what has happened and what to do. `quote` makes the users' text in it harmless."""
     kind = "backfill" if report.is_backfill else "run"
     summary, advice = (
         sentence.format(kind=kind, schedule=report.schedule, run=report.run)
         for sentence in _SENTENCES.get(report.event, _UNKNOWN)
     )
-    detail = f": {_quote(report.detail)}" if report.detail.strip() else ""
+    detail = f": {quote(report.detail)}" if report.detail.strip() else ""
+    return f"{summary}{detail}. {advice}".rstrip()
+
+
+def build_notification(report: Report, cluster: str) -> Notification:
+    """Format a report as the default message for the webhook. `cluster` is the cluster's ID."""
+    text = describe_report(report, lambda detail: escape(quote_as_code(detail), quote=False))
     return Notification(
         id=report.id,
         event=str(report.event),
@@ -54,15 +70,12 @@ def build_notification(report: Report, cluster: str) -> Notification:
         cluster=cluster,
         schedule=report.schedule,
         run=report.run,
-        text=f"peerdisco: {summary}{detail}. {advice}".rstrip(),
+        text=f"peerdisco: {text}",
         detail=report.detail,
     )
 
 
-def _quote(text: str) -> str:
-    """Format text as inline code, so that chat programs do not interpret it.
-
-    They would otherwise act on mentions, links and markup in the text.
-    """
+def quote_as_code(text: str) -> str:
+    """Format text as inline code, so that chat programs do not act on its links and markup."""
     line = " ".join(text.replace("`", "'").split())
-    return f"`{escape(line, quote=False)}`"
+    return f"`{line}`"

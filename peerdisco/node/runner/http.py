@@ -15,7 +15,6 @@ import re
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
-from email.utils import parsedate_to_datetime
 
 import aiohttp
 from yarl import URL
@@ -30,6 +29,7 @@ from peerdisco_common.addresses import format_address
 from peerdisco_common.connection_errors import reason_of
 from peerdisco_common.proxies import proxy_for, to_encoded_url, via_proxy
 from peerdisco_common.rest.errors import BadRequest
+from peerdisco_common.retry_after import parse_retry_after
 from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompress_stream
 
 WHOLE, PARTIAL = 200, 206
@@ -382,23 +382,9 @@ def _make_status_error(response: aiohttp.ClientResponse) -> BadResponse:
     reason = f"the server returned {response.status} {response.reason}"
     if 400 <= response.status < 500 and response.status not in TRANSIENT:
         return NoDocument(reason)
-    if (wait_s := _retry_after(response.headers)) is not None:
+    if (wait_s := parse_retry_after(response.headers)) is not None:
         reason += f" and asks to wait {wait_s:.0f} s"
     return BadResponse(reason, wait_s)
-
-
-def _retry_after(headers: Mapping[str, str]) -> float | None:
-    """Return the `Retry-After` delay in seconds, or None if it is missing or invalid.
-
-    A date is compared with the response's `Date` header, because our clock may differ.
-    """
-    value = headers.get("Retry-After", "").strip()
-    if value.isdecimal():
-        return float(value)
-    with suppress(ValueError, TypeError, OverflowError):
-        wait = parsedate_to_datetime(value) - parsedate_to_datetime(headers.get("Date", ""))
-        return max(0.0, wait.total_seconds())
-    return None
 
 
 def _parse_url(url: str) -> URL:

@@ -41,7 +41,7 @@ def removed_before_delivery() -> None:
         for report in (state := await self._store.read()).outbox.waiting[:1]:
             await self._note_delivery(report, now)
             with suppress(NotDelivered):
-                await self.send(state.webhook.secret if state.webhook else "", report)
+                await self.send(state, report)
         return await original(self, now)
 
     put(Sender, "send_waiting", send_waiting)

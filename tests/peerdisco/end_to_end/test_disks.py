@@ -95,6 +95,8 @@ def test_a_full_disk_loses_no_acknowledged_data(
     assert "The disk of full is full" in peerdisco("status", peer=node.http).stdout
     DDFS(connect_to(node)).tag("still", ["raw://on its reserve"])
     assert [kept] == [file.read() for file in DDFS(connect_to(node)).pull("kept")]
+    status = peerdisco("status", "--check", peer=node.http, code=1)
+    assert "Disks are nearly full: full." in status.stdout
     node.stop()
     node.start()
     node.wait_ready()

@@ -18,6 +18,9 @@ from peerdisco.node.joining.clocks import warn_of_wrong_clocks
 from peerdisco.node.joining.identity import Identity
 from peerdisco.node.joining.layout_group import LIVING
 from peerdisco.node.notifications.core import Health
+from peerdisco.node.notifications.hazards import list_hazards
+from peerdisco.node.notifications.outbox import Report
+from peerdisco.node.notifications.wording import describe_report
 from peerdisco.node.status.disk_shares import advise_capacities
 from peerdisco.node.status.exempt_tags import DOUBLE, LOST, SINGLE, exempt_tags
 from peerdisco.node.status.facts import (
@@ -65,6 +68,7 @@ from peerdisco_common.rest.messages import (
     MemberView,
 )
 from peerdisco_dht import Layout, NodeState
+from peerdisco_dht.capacity.space import SpaceState
 from peerdisco_gossip import Member, MemberChanged
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -189,6 +193,7 @@ class ClusterApi:
         workers = facts_of_workers(living)
         schedules = find_alerts(permanent)
         undelivered = find_undelivered(permanent)
+        hazards = self._list_hazards()
         stuck = unavailable_groups(layout, living)
         lacks = list_weaknesses(layout, permanent, quiet_s)
         has_just_returned = self._now() - self._returned_at < REUNION_S
@@ -231,7 +236,10 @@ class ClusterApi:
                 *warn_of_single_entry(self._list_expected_members(layout)),
                 *schedules.notices(),
                 *undelivered.notices(),
+                *map(describe_report, hazards),
             ),
+            hazards=tuple(hazard.event for hazard in hazards),
+            can_store=self._can_store(),
             failed_schedules=schedules.failed,
             overdue_schedules=schedules.overdue,
             held_schedules=schedules.held,
@@ -247,7 +255,28 @@ class ClusterApi:
         members = self.members()
         verdict = judge(self.status(), members)
         has_enough_nodes = sum(member.storage for member in members) >= NODES_FOR_SAFETY
-        return Health(verdict.can_lose > 0, has_enough_nodes, verdict.headline)
+        return Health(
+            verdict.can_lose > 0, has_enough_nodes, verdict.headline, self._list_hazards()
+        )
+
+    def _list_hazards(self) -> tuple[Report, ...]:
+        stores = self._list_living_stores()
+        low = [member for member in stores if self._load_of(member).space != SpaceState.OK]
+        return list_hazards(stores, sorted(map(name_of, low)))
+
+    def _can_store(self) -> bool:
+        """Return True if one node can receive an upload, and another can take the second copy."""
+        states = [self._load_of(member).space for member in self._list_living_stores()]
+        receivers = len(states) - states.count(SpaceState.READ_ONLY)
+        if len(states) == 1:
+            return receivers == 1
+        return receivers > 1 and SpaceState.OK in states
+
+    def _list_living_stores(self) -> list[Member]:
+        stores = {node.id for node in self._layout().nodes}
+        return [
+            member for member in self._members() if member.state in LIVING and member.id in stores
+        ]
 
     def _estimate_join_s(self, member: Member) -> float:
         """Return the seconds until a new node should be added to the storage nodes.

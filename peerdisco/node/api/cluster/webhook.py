@@ -23,7 +23,7 @@ from peerdisco.node.notifications.wording import build_notification
 from peerdisco.spec.variables import SECRET_NAME, SECRET_NAME_RULE
 from peerdisco.spec.wire_versions import Feature, common_wire, supports
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
-from peerdisco_common.rest.webhook import Event, NewWebhook, WebhookTest, WebhookView
+from peerdisco_common.rest.webhook import Event, Format, NewWebhook, WebhookTest, WebhookView
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import caller_of, json_response, read_json
@@ -64,12 +64,19 @@ class WebhookApi:
     async def _handle_set(self, request: web.Request) -> web.Response:
         body = await read_json(request, NewWebhook)
         user = caller_of(request).user
-        if not supports(common_wire(self._notifier.ports.members.wires()), Feature.NOTIFICATIONS):
+        wire = common_wire(self._notifier.ports.members.wires())
+        if not supports(wire, Feature.NOTIFICATIONS):
             raise Conflict("a webhook needs peerdisco 0.7.0 on all nodes. Finish the upgrade")
+        if body.format is not Format.JSON and not supports(wire, Feature.WEBHOOK_FORMATS):
+            raise Conflict("--format needs peerdisco 0.8.0 on all nodes. Finish the upgrade")
+        # A watchdog raises its alarm if it hears of no success.
+        successes = body.successes or body.format is Format.HEALTHCHECKS
 
         async def set_webhook(state: State) -> State:
             schedules, now = await self._notifier.read_schedules()
-            webhook = Webhook(body.secret or OWN_SECRET, body.successes, now.earliest, user)
+            webhook = Webhook(
+                body.secret or OWN_SECRET, successes, now.earliest, user, body.format.value
+            )
             return core.set_webhook(state, webhook, schedules, self._entropy(ID_BYTES).hex())
 
         with translate_storage_errors(_SUBJECT):
@@ -117,11 +124,11 @@ class WebhookApi:
         report = Report(Event.TEST, id=self._entropy(ID_BYTES).hex(), time=now)
         error = ""
         with translate_storage_errors(_SUBJECT):
-            webhook = (await self._store.read()).webhook
-            if webhook is None:
+            state = await self._store.read()
+            if state.webhook is None:
                 raise NotFound("the cluster has no webhook: set one with `peerdisco webhook set`")
             try:
-                await self._notifier.sender.send(webhook.secret, report)
+                await self._notifier.sender.send(state, report)
             except NotDelivered as failure:
                 error = str(failure)
         await self._notifier.wake()
@@ -136,6 +143,7 @@ class WebhookApi:
         return WebhookView(
             secret=webhook.secret,
             successes=webhook.successes,
+            format=webhook.format,
             changed_at=webhook.changed_at,
             changed_by=webhook.changed_by,
             delivered_at=outbox.delivered_at,

@@ -117,3 +117,12 @@ def test_an_error_cannot_mention_people_or_add_markup():
     message = build_notification(Report(Event.FAILED, "load", "load@1", error), "cluster")
     assert "`'&lt;!channel&gt;' @all &amp; &lt;https://example.invalid|{run}&gt;`" in message.text
     assert message.detail == error
+
+
+def test_a_lasting_hazard_is_reported_once_until_it_ends():
+    observer = Observer()
+    low = HEALTHY._replace(hazards=(Report("disk_low", detail="a"),))
+    seen = [
+        observer.see(health=health, after_s=60) for health in (low, low, low, HEALTHY, low, low)
+    ]
+    assert seen == [[], ["low"], [], [], [], ["low"]]

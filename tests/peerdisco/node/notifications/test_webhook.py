@@ -3,13 +3,16 @@
 import json
 import logging
 import threading
+import time
 import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from click.testing import CliRunner
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 import peerdisco
+from peerdisco import jobpack
 from peerdisco.cli.start import peerdisco as command_line
 from peerdisco.client.errors import NotFound, PeerdiscoError, Refused
 from peerdisco_common.urls import SCHEDULE_TAG
@@ -25,6 +28,8 @@ class Handler(BaseHTTPRequestHandler):
         self.server.requests.append((status, self.path, message))
         self.send_response(status, self.path)
         self.send_header("Location", "/elsewhere")
+        if status == 429:
+            self.send_header("Retry-After", "600")
         self.end_headers()
         self.wfile.write(self.path.encode())
 
@@ -140,3 +145,45 @@ def test_a_failure_is_retried_and_shown_until_it_is_delivered(
     assert (recovered["event"], failed["event"]) == ("schedule_recovered", "schedule_failed")
     assert failed == receiver.requests[0][2]
     assert "postgres://***@db/shop" in failed["text"]
+
+
+@pytest.mark.ci
+def test_a_format_is_stored_and_used(cluster, receiver, run):
+    assert run("webhook", "set", receiver.url, "--format", "healthchecks").exit_code == 0
+    assert cluster.webhook.show().successes
+    cluster.webhook.test()
+    assert receiver.requests[0][1].startswith(f"/{KEY}/log?a=")
+    with pytest.raises(PeerdiscoError, match="use one of json, teams"):
+        cluster.webhook.set(receiver.url, format="msteams")
+
+
+@pytest.mark.ci
+def test_no_node_sends_anything_before_retry_after(cluster, receiver, nodes, tmp_path):
+    receiver.respond = lambda _: 429
+    cluster.webhook.set(receiver.url, successes=True)
+    (tmp_path / "empty.py").touch()
+    cluster.schedules.add("load", tmp_path / "empty.py", cron="0 0 29 2 *")
+    cluster.schedules.trigger("load", wait=True)
+    wait_until(lambda: "429" in cluster.webhook.show().error, "a refused delivery")
+    receiver.respond = lambda _: 200
+    for node in nodes:
+        assert not node.do(node.node.notifier.sender.send_waiting, time.time())
+    assert len(receiver.requests) == 1
+    assert node.do(node.node.notifier.sender.send_waiting, time.time() + 601)
+
+
+@pytest.mark.ci
+def test_status_names_secrets_and_programs_that_will_fail(cluster, nodes, run, tmp_path):
+    (tmp_path / "empty.py").touch()
+    cluster.schedules.add("load", tmp_path / "empty.py", cron="0 0 29 2 *")
+    cluster.secrets.set("SHOP", "value")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(jobpack, "PYTHON", "3.99")
+        patch.setattr("peerdisco.node.node.facts_of_workers", lambda members: [])
+        for node in nodes:
+            patch.setattr(node.node._secrets, "_cipher", AESGCM(bytes(32)))
+        wait_until(lambda: "schedules need: load" in run("status").output, "the hazards")
+        checked = run("status", "--check")
+        assert (checked.exit_code, "has changed: SHOP" in checked.output) == (1, True)
+    wait_until(lambda: not run("status", "--check").exit_code, "a healthy status")
+    cluster.secrets.remove("SHOP")

@@ -1,0 +1,123 @@
+"""Finds secrets and stored programs that will make the next scheduled run fail.
+
+The node that sends the notifications checks them, and publishes the result by gossip. Any node can
+then report them in `peerdisco status` without a request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+
+from peerdisco import jobpack
+from peerdisco.node.access.secret_store import SecretStore
+from peerdisco.node.notifications.outbox import Report
+from peerdisco.node.schedules.scheduler import Scheduler
+from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.display import few
+from peerdisco_common.rest.webhook import Event
+from peerdisco_gossip import Member
+
+KEY = "hazards"
+CHECK_INTERVAL_S = 600.0
+"""Hazards arise when nodes restart, which causes a check at once, so this interval can be long."""
+NAMES_CHARACTERS_MAX = 200
+"""Two lists of this length fit into a gossip value."""
+
+
+class Hazards(Message, frozen=True, array_like=True):
+    """The first few unreadable secrets, and the first few schedules that no node can run."""
+
+    secrets: str = ""
+    schedules: str = ""
+
+
+def list_hazards(living: Iterable[Member], low_disks: list[str]) -> tuple[Report, ...]:
+    """Return the hazards that these nodes have announced, and a report of any nearly full disks."""
+    announced = Hazards()
+    for value in filter(None, (member.metadata.get(KEY) for member in living)):
+        with suppress(BadMessage):
+            announced = decode(value, Hazards)
+    details = {
+        Event.DISK_LOW: few(low_disks) if low_disks else "",
+        Event.SECRET_UNREADABLE: announced.secrets,
+        Event.PROGRAM_UNRUNNABLE: announced.schedules,
+    }
+    return tuple(Report(event.value, detail=detail) for event, detail in details.items() if detail)
+
+
+class HazardCheck:
+    """Checks the secrets and the schedules' programs, and announces the result.
+
+    Args:
+        pythons: Returns the Python versions of the live nodes.
+        announce: Publishes a value by gossip.
+    """
+
+    def __init__(
+        self,
+        secrets: SecretStore,
+        scheduler: Scheduler,
+        pythons: Callable[[], Iterable[str]],
+        announce: Callable[[bytes], None],
+    ) -> None:
+        self._secrets = secrets
+        self._scheduler = scheduler
+        self._list_pythons = pythons
+        self._announce = announce
+        self._announced = Hazards()
+        self._pythons: frozenset[str] = frozenset()
+        self._due_at = -math.inf
+        self._is_runnable: dict[str, bool] = {}
+        """The result for each current job pack, with `_pythons`."""
+
+    async def refresh(self) -> None:
+        """Check again if something may have changed. Raises StorageError."""
+        now = asyncio.get_running_loop().time()
+        pythons = frozenset(self._list_pythons())
+        if pythons != self._pythons:
+            self._pythons = pythons
+            self._is_runnable = {}
+            self._due_at = -math.inf
+        if now < self._due_at and self._announced == Hazards():
+            return
+        secrets = [secret.name for secret in await self._secrets.list() if not secret.readable]
+        self._publish(Hazards(_shorten(secrets), _shorten(await self._list_unrunnable())))
+        self._due_at = now + CHECK_INTERVAL_S
+
+    def withdraw(self) -> None:
+        """Stop announcing, because another node is responsible now."""
+        self._due_at = -math.inf
+        self._publish(Hazards())
+
+    async def _list_unrunnable(self) -> list[str]:
+        schedules = await self._scheduler.store.read()
+        packs = {
+            name: entry.definition.pack for name, entry in schedules.items() if not entry.paused
+        }
+        known = self._is_runnable
+        self._is_runnable = {
+            pack: known[pack] if pack in known else await self._check_pack(pack)
+            for pack in packs.values()
+        }
+        return [name for name, pack in packs.items() if not self._is_runnable[pack]]
+
+    async def _check_pack(self, pack: str) -> bool:
+        ports = self._scheduler.ports
+        data = await ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
+        try:
+            await ports.read_spec(data)
+        except ValueError:  # The pack has passed all other checks when it was stored.
+            return False
+        return True
+
+    def _publish(self, hazards: Hazards) -> None:
+        if hazards != self._announced:
+            self._announced = hazards
+            self._announce(b"" if hazards == Hazards() else encode(hazards))
+
+
+def _shorten(names: list[str]) -> str:
+    return few(names)[:NAMES_CHARACTERS_MAX] if names else ""
