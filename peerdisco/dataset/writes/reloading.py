@@ -56,13 +56,15 @@ def find_load(request: Request, rows: Node, schema: pa.Schema) -> Load | None:
 def _infer_load(field: pa.Field | None) -> Load | None:
     """Describe the load of a program that uses its interval without `contains`.
 
-    Rows before the interval are not counted, because the write may be meant to expire them.
+    The interval's first day counts as a whole, because the column may contain only days. Earlier
+    rows are not counted, because the write may be meant to expire them.
     """
     if field is None or not Steps.current.has_marker(run_logs.INTERVAL_USED):
         return None
     start = run_interval().start
     if start is None:
         return None
+    start = start.replace(hour=0, minute=0, second=0, microsecond=0)
     if getattr(field.type, "tz", None):
         return Load(field.name, f"{quoted(field.name)} >= TIMESTAMPTZ '{start}'")
     return Load(field.name, f"{quoted(field.name)} >= TIMESTAMP '{start.replace(tzinfo=None)}'")

@@ -84,6 +84,8 @@ class HazardCheck:
         if now < self._due_at and self._announced == Hazards():
             return
         secrets = [secret.name for secret in await self._secrets.list() if not secret.readable]
+        # The secrets are reported even if a program cannot be read.
+        self._publish(Hazards(_shorten(secrets), self._announced.schedules))
         self._publish(Hazards(_shorten(secrets), _shorten(await self._list_unrunnable())))
         self._due_at = now + CHECK_INTERVAL_S
 

@@ -126,12 +126,14 @@ class Hidden(Message, frozen=True, array_like=True):
         accepted: The positions and the true states of the accepted runs.
         active: The definition that an active backfill uses.
         has_added_pause: Whether the schedule is paused only for the sake of older releases.
+        waiting: The backfills that wait for the active backfill. A pause would not stop them.
     """
 
     backfills: tuple[tuple[int, Run], ...] = ()
     accepted: tuple[tuple[int, RunState], ...] = ()
     active: Definition | None = None
     has_added_pause: bool = False
+    waiting: tuple[Interval, ...] = ()
 
 
 class Schedule(Message, frozen=True, array_like=True):

@@ -29,6 +29,7 @@ def to_stored_form(schedule: Schedule) -> Schedule:
         accepted=tuple((index, run.state) for index, run in numbered if run.is_accepted),
         active=schedule.active if is_backfilling else None,
         has_added_pause=bool(schedule.hold or is_backfilling) and not schedule.paused,
+        waiting=schedule.backfills if is_backfilling else (),
     )
     if hidden == Hidden():
         return schedule
@@ -40,6 +41,7 @@ def to_stored_form(schedule: Schedule) -> Schedule:
             for run in schedule.regular_runs
         ),
         active=None if is_backfilling else schedule.active,
+        backfills=() if is_backfilling else schedule.backfills,
         hidden=hidden,
     )
 
@@ -59,5 +61,6 @@ def from_stored_form(stored: Schedule) -> Schedule:
         paused="" if hidden.has_added_pause else stored.paused,
         runs=tuple(runs),
         active=hidden.active or stored.active,
+        backfills=hidden.waiting or stored.backfills,
         hidden=None,
     )

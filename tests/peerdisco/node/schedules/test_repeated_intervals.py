@@ -207,7 +207,7 @@ load(rows(2, 3, 4, 4, 4))
 @pytest.mark.ci("partitions")
 @pytest.mark.parametrize("kind", ["dates", "partitions", "folder"])
 def test_other_ways_to_replace_an_interval_are_checked_too(cluster, add, tmp_path, kind):
-    add(START + OTHER_LOADS, tmp_path, kind, since=datetime(2020, 1, 1, tzinfo=UTC))
+    add(START + OTHER_LOADS, tmp_path, kind, since=datetime(2020, 1, 2, 2, tzinfo=UTC))
     view = fail(cluster)
     assert re.search(r"has 3 rows.* only 2 ", view.error)
     assert view.held
