@@ -57,7 +57,7 @@ help: ## List the targets.
 	@awk -F ':.* ## ' '/^## / { print "\n" substr($$0, 4) ":" } \
 	  /^[a-z-]+:.* ## / { printf "  %-17s %s\n", $$1, $$2 }' Makefile
 	@echo
-	@echo "PYTHON=python3.13 selects the interpreter, and JOBS=4 sets the number of cores."
+	@echo "PYTHON=python3.13 selects the interpreter of a new .venv. JOBS=4 sets the number of cores."
 	@echo "WHEELS=DIR installs from a folder of wheels, without a network."
 
 ## Longer checks

@@ -251,11 +251,19 @@ def pytest_runtest_setup(item):
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport():
-    """Fail a test for a skip that an installation avoids."""
-    report = yield
+    return _forbid_avoidable_skip((yield))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report():
+    return _forbid_avoidable_skip((yield))
+
+
+def _forbid_avoidable_skip(report):
+    """Fail a test or a file for a skip that an installation avoids."""
     if REQUIRED and report.skipped and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2].removeprefix("Skipped: ")
-        if reason.startswith("needs"):
+        if reason.startswith(("needs", "could not import")):
             report.outcome = "failed"
             report.longrepr = f"This test {reason}, and PEERDISCO_EXTRAS=required forbids the skip."
     return report

@@ -50,7 +50,7 @@ def test_a_marker_that_names_a_missing_case_is_an_error(tmp_path):
         ("election/peerdisco_election/core.py", "election/test_*.py"),
         ("peerdisco/dataset/writes/merging.py", "peerdisco/dataset/test_*.py"),
         ("peerdisco/node/schedules/core.py", "peerdisco/node/schedules/test_*.py"),
-        ("tests/gossip/conftest.py", "gossip/test_*.py"),
+        ("tests/peerdisco/conftest.py", "peerdisco/**/test_*.py"),
         ("tests/gossip/test_cluster.py", "gossip/test_cluster.py"),
         ("gossip/README.md", "test_documents.py"),
     ],

@@ -16,7 +16,7 @@ def worker(request, tmp_path):
     if source.suffix != ".c":
         return source
     if (compiler := shutil.which("cc")) is None:
-        pytest.skip("there is no C compiler here")
+        pytest.skip("needs a C compiler")
     program = tmp_path / "wordcount"
     subprocess.run([compiler, "-Wall", "-Werror", "-O2", "-o", program, source], check=True)
     return program

@@ -52,7 +52,7 @@ def take_out(commit: str, where: Path) -> Path:
     command = [git, "archive", "--format=tar", commit]
     done = subprocess.run(command, cwd=ROOT, env=known, capture_output=True, check=False)
     if done.returncode:
-        raise NoHistory(f"this checkout has no history back to {commit}")
+        raise NoHistory(f"needs the Git history back to {commit}")
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         unpack(archive, where)
     return where

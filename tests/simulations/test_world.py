@@ -31,10 +31,8 @@ Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 
 def test_time_jumps_to_the_next_event(world, run):
-    began = time.perf_counter()
-    run(asyncio.sleep(3000))
+    run(asyncio.sleep(3000))  # A real sleep would exceed the test's timeout.
     assert world.now == pytest.approx(3000)
-    assert time.perf_counter() - began < 60
 
 
 def test_second_stop_request_does_not_interrupt_a_shutdown(world):

@@ -31,7 +31,7 @@ QUICK = ("requests", "aiohttp", "urllib.request")
 def test_errors_are_classified_and_stored_without_the_key(client, tmp_path):
     folders = [] if client in QUICK else [str(Path(sys.prefix, "api-clients"))]
     if not PathFinder.find_spec(client.partition(".")[0], [*folders, *sys.path]):
-        pytest.skip(f"{client} is not installed; `make test-all` installs it")
+        pytest.skip(f"needs {client}, which `make test-all` installs")
     # No proxy or credentials of the developer reach the client.
     variables = {"HOME": str(tmp_path), "PYTHONPATH": os.pathsep.join(folders)}
     command = [sys.executable, "-P", api_clients.__file__, client]
