@@ -180,11 +180,13 @@ def test_strings_with_offsets_can_be_the_keys_of_an_upsert(peer):
 def test_an_interval_without_a_start_removes_only_its_own_first_load(peer, monkeypatch):
     table = events(pa.timestamp("us"))
 
-    def load(schedule, interval, rows=table):
+    def load(schedule, interval, rows=table, **options):
         attempt = schedule and type("Attempt", (), {"schedule": schedule})
         monkeypatch.setattr(first_load, "current_attempt", lambda: attempt)
         night = f"id >= 0 and {interval.contains('created')}"
-        from_items(rows, peer=peer).filter(night).write("tag://first-load", replace_where=night)
+        from_items(rows, peer=peer).filter(night).write(
+            "tag://first-load", replace_where=night, **options
+        )
         return sorted(row["id"] for row in read("tag://first-load", peer=peer).collect())
 
     assert load("load", Interval(None, START)) == [0]
@@ -192,7 +194,7 @@ def test_an_interval_without_a_start_removes_only_its_own_first_load(peer, monke
     for other in ("other", None):
         with pytest.raises(BadQuery, match=r"has no start.*--since"):
             load(other, Interval(None, END), table[2:])
-    assert load("load", NIGHT, table[2:]) == [0, 2]
+    assert load("load", NIGHT, table[2:], allow_shrink=True) == [0, 2]
     with pytest.raises(BadQuery, match="has no start"):
         load("load", Interval(None, END))
     with pytest.raises(BadQuery, match="offset would be ignored"):
