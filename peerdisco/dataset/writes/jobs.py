@@ -23,6 +23,7 @@ from peerdisco.spec.wire_versions import Feature
 SHARED_OPTIONS = (
     *("peer", "show", "runner", "owner", "partitions", "split_size", "packages", "wheels"),
     *("memory", "labels", "max_cores", "priority", "backups", "retries", "resumable_for"),
+    *("secrets", "env"),  # They may contain the credentials of the target's object store.
 )
 """The options that apply to every job of a merge.
 

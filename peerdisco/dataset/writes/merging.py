@@ -37,6 +37,7 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.sql.conditions import implied_bounds
 from peerdisco.dataset.sql.time_comparisons import find_interval_column, is_unbounded_interval
 from peerdisco.dataset.tables.evolution import fit_batches, missing_columns
 from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowercase_names
@@ -167,10 +168,15 @@ class _Merge:
 
     def _find_load(self, query: Node) -> Load | None:
         condition = self._request.condition
-        is_delete = UNKNOWN in self._staged.schema.names and not find_interval_column(condition)
-        if condition is None or is_delete:
+        if condition is None:
             return None
-        return find_load(self._request, query, self._schema)
+        load = find_load(self._request, query, self._schema)
+        if load and UNKNOWN in self._staged.schema.names and not find_interval_column(condition):
+            # An empty source looks like a deletion, but only a load has a lower bound on its time.
+            bounds = implied_bounds(condition, self._schema)
+            operators = {operator for column, operator, _ in bounds if column == load.column}
+            return load if operators & {"=", ">", ">="} else None
+        return load
 
     def _check_reload(self, match: Match, paths: Sequence[str], load: Load) -> int:
         """Return how many rows the load of an interval removes, unless it must be refused."""

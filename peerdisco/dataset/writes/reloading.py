@@ -13,7 +13,13 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from peerdisco.client.runs.current import Steps, current_attempt, current_run
+from peerdisco.client.runs.current import (
+    Steps,
+    current_attempt,
+    current_run,
+    has_interval,
+    is_scheduled,
+)
 from peerdisco.client.runs.interval import run_interval
 from peerdisco.client.runs.rewrites import was_read
 from peerdisco.client.table_ids import table_id
@@ -59,7 +65,9 @@ def _infer_load(field: pa.Field | None) -> Load | None:
     The interval's first day counts as a whole, because the column may contain only days. Earlier
     rows are not counted, because the write may be meant to expire them.
     """
-    if field is None or not Steps.current.has_marker(run_logs.INTERVAL_USED):
+    # Only a scheduled run records its use of the interval. Other runs are given one on purpose.
+    is_used = Steps.current.has_marker(run_logs.INTERVAL_USED) if is_scheduled() else has_interval()
+    if field is None or not is_used:
         return None
     start = run_interval().start
     if start is None:

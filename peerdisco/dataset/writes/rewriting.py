@@ -66,8 +66,11 @@ def _is_compaction(rows: Node, table: str, mode: str) -> bool:
 
 
 def _replaces_interval(rows: Node, table: str, request: Request) -> bool:
-    adds_to_old_rows = rows in _find_copies(rows, table) and not reads_only(rows, table)
-    return find_interval_column(request.condition) is not None and not adds_to_old_rows
+    if find_interval_column(request.condition) is None:
+        return False
+    has_old_rows = rows in _find_copies(rows, table)
+    # A repetition would update the table's own rows twice, or add the new rows to them twice.
+    return has_old_rows if reads_only(rows, table) else not has_old_rows
 
 
 def _find_copies(rows: Node, table: str) -> set[Node]:

@@ -11,7 +11,7 @@ import pyarrow as pa
 from peerdisco import BadQuery, from_items, query, read
 from peerdisco.client.runs.interval import Interval
 from peerdisco.dataset import actions
-from peerdisco.dataset.writes import rewriting
+from peerdisco.dataset.writes import reloading, rewriting
 
 pytestmark = pytest.mark.ci
 
@@ -59,6 +59,7 @@ def test_only_the_listed_writes_are_exempt(monkeypatch):
     assert old.union(new).distinct("created").write(OLD)
     assert old.union(new).write(OLD, replace_where=JANUARY)
     assert old.with_columns(n="n + 1").write(OLD)
+    assert old.with_columns(n="n + 1").write(OLD, replace_where=JANUARY)
     assert read([OLD, "tag://other"]).write(OLD)
 
 
@@ -79,3 +80,14 @@ def test_a_reload_needs_as_many_rows_for_the_period_that_was_loaded(kind, partit
     assert load(days(1, 2, 3, 3, kind=kind)) == [1, 2, 3, 3]
     assert load(read(OLD).distinct()) == [1, 2, 3]
     assert load(days(9, kind=kind), allow_shrink=True) == [9]
+
+
+def test_an_empty_source_cannot_erase_whole_days_but_rows_can_expire(monkeypatch):
+    start, end = (datetime(2026, 1, day, 2, tzinfo=UTC) for day in (1, 3))
+    monkeypatch.setattr(reloading, "has_interval", lambda: True)  # as in `peerdisco run --since`
+    monkeypatch.setattr(reloading, "run_interval", lambda: Interval(start, end))
+    days(1, 2).write(OLD)
+    with pytest.raises(BadQuery, match="has 2 rows"):
+        from_items([]).write(OLD, replace_where="created >= '2026-01-01'")
+    from_items([]).write(OLD, replace_where="created < '2026-01-02'")
+    assert read(OLD).collect()["n"] == [2]
