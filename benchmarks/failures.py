@@ -47,8 +47,6 @@ from failures_parts.systems.spark import Spark
 
 SYSTEMS = {OURS: Peerdisco, "dask": Dask, "ray": Ray, "spark": Spark}
 PARTS = ("ours", "table")
-CERTAIN_FAILURES = {(OURS, "two")}
-"""The pairs of a system and a fault that fail by design, and are therefore run only once."""
 STAGGER_S = 6.0
 """The shortest time between the starts of two clusters, since starting needs the most CPU time."""
 
@@ -86,7 +84,6 @@ def list_cases(options: argparse.Namespace, systems: list[str]) -> list[Case]:
             for number in range(options.rounds)
             for system in systems
             for row in options.rows
-            if number == 0 or (system, row) not in CERTAIN_FAILURES
         ]
     return cases
 

@@ -23,6 +23,14 @@ class ConfigurationError(PeerdiscoError):
     exit_code = 78
 
 
+class MustRejoin(ConfigurationError):
+    """The node cannot use its data directory any longer, and must join again as a new node."""
+
+
+class OutdatedDirectory(MustRejoin):
+    """The node's data directory lacks writes that the node has acknowledged."""
+
+
 class StoreFailed(PeerdiscoError):
     """The node stopped because a write to its disk failed. Acknowledged data is safe."""
 

@@ -124,6 +124,10 @@ class Disk(Protocol):
         """
 
 
+class CorruptStore(OSError):
+    """The file of a `MetadataStore` is damaged, so that restarting the node will not help."""
+
+
 class MetadataStore(Protocol):
     """A durable ordered map from bytes to bytes, which is changed in atomic batches.
 
@@ -134,6 +138,10 @@ class MetadataStore(Protocol):
     @property
     def failure(self) -> OSError | None:
         """The disk error after which the store refuses all commits, or None while it works."""
+
+    @property
+    def batches(self) -> int:
+        """How many non-empty batches `commit` has accepted since the store was opened."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if the key does not exist."""

@@ -14,7 +14,7 @@ from failures_parts.machines import Machine, Site
 from failures_parts.programs import program
 from failures_parts.results import Case, Result, count_repeats, judge
 from failures_parts.rows import OUTAGE_S, Fault, assign_roles, compute_ideal_s, plan_faults
-from failures_parts.supervisor import Service
+from failures_parts.supervisor import TIMEOUT_S, Service
 from failures_parts.system import System
 
 EXIT_S_MAX = 60.0
@@ -93,6 +93,9 @@ class _Run:
             numbers = [roles[fault.target] for fault in faults]
             actions.append((at, partial(self._inject, faults[0], numbers)))
             actions.append((at + OUTAGE_S[faults[0].kind], partial(self._heal, faults[0], numbers)))
+            if faults[0].kind == "lose":
+                lost = [self._machines[number] for number in numbers]
+                actions.append((at + TIMEOUT_S, partial(self._system.repair, lost)))
         return sorted(actions, key=lambda action: action[0])
 
     def _follow(

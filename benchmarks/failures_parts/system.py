@@ -55,6 +55,9 @@ class System(ABC):
     def join(self, machine: Machine) -> None:
         """Add a new machine to the cluster, without waiting for it."""
 
+    def repair(self, lost: Sequence[Machine]) -> None:  # noqa: B027 - the supervisor usually suffices
+        """Do what an operator must do after these machines were lost for good."""
+
     def read_rows(self) -> list[str]:
         """Return all rows that were appended."""
         files = (self.site.folder / "store").glob("*.csv")

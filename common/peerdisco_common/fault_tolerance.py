@@ -11,6 +11,7 @@ still has to be copied.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
@@ -31,6 +32,7 @@ from peerdisco_common.units import span
 
 NODES_FOR_SAFETY = 3
 TAGS_SHOWN_MAX = 3
+NODES_SHOWN_MAX = 8
 READ_ONLY = "read-only"
 """The value of `MemberView.space` for a node that accepts no new data."""
 
@@ -39,10 +41,39 @@ def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     """Assess which failures the cluster can survive, according to one node's `facts`."""
     permanent = [member for member in members if not member.ephemeral]
     verdict = replace(_of_permanent(facts, permanent), caution=_caution(facts.name, permanent))
+    if verdict.level is Level.DANGER and facts.former_address:
+        verdict = replace(verdict, detail=f"{advise_after_move(facts)} Otherwise: {verdict.detail}")
     if count := sum(member.ephemeral and member.state is MemberState.ALIVE for member in members):
         what = f"In addition, {plural(count, 'ephemeral node')} may be lost at any time."
         return replace(verdict, detail=f"{verdict.detail} {what}".lstrip())
     return verdict
+
+
+def advise_after_move(facts: ClusterFacts) -> str:
+    """Explain how to reunite the nodes if this node's address has changed, or return ""."""
+    if not facts.former_address:
+        return ""
+    return (
+        f"The address of {facts.name} has changed from {facts.former_address}. If the other nodes "
+        "have new addresses too, nothing is lost: run `peerdisco token join` here, and restart "
+        "them with the printed --join option and their existing data directories."
+    )
+
+
+def _advise_recovery(names: Sequence[str]) -> str:
+    return (
+        f"Only if the nodes are permanently lost: `{_build_recover_command(names)}` shows what may "
+        "be lost, and asks for confirmation."
+    )
+
+
+def _build_recover_command(names: Sequence[str]) -> str:
+    nodes = shlex.join(names) if 0 < len(names) <= NODES_SHOWN_MAX else "NODE..."
+    return f"peerdisco recover {nodes}"
+
+
+def _list_names(members: Sequence[MemberView]) -> list[str]:
+    return [member.name or member.id[:8] for member in members]
 
 
 def _caution(name: str, members: Sequence[MemberView]) -> str:
@@ -98,7 +129,7 @@ def _base_verdict(
     margin = min([usual, *(lack.can_lose for lack in facts.lacking)])
     count = plural(len(alive), "node") + " alive"
     if facts.stuck:
-        return _stuck(count, facts.stuck)
+        return _stuck(count, facts.stuck, _list_names(silent) or facts.awaited)
     if facts.awaited:
         return _incomplete(count, facts.awaited)
     if silent:
@@ -193,7 +224,7 @@ def _with_blobs(verdict: Verdict, facts: ClusterFacts, silent: Sequence[MemberVi
     verdict = replace(verdict, detail=verdict.detail.replace("Every file", "Every other file"))
     what = (
         f"Among the files without a copy: {few(facts.lost_blobs)}. If their nodes do not return, "
-        "store these files again, or replace or delete their tags."
+        "store these files again, or revert, replace or delete their tags."
     )
     return replace(
         _adding(verdict, what),
@@ -217,7 +248,7 @@ def _with_full_disks(verdict: Verdict, names: Sequence[str]) -> Verdict:
     )
 
 
-def _stuck(count: str, groups: Sequence[str]) -> Verdict:
+def _stuck(count: str, groups: Sequence[str], down: Sequence[str]) -> Verdict:
     names = few(groups)
     frozen = "For now, no node can be added or replaced. "
     lost = " A job that has lost all its voters can only be removed: `peerdisco job purge JOB`."
@@ -225,9 +256,8 @@ def _stuck(count: str, groups: Sequence[str]) -> Verdict:
         level=Level.DANGER,
         headline=f"{count}; no majority in these Raft groups, which are unavailable: {names}",
         detail=(frozen if "layout" in groups else "")
-        + "Restart the nodes that are down; the groups then recover automatically. Only if the "
-        "nodes are permanently lost: `peerdisco raft show GROUP`, then "
-        "`peerdisco raft recover`."
+        + "Restart the nodes that are down; the groups then recover automatically. "
+        + _advise_recovery(down)
         + (lost if any(group.startswith("job/") for group in groups) else ""),
     )
 
@@ -237,9 +267,8 @@ def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
     return Verdict(
         level=Level.DANGER,
         headline=f"{count}; some tags are unavailable without {few(awaited)}",
-        detail="Restart these nodes; the tags then recover automatically. Only if the nodes "
-        "are permanently lost: `peerdisco layout give-up NODE` shows what may be lost and "
-        "asks for confirmation.",
+        detail="Restart these nodes; the tags then recover automatically. "
+        + _advise_recovery(awaited),
     )
 
 
@@ -268,8 +297,8 @@ def _in_doubt(count: str, silent: Sequence[MemberView], suspects: Sequence[Membe
 
     A suspect node does not respond, but may only be slow.
     """
-    names = few([member.name or member.id[:8] for member in silent])
-    slow = few([member.name or member.id[:8] for member in suspects])
+    names = few(_list_names(silent))
+    slow = few(_list_names(suspects))
     return Verdict(
         level=Level.WARNING,
         headline=f"{count}, {len(silent)} not responding ({names}); some jobs and tags may wait",
@@ -284,8 +313,8 @@ def _report_silent_nodes(
 
     `margin` is the number of further nodes that the cluster can afford to lose.
     """
-    names = few([member.name or member.id[:8] for member in silent])
-    headline = f"{count}, {len(silent)} not responding ({names})"
+    silent_names = _list_names(silent)
+    headline = f"{count}, {len(silent)} not responding ({few(silent_names)})"
     if margin > 0:
         return Verdict(
             level=Level.WARNING,
@@ -297,15 +326,14 @@ def _report_silent_nodes(
             level=Level.WARNING,
             headline=f"{headline}; everything works, but no other node may fail",
             detail="If another node fails now, some jobs and tags become unavailable. If a "
-            "machine is permanently lost, remove it: `peerdisco layout remove NODE "
-            "--force`." + (f" Also pending: {_describe(lacks)}." if lacks else ""),
+            f"machine is permanently lost, remove it: `{_build_recover_command(silent_names)}`."
+            + (f" Also pending: {_describe(lacks)}." if lacks else ""),
         )
     return Verdict(
         level=Level.DANGER,
         headline=f"{headline}; some jobs and tags are unavailable",
         detail="Acknowledged data is still on the disks of these nodes: restart one of them. "
-        "Only if they are permanently lost: `peerdisco layout give-up NODE` continues "
-        "without them.",
+        + _advise_recovery(silent_names),
     )
 
 

@@ -9,7 +9,7 @@ from peerdisco_election.config import RaftConfig
 from peerdisco_election.core import Core
 from peerdisco_election.driver.group import Group
 from peerdisco_election.driver.groups import Groups
-from peerdisco_election.driver.inspection import Inspector, MemberReport, Overview
+from peerdisco_election.driver.inspection import Inspector, MemberReport, Overview, report_of
 from peerdisco_election.driver.ports import Datagrams, Links, Network, StateMachine
 from peerdisco_election.driver.storage import Store, is_damaged
 from peerdisco_election.effects import LeaderChanged
@@ -34,6 +34,7 @@ __all__ = [
     "Network",
     "Store",
     "is_damaged",
+    "report_of",
     "GroupStatus",
     "CoreStatus",
     "Election",

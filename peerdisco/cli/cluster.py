@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.messages import ClusterView, MemberView
 
+STATUS_RETRY_S = 2.0
+"""Other commands wait for an outage to end, but `status` must report the outage."""
+
 
 @click.command()
 @click.option(
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
 @client_command
 def status(check: bool, cluster: Cluster, output: Printer) -> None:
     """Show the cluster's health and which failures it can survive."""
+    cluster.session.retry_timeout_s = STATUS_RETRY_S
     view = cluster.status()
     verdict = view.verdict
     lines = [line for line in (verdict.headline, verdict.detail, verdict.caution) if line]

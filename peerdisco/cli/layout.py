@@ -60,7 +60,7 @@ def show(cluster: Cluster, output: Printer) -> None:
             names = ", ".join(view.awaited)
             click.echo(
                 f"Some tags are unavailable without {names}. If these nodes are lost "
-                "permanently, run `peerdisco layout give-up NODE`",
+                "permanently, run `peerdisco recover NODE...`",
                 err=True,
             )
 

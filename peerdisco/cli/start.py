@@ -29,6 +29,7 @@ COMMANDS = {
     "cache": ("peerdisco.cli.cache:cache", "List and delete cached task outputs."),
     "backup": ("peerdisco.cli.backup:backup", "Copy tags to a folder or an object store."),
     "restore": ("peerdisco.cli.backup:restore", "Restore tags from a backup."),
+    "recover": ("peerdisco.cli.recover:recover", "Continue without permanently lost nodes."),
     "layout": ("peerdisco.cli.layout:layout", "Show and change which nodes store data."),
     "dht": ("peerdisco.cli.layout:dht", "Look up keys in the distributed hash table."),
     "raft": ("peerdisco.cli.raft:raft", "Inspect Raft groups, and recover one."),

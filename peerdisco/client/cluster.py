@@ -78,6 +78,7 @@ from peerdisco_common.rest.messages import (
     TokenValue,
 )
 from peerdisco_common.rest.raft import GroupDetail, GroupList, GroupView, Recover, Recovery
+from peerdisco_common.rest.recovery import RecoveryPlan, RecoveryRequest
 from peerdisco_common.rest.space import (
     PURGES_MAX,
     JobNames,
@@ -239,6 +240,15 @@ class Cluster:
         """
         body = Recover(keep=keep, confirmed=confirmed)
         return self.session.call("POST", f"{raft_path(name)}/recover", Recovery, value=body)
+
+    def recover_from_loss(self, nodes: Sequence[str], *, confirmed: bool) -> RecoveryPlan:
+        """Perform the next step of `peerdisco recover`, given the names or IDs of the lost nodes.
+
+        Repeat the call until the result's `done` is True. Unless `confirmed` is True, the call only
+        returns the plan and changes nothing.
+        """
+        body = RecoveryRequest(nodes=tuple(nodes), confirmed=confirmed)
+        return self.session.call("POST", "/api/v1/recovery", RecoveryPlan, value=body)
 
     def submit(self, pack: bytes) -> str:
         """Submit a serialized job and return its name. A retry never creates a second job.

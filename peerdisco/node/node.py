@@ -19,14 +19,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 
 from peerdisco import __version__
 from peerdisco.config import ALL_INTERFACES, VIA, DiscoClients, NodeConfig, UdpLibrary
-from peerdisco.errors import PeerdiscoError, StoreFailed
+from peerdisco.errors import MustRejoin, PeerdiscoError, StoreFailed
 from peerdisco.jobpack import PYTHON, read_spec
-from peerdisco.machine import C, Machine, MetadataStore, with_overrides
+from peerdisco.machine import C, CorruptStore, Machine, MetadataStore, with_overrides
 from peerdisco.node.access.client_access import ClientAccess, is_left_open
 from peerdisco.node.access.secret_store import SecretStore
 from peerdisco.node.access.token_list import TokenList
@@ -58,6 +58,9 @@ from peerdisco.node.notifications.store import NotificationStore
 from peerdisco.node.output_cache.entries import EntryTags
 from peerdisco.node.output_cache.sweeper import ReuseConfig, Sweeper
 from peerdisco.node.peers import Peers
+from peerdisco.node.recovery import rollback
+from peerdisco.node.recovery.recovery import ClusterRecovery
+from peerdisco.node.recovery.survivors import Survivors
 from peerdisco.node.runner import ExecutionConfig, JobServices, Runner
 from peerdisco.node.runner.job_variables import JobVariables
 from peerdisco.node.schedules.scheduler import Scheduler
@@ -257,11 +260,9 @@ class Node:
         ports = self._coordination_ports()
         self.coordination = Coordination(ports, coordination)
         self.retention = self._make_retention(ports)
+        self._make_recovery(log)
         self.scheduler = self._make_scheduler(ports)
         self.notifier = self._make_notifier()
-        rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
-        damaged = partial(is_damaged, log)
-        self._raft = Inspector(self.groups, self.peers, self.membership.alive, damaged, rebuilders)
         self._make_observers(datagrams)
         self.api = self._make_api()
 
@@ -276,6 +277,27 @@ class Node:
             registers, cluster_secret.job_secrets_key, machine.entropy, machine.wall_time
         )
         self._variables = JobVariables(self._secrets.values, machine.program_environment)
+
+    def _make_recovery(self, log: MetadataStore) -> None:
+        """Create the components that detect a restored disk, and continue without lost nodes."""
+        machine = self._machine
+        self.rollback_guard = rollback.RollbackGuard(
+            machine, log, self.peers, self.membership, lambda: self.storage.layout
+        )
+        rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
+        damaged = partial(is_damaged, log)
+        self._raft = Inspector(self.groups, self.peers, self.membership.alive, damaged, rebuilders)
+        list_voterless = self.coordination.groups.voterless.groups
+        self._survivors = Survivors(machine.disk, log, self.peers, self.groups, list_voterless)
+        self.recovery = ClusterRecovery(
+            membership=self.membership,
+            storage=self.storage,
+            layout_group=self.layout_group,
+            raft=self._raft,
+            jobs=self.coordination.jobs,
+            survivors=self._survivors,
+            name_of=self._name_of,
+        )
 
     def _make_observers(self, datagrams: Datagrams) -> None:
         """Create the components that collect the data for the metrics and the web UI."""
@@ -430,6 +452,7 @@ class Node:
             lambda: self.storage.layout,
             self._machine.entropy,
             partial(self.membership.set_metadata, schedule_alerts.KEY),
+            self._survivors.is_pausing,
         )
 
     def _make_notifier(self) -> Notifier:
@@ -508,7 +531,6 @@ class Node:
             config=self.config,
             identity=self.identity,
             membership=self.membership,
-            raft=self._raft,
             storage=self.storage,
             peers=self.peers,
             entries=self.entries,
@@ -529,13 +551,12 @@ class Node:
             secrets=self._secrets,
             scheduler=self.scheduler,
             notifier=self.notifier,
+            recovery=self.recovery,
+            former_address=self.rollback_guard.former_address,
         )
 
     async def run(self, on_ready: Callable[[Node], None]) -> None:
         """Start all components in the order of their dependencies, and keep them running."""
-        routes = join_routes(
-            self.identity.secret, self._machine.wall_time, self.access.tokens.check
-        )
         me = self.identity.node_id
         await self._announce_facts()
         await self.pauses.load()
@@ -543,10 +564,7 @@ class Node:
         await self._names.load()
         needed_by = self.coordination.agent.needed_by
         lifetime = Lifetime(self.config, self.pauses, needed_by, lambda: sum(self.runner.ended))
-        async with (
-            self.peers.listening(self.config.listen_host, self.config.peer_port, routes),
-            asyncio.TaskGroup() as tasks,
-        ):
+        async with self._serve_peers(), asyncio.TaskGroup() as tasks:
             services = [
                 tasks.create_task(service)
                 for service in (
@@ -567,6 +585,8 @@ class Node:
                     self.seed_joiner.run(lambda: self.storage.layout.epoch > 0),
                 )
             ]
+            if not self.config.is_ephemeral:
+                services.append(tasks.create_task(self.rollback_guard.run()))
             cluster_services: list[asyncio.Task[None]] = []
             try:
                 async with lifetime.limit():
@@ -583,6 +603,22 @@ class Node:
                 await _stop(cluster_services)
                 for service in services:
                     service.cancel()
+
+    @contextlib.asynccontextmanager
+    async def _serve_peers(self) -> AsyncIterator[None]:
+        """Serve other nodes during the block, unless they know that this node is outdated."""
+        config = self.config
+        routes = join_routes(
+            self.identity.secret, self._machine.wall_time, self.access.tokens.check
+        )
+        if not config.is_ephemeral:
+            await self.rollback_guard.load()
+        self.peers.hold_requests(except_for=rollback.METHOD)
+        async with self.peers.listening(config.listen_host, config.peer_port, routes):
+            if not config.is_ephemeral:
+                await self.rollback_guard.check(config.seeds)
+            self.peers.release_requests()
+            yield
 
     async def _enter(self, tasks: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
         """Join the existing cluster or create a new one, and wait for its list of storage nodes.
@@ -617,6 +653,7 @@ class Node:
                 self._make_sweeper().run(),
                 self.retention.run(),
                 self.scheduler.run(),
+                self._survivors.run(self.scheduler.store),
                 self.notifier.run(),
                 self.storage.tombstone_collector.run(
                     self.layout_group.change, self.layout_group.can_forget
@@ -800,9 +837,11 @@ def _find_own_error(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
     return None
 
 
-def _find_store_failure(node: str, stores: Iterable[MetadataStore]) -> StoreFailed | None:
-    """Return a StoreFailed error if any of this node's metadata databases has failed."""
+def _find_store_failure(node: str, stores: Iterable[MetadataStore]) -> PeerdiscoError | None:
+    """Return an error if any of this node's metadata databases has failed."""
     for failure in filter(None, (store.failure for store in stores)):
+        if isinstance(failure, CorruptStore):
+            return MustRejoin(str(failure))
         return StoreFailed(
             f"node {node} stopped because its disk failed a write ({failure}). Acknowledged data "
             "is safe. Free space or replace the disk, then restart the node."

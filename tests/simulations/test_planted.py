@@ -30,6 +30,7 @@ ASKED_FOR = (
     "earlier-collector",
     "resurrection",
     "revenant",
+    "restored-voter",
     "no-deduplication",
     "retry-storm",
     "lonely-candidate",

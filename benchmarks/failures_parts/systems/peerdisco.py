@@ -27,6 +27,7 @@ class Peerdisco(System):
     """
 
     def start(self, machines: Sequence[Machine]) -> Service:
+        self._first_machines = tuple(machines)
         first = self._start_node(machines[0], ["--http", "0.0.0.0:8989"])
         self.wait_for_line(first, "your_job.py")
         # Outside a terminal, the banner refers to this file and to `token join`. The user keeps
@@ -48,6 +49,19 @@ class Peerdisco(System):
 
     def join(self, machine: Machine) -> None:
         self._start_node(machine, self._join_options)
+
+    def repair(self, lost: Sequence[Machine]) -> None:
+        """Run `peerdisco recover` once on a survivor, if the majority is lost."""
+        if 2 * len(lost) < MACHINES:
+            return
+        survivor = next(machine for machine in self._first_machines if machine not in lost)
+        client = survivor.run(["cat", self.site.disk / "node" / "identity" / "client"], {})
+        command = [*COMMAND, "recover", "--yes", *(machine.name for machine in lost)]
+        variables = {"PEERDISCO": client.strip()}
+        self.supervisor.add(
+            Service("recover", survivor, command, variables, final_statuses=ANY_STATUS)
+        )
+        self.supervisor.steps.add((self.supervisor.faults, "recover"))
 
     def read_rows(self) -> list[str]:
         return self._run_cli("ddfs", "cat", "results").splitlines(keepends=True)

@@ -208,6 +208,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
             dropped.
         hazards: Which of `disk_low`, `secret_unreadable` and `program_unrunnable` apply.
         can_store: Whether enough disks have space for an upload.
+        former_address: The node's old address, until it meets another node at its new address.
     """
 
     cluster: str
@@ -244,6 +245,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     undelivered_notifications: int = 0
     hazards: tuple[str, ...] = ()
     can_store: bool = True
+    former_address: str = ""
 
 
 class Level(enum.StrEnum):

@@ -103,6 +103,9 @@ class LayoutCache:
         """Switch to `layout` if it is newer than the current one, and return True if it was."""
         if layout.epoch <= self.layout.epoch:
             return False
+        # Nodes that were given up may have continued by themselves, and reached a higher epoch.
+        if any(node.id in self.layout.lost for node in layout.nodes):
+            return False
         # An older release drops this field when it passes a layout on.
         if layout.forgetting.epoch < self.layout.forgetting.epoch:
             layout = msgspec.structs.replace(layout, forgetting=self.layout.forgetting)

@@ -331,6 +331,8 @@ class Inspector:
         request = decode(body, RecoverRequest)
         group = self._groups.get(request.group)
         rebuild = self.rebuilders.get(request.group)
+        if group is not None and rebuild is not None and not group.core.is_voter:
+            group = None  # The log may be incomplete, so the state is rebuilt without it.
         if group is None and rebuild is None:
             return encode(RecoverResponse(f"this node has no group {request.group}"))
         try:

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from peerdisco.host.storage.reserve import Reserve
-from peerdisco.machine import Write
+from peerdisco.machine import CorruptStore, Write
 
 T = TypeVar("T")
 
@@ -91,12 +91,14 @@ class SqliteStore:
         self._path = path
         self._log = Path(f"{path}-wal")
         self._reserve = reserve
+        if self._log.exists() and not path.exists():  # SQLite would delete the write-ahead log.
+            raise CorruptStore(f"cannot open {path}: the file is missing")
         _evict_from_cache(path)
         try:
             self._reader = self._with_reserve(_connect, path)
             self._writer = self._with_reserve(_connect, path)
         except sqlite3.Error as error:
-            raise OSError(f"cannot open {path}: {error}") from error
+            raise _convert_error(error, f"cannot open {path}") from error
         self._threads = ThreadPoolExecutor(1, thread_name_prefix=f"store-{path.stem}")
         self._checkpoints = (
             ThreadPoolExecutor(1, thread_name_prefix=f"checkpoint-{path.stem}")
@@ -112,6 +114,7 @@ class SqliteStore:
         self._quiet_check: asyncio.TimerHandle | None = None
         self._failure: OSError | None = None
         self._closed = False
+        self.batches = 0
 
     @property
     def failure(self) -> OSError | None:
@@ -142,6 +145,7 @@ class SqliteStore:
             raise OSError(f"{self._path}: too many pending writes ({PENDING_BATCHES_MAX} batches)")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._pending.append((writes, done))
+        self.batches += bool(writes)
         self._start_commit()
         # Cancellation affects only `done`: the batch is still committed.
         await done
@@ -169,12 +173,12 @@ class SqliteStore:
         """
         if self._closed:
             return OSError(f"{self._path}: the store is closed")
-        return self._poison(f"read failed: {error}")
+        return self._poison(error, "read failed")
 
-    def _poison(self, reason: str) -> OSError:
+    def _poison(self, error: BaseException, reason: str) -> OSError:
         """Mark the store as broken, so that all later commits fail. Return its first error."""
         if self._failure is None:
-            self._failure = OSError(f"{self._path}: {reason}")
+            self._failure = _convert_error(error, f"{self._path}: {reason}")
             logger.critical("store_poisoned error=%s", self._failure)
         return self._failure
 
@@ -223,7 +227,7 @@ class SqliteStore:
         self._in_flight = False
         error = result.exception()
         if error is not None:
-            self._poison(f"commit failed: {error}")
+            self._poison(error, "commit failed")
             self._running += self._pending
             self._pending = []
         for _, done in self._running:
@@ -297,6 +301,13 @@ class SqliteStore:
 
 _SCAN = "SELECT key, value FROM map WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 _SCAN_BACKWARD = "SELECT key, value FROM map WHERE key >= ? AND key < ? ORDER BY key DESC LIMIT ?"
+
+
+def _convert_error(error: BaseException, context: str) -> OSError:
+    primary_code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    is_corrupt = primary_code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+    kind = CorruptStore if is_corrupt else OSError
+    return kind(f"{context}: {error}")
 
 
 def _evict_from_cache(path: Path) -> None:

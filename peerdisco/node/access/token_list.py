@@ -118,7 +118,9 @@ class TokenList:
         if not self.admits(grant):
             raise Unconfirmed(
                 "this node cannot confirm with a majority of the nodes that the token has not "
-                "been revoked: try another node, or run `peerdisco status` as the node's own user"
+                "been revoked: try another node, or run `peerdisco status` as the node's own user, "
+                "on its machine and without PEERDISCO. If most nodes are permanently lost, run "
+                "`peerdisco recover` there"
             )
 
     def admits(self, grant: Grant) -> bool:

@@ -27,6 +27,7 @@ from peerdisco.node.api.cluster.installer import InstallerApi
 from peerdisco.node.api.cluster.metrics import MetricsApi
 from peerdisco.node.api.cluster.nodes import NodesApi
 from peerdisco.node.api.cluster.raft import RaftApi
+from peerdisco.node.api.cluster.recovery import RecoveryApi
 from peerdisco.node.api.cluster.schedules import SchedulesApi
 from peerdisco.node.api.cluster.secrets import SecretsApi
 from peerdisco.node.api.cluster.settings import SettingsApi
@@ -61,6 +62,7 @@ from peerdisco.node.joining.layout_group import LayoutGroup
 from peerdisco.node.notifications.notifier import Notifier
 from peerdisco.node.output_cache.entries import EntryTags
 from peerdisco.node.peers import Peers
+from peerdisco.node.recovery.recovery import ClusterRecovery
 from peerdisco.node.runner import Runner
 from peerdisco.node.runner.config import ExportConfig
 from peerdisco.node.schedules.scheduler import Scheduler
@@ -71,7 +73,6 @@ from peerdisco.node.status.report_fetcher import ReportFetcher
 from peerdisco.node.status.slots import Slots
 from peerdisco.node.status.usage import UsageReader
 from peerdisco_dht import Storage
-from peerdisco_election import Inspector
 from peerdisco_gossip import Membership
 from peerdisco_webui.http.routes import Route
 
@@ -103,7 +104,6 @@ class Api:
         config: NodeConfig,
         identity: Identity,
         membership: Membership,
-        raft: Inspector,
         storage: Storage,
         peers: Peers,
         entries: EntryTags,
@@ -124,6 +124,8 @@ class Api:
         secrets: SecretStore,
         scheduler: Scheduler,
         notifier: Notifier,
+        recovery: ClusterRecovery,
+        former_address: Callable[[], str],
     ) -> None:
         self._routes: list[Route] = []
         add = self._add
@@ -141,6 +143,7 @@ class Api:
             since=feed.since,
             build=machine.build,
             default_failed_inputs=jobs.default_failed_inputs,
+            former_address=former_address,
         )
 
         self.cluster = add(cluster)
@@ -159,11 +162,10 @@ class Api:
         self.jobs = add(JobsApi(jobs, name_of, submissions.pack, coordination.items))
         self.runs = add(RunsApi(self.jobs, storage, identity.secret.cluster_id))
         self.space = add(SpaceApi(storage.tree, retention, self.tags))
-        self._add_job_details(coordination, storage, name_of)
+        self._add_job_details(coordination, storage, entries, name_of)
         self._add_outputs(machine, runner, coordination, peers)
         self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
-        self.cache = add(CacheApi(entries, coordination.details))
-        self.raft = add(RaftApi(raft, name_of))
+        self._add_recovery(recovery)
         self._add_disco(machine, storage, access, coordination, submissions)
 
     def routes(self) -> tuple[Route, ...]:
@@ -184,18 +186,27 @@ class Api:
         self._add(SecretsApi(secrets, notifier.store))
         self._add(WebhookApi(notifier, secrets, machine.entropy, node))
 
+    def _add_recovery(self, recovery: ClusterRecovery) -> None:
+        self.raft = self._add(RaftApi(recovery.raft, recovery.name_of))
+        self._add(RecoveryApi(recovery, self.cluster))
+
     def _add_data(self, machine: Machine, storage: Storage, peers: Peers) -> None:
         self.blobs: BlobsApi = self._add(BlobsApi(storage, peers.movers))
         self.tags: TagsApi = self._add(TagsApi(storage, self.blobs))
         self.files = self._add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
 
     def _add_job_details(
-        self, coordination: Coordination, storage: Storage, name_of: Callable[[str], str]
+        self,
+        coordination: Coordination,
+        storage: Storage,
+        entries: EntryTags,
+        name_of: Callable[[str], str],
     ) -> None:
         self.tasks = self._add(TasksApi(coordination.details, name_of))
         self.job_details = self._add(JobDetailsApi(self.jobs, coordination.details, name_of))
         self.bad_records = self._add(BadRecordsApi(coordination.jobs, storage.blobs))
         self.items = self._add(ItemsApi(coordination.items))
+        self.cache = self._add(CacheApi(entries, coordination.details))
 
     def _add_outputs(
         self, machine: Machine, runner: Runner, coordination: Coordination, peers: Peers

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from peerdisco.errors import ConfigurationError
-from peerdisco_common.addresses import format_address
+from peerdisco_common.addresses import Address, format_address
 from peerdisco_gossip import Membership
 
 logger = logging.getLogger(__name__)
@@ -46,15 +46,20 @@ async def stop_if_duplicate(membership: Membership) -> None:
     requests for one node's data could reach the other node.
     """
     duplicate = await membership.wait_for_duplicate()
-    where = f" at {format_address(duplicate.address)}" if duplicate.address[0] else ""
+    raise build_duplicate_error(duplicate.address, other_stays=duplicate.stays)
+
+
+def build_duplicate_error(address: Address, *, other_stays: bool) -> ConfigurationError:
+    """Return the error that stops this node, because the node at `address` has the same ID."""
+    where = f" at {format_address(address)}" if address[0] else ""
     reason = (
         "the other node has been a member without interruption, so this node stops. To run both, "
         "start this one with a new --data directory; it joins as a new node"
-        if duplicate.stays
+        if other_stays
         else "the cluster cannot tell which one is the original, so both stop. Start only the "
         "one with the newer data, and the other with a new --data directory"
     )
-    raise ConfigurationError(
+    return ConfigurationError(
         f"duplicate node id: another node{where} runs with a copy of this node's data "
         f"directory; {reason}."
     )

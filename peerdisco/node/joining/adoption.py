@@ -24,7 +24,13 @@ JOINED_PATH = "identity/joined"
 STORES = ("log", "index")
 BATCH_ROWS = 1000
 END = b"\xff"
-MAINTENANCE_PREFIXES = (b"dht/collection/", b"dht/layout", b"dht/scrub", b"raft/layout/")
+MAINTENANCE_PREFIXES = (
+    b"dht/collection/",
+    b"dht/layout",
+    b"dht/scrub",
+    b"raft/layout/",
+    b"recovery/",
+)
 """The key prefixes of rows about nodes and maintenance. All other rows are user data or jobs."""
 
 

@@ -14,6 +14,7 @@ from typing import Annotated
 import msgspec
 
 from peerdisco.node.joining.joining import CLOCKS_DIFFER_S
+from peerdisco.node.joining.members import list_successors
 from peerdisco.node.peers import Peers
 from peerdisco.node.status.facts import CLOCK_KEY, NodeClock, clock_of, name_of
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -57,7 +58,8 @@ class ClockCheck:
         """
         announced = 0
         while True:
-            differences = [await self._measure_lead(node) for node in self._choose_peers()]
+            nodes = list_successors(self._membership, self._me, PEERS_MAX)
+            differences = [await self._measure_lead(node) for node in nodes]
             ahead_s = round(median_difference(differences))
             if abs(ahead_s) < CLOCKS_DIFFER_S:
                 ahead_s = 0
@@ -66,19 +68,6 @@ class ClockCheck:
                 self._membership.set_metadata(CLOCK_KEY, encode(NodeClock(announced)))
                 logger.warning("clock_differs ahead_s=%d", announced)
             await asyncio.sleep(INTERVAL_S)
-
-    def _choose_peers(self) -> list[str]:
-        """Choose the nodes with which to compare clocks.
-
-        These are the next few live, permanent nodes after this node, in the order of their IDs.
-
-        The choice rarely changes, so connections can be reused.
-        """
-        alive = self._membership.permanent()
-        return [
-            *(node for node in alive if node > self._me),
-            *(node for node in alive if node < self._me),
-        ][:PEERS_MAX]
 
     async def _measure_lead(self, node: str) -> float | None:
         """Return the seconds by which this clock is ahead of a node's clock, or None if unknown."""

@@ -163,3 +163,14 @@ def _collect_facts(members: Iterable[Member]) -> dict[str, bytes]:
 
 def _find_python(member: Member | None) -> str:
     return "" if member is None else facts_of(member.metadata.get(FACTS_KEY)).python
+
+
+def list_successors(membership: Membership, me: str, count: int) -> list[str]:
+    """Return up to `count` live, permanent nodes that follow this node in the ring of their IDs.
+
+    The choice rarely changes, so connections can be reused.
+    """
+    alive = membership.permanent()
+    later = [node for node in alive if node > me]
+    earlier = [node for node in alive if node < me]
+    return [*later, *earlier][:count]

@@ -5,6 +5,7 @@ Every handler receives the sender's node id and the request's body.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 CallHandler = Callable[[str, bytes], Awaitable[bytes]]
@@ -19,6 +20,10 @@ class Handlers:
         self.calls: dict[str, CallHandler] = {}
         self.fetches: dict[str, FetchHandler] = {}
         self.pushes: dict[str, PushHandler] = {}
+        self.is_open = asyncio.Event()
+        """While this event is not set, all requests wait, except for calls of `early_method`."""
+        self.is_open.set()
+        self.early_method = ""
 
     def serve(self, method: str, handler: CallHandler) -> None:
         assert method not in self.calls, f"{method} already has a handler"

@@ -61,6 +61,8 @@ def peer_app(
                 raise web.HTTPUnauthorized(text="only nodes of this cluster may connect")
             request[SENDER] = sender
             request.app[UNAUTHENTICATED].mark_authorized(request)
+        if request.path != f"/call/{handlers.early_method}":
+            await handlers.is_open.wait()
         try:
             return await handler(request)
         except (ConnectionResetError, asyncio.IncompleteReadError) as error:

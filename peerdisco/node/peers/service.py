@@ -93,6 +93,17 @@ class Peers:
     def serve_push(self, method: str, handler: PushHandler) -> None:
         self._handlers.serve_push(method, handler)
 
+    def hold_requests(self, *, except_for: str) -> None:
+        """Make incoming requests wait for `release_requests`. Call this before `listening`.
+
+        The method `except_for` is still served to callers that use `call_address`.
+        """
+        self._handlers.early_method = except_for
+        self._handlers.is_open.clear()
+
+    def release_requests(self) -> None:
+        self._handlers.is_open.set()
+
     @contextlib.asynccontextmanager
     async def listening(
         self, hosts: str | None, port: int, open_routes: web.RouteTableDef

@@ -66,6 +66,7 @@ class Scheduler:
 
     Args:
         announce: Publishes the failed and overdue schedules by gossip.
+        is_suspended: Returns True while the stored schedules may be outdated, during a recovery.
     """
 
     def __init__(
@@ -76,7 +77,9 @@ class Scheduler:
         layout: Callable[[], Layout],
         entropy: Callable[[int], bytes],
         announce: Callable[[bytes], None],
+        is_suspended: Callable[[], bool],
     ) -> None:
+        self._is_suspended = is_suspended
         self.ports = ports
         self.store = ScheduleStore(ports.registers, lambda: common_wire(ports.members.wires()))
         self.watched = WatchedTags(ports.tags)
@@ -152,7 +155,7 @@ class Scheduler:
             self._empty_until = -math.inf
         elif elapsed >= self._empty_until and not (schedules := await self.store.read()):
             self._empty_until = elapsed + EMPTY_ROUND_S
-        if not schedules:
+        if not schedules or self._is_suspended():
             self._publish(b"")
             return ROUND_S
         await self.store.convert_all()

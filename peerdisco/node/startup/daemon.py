@@ -36,7 +36,7 @@ from peerdisco.config import (
     NodeConfig,
     UdpLibrary,
 )
-from peerdisco.errors import ConfigurationError, PeerdiscoError
+from peerdisco.errors import ConfigurationError, MustRejoin, PeerdiscoError
 from peerdisco.host.data_directory import data_directory
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware.client_port import choose_host_beside
@@ -61,11 +61,12 @@ from peerdisco.host.processes.deployer import host_deployer
 from peerdisco.host.service_manager import ServiceManager
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 from peerdisco.host.worker_user import worker_user
-from peerdisco.machine import Machine, Setting
+from peerdisco.machine import CorruptStore, Machine, Setting
 from peerdisco.node.access.client_access import local_users
 from peerdisco.node.joining.adoption import finish_adoption
 from peerdisco.node.joining.seed_joiner import known_addresses
 from peerdisco.node.node import Node, run_node
+from peerdisco.node.recovery.advice import advise_rejoining
 from peerdisco.node.startup.capacity import configure_capacity, read_embedded_options
 from peerdisco.node.startup.client_file import maintain_client_file
 from peerdisco.node.startup.invitation import Invitation, accept_invitation, read_invitation
@@ -194,6 +195,9 @@ def run(options: Options) -> int:
                     machine, log=log, options=options.describe, deployer=deployer
                 )
                 return asyncio.run(_serve(full_machine, root, options, manager))
+    except (MustRejoin, CorruptStore) as error:
+        name = predict_node_name(root, options.name)
+        raise MustRejoin(advise_rejoining(error, root, name)) from None
     except OSError as error:
         raise PeerdiscoError(
             f"cannot start the node with data directory {root}: {error.strerror or error}."

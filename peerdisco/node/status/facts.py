@@ -217,6 +217,8 @@ def has_left(member: Member, layout: Layout) -> bool:
     """Return True if a member is down for good, because it was ephemeral, drained or removed."""
     if member.state < MemberState.DEAD:
         return False
+    if member.id in layout.lost:
+        return True
     entry = layout.node(member.id)
     if entry is not None and entry.state is not NodeState.DRAINING:
         return entry.state is NodeState.GONE

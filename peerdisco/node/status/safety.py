@@ -108,8 +108,7 @@ def find_lost_zones(
     zones = {node.id: node.zone for node in layout.placement.candidates()}
     for member in members:
         facts = facts_of(member.metadata.get(FACTS_KEY))
-        is_given_up = member.id in layout.lost
-        if facts.zone and facts.stores and not is_given_up and not has_left(member, layout):
+        if facts.zone and facts.stores and not has_left(member, layout):
             zones.setdefault(member.id, facts.zone)
     living_zones = {zones.get(member.id) for member in members if member.state < MemberState.DEAD}
     lost: dict[str, list[str]] = {}

@@ -97,7 +97,12 @@ MOVER_FAULTS_SHARE = 0.3
 These stop no node, so they are added to the others.
 """
 MOVER_FAULT_EVERY_S = 10.0
-DRAWN_FAULTS = tuple(kind for kind in FAULTS if kind not in ("reclaim", *MOVER_FAULTS))
+DRAWN_FAULTS = tuple(
+    kind for kind in FAULTS if kind not in ("reclaim", "disk_restore", *MOVER_FAULTS)
+)
+RESTORE_SHARE = 0.08
+RESTORE_UNTIL_S = 14.0
+"""Other faults wait until a restore is over, because only a reachable node can detect a restore."""
 LARGE_SHARE = 0.4
 """The fraction of seven-node clusters that are replaced by nine nodes in zones."""
 LARGE_ZONES = ("aaabbbccc", "abcabcabc", "aaaabbbcc", "aaaaabbcc", "aaaabbbcd")
@@ -220,6 +225,10 @@ def generate(
     is random too, unless `nodes` is given.
     """
     schedule = _draw_base_schedule(seed, workloads, duration_s, nodes)
+    is_restored = nodes is None and stream(seed, "swarm", "restored").random() < RESTORE_SHARE
+    # Some workloads stop nodes by themselves, or run earlier releases.
+    if is_restored and not {"upgrade", "versions"} & {spec.kind for spec in schedule.workloads}:
+        return with_restored_disk(schedule)
     if stream(seed, "swarm", "movers").random() < MOVER_FAULTS_SHARE:
         schedule = _with_mover_faults(schedule)
     if nodes is None and stream(seed, "swarm", "ephemeral").random() < EPHEMERAL_SHARE:
@@ -228,6 +237,14 @@ def generate(
     if is_largest and stream(seed, "swarm", "large").random() < LARGE_SHARE:
         return with_zones(schedule)
     return schedule
+
+
+def with_restored_disk(schedule: Schedule) -> Schedule:
+    """Begin a schedule by restoring a snapshot of one node, instead of by its first faults."""
+    age_s = _draw_seconds(stream(schedule.seed, "swarm", "restore"), 0.1, 3.0)
+    restore = Fault(QUIET_START_S, "disk_restore", "any", {"age_s": age_s})
+    later = (fault for fault in schedule.faults if fault.at > RESTORE_UNTIL_S)
+    return replace(schedule, faults=(restore, *later), trusting=False)
 
 
 def with_zones(schedule: Schedule) -> Schedule:

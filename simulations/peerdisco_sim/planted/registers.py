@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
+from peerdisco.node.recovery import rollback
+from peerdisco.node.recovery.counters import Counter
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.epochs import StaleEpoch
@@ -18,7 +20,7 @@ from peerdisco_dht.registers.messages import (
     RegisterValue,
 )
 from peerdisco_dht.registers.rows import AcceptorRows
-from peerdisco_sim.campaign.swarm import with_tombstones
+from peerdisco_sim.campaign.swarm import with_restored_disk, with_tombstones
 from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put, with_work
 from peerdisco_sim.run.schedule import Schedule, Value
 
@@ -80,6 +82,21 @@ def _forgetful(seed: int) -> Schedule:
 def revenant() -> None:
     """Plant a bug that lets a returning node keep key-value entries that others have deleted."""
     put(AcceptorRows, "is_outdated", False)
+
+
+def _restoring(seed: int) -> Schedule:
+    work: dict[str, dict[str, Value]] = {"tags": {}}
+    return with_restored_disk(focus_schedule(seed, work=work, nodes=3, duration_s=14.0))
+
+
+@bug("N9", "T1", "B5", "R", schedule=_restoring)
+def restored_voter() -> None:
+    """Plant a bug that counts only a node's starts, and misses a snapshot of a running node."""
+
+    def has_reached(history: Sequence[Counter], remembered: Counter) -> bool:
+        return remembered.start <= history[-1].start
+
+    put(rollback, "has_reached", has_reached)
 
 
 @bug(

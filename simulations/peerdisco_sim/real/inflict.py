@@ -36,6 +36,7 @@ IMPOSSIBLE = {
     "clock_jump": "the clock belongs to the whole machine",
     "clog": "needs a queue in the network (tc netem)",
     "disk_slow": "needs a FUSE file system",
+    "disk_restore": "the files of a running node cannot be copied atomically",
     "disk_loss": "from outside, the last good copies of small blobs are unknown",
     "reclaim": "all nodes are equal here",
     "worker_leak": "needs a limit on the memory of workers",

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from peerdisco.config import NodeConfig, UdpLibrary
-from peerdisco.errors import PeerdiscoError
+from peerdisco.errors import OutdatedDirectory, PeerdiscoError
 from peerdisco.node.joining.identity import load_secret, save_secret
 from peerdisco.node.node import Node, run_node
 from peerdisco.security.secrets import ClusterSecret
@@ -18,7 +18,7 @@ from peerdisco_election import RaftError
 from peerdisco_sim.run.schedule import Place, Value
 from peerdisco_sim.run.settings import lookup_of
 from peerdisco_sim.world.foreign import SimForeignTask
-from peerdisco_sim.world.machine import disk_of, sim_machine
+from peerdisco_sim.world.machine import RESTORED_LOG, disk_of, sim_machine
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.processes import computing
 
@@ -107,6 +107,8 @@ async def daemon(
     except asyncio.CancelledError:
         ready.ended(sim.name, "stopped")
     except PeerdiscoError as error:
+        if isinstance(error, OutdatedDirectory) and RESTORED_LOG not in sim.devices:
+            sim.world.fail("N9 current disk refused", str(error), sim.name)
         ready.ended(sim.name, str(error))
     except (*DISK_ERRORS, ExceptionGroup) as error:
         if not disk_of(sim).has_just_failed or not _is_about_disk(error):

@@ -19,6 +19,7 @@ from peerdisco.node.runner.paths import SEGMENTS
 from peerdisco.spec.output_index import INDEX
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_sim.network.network import Conditions
+from peerdisco_sim.run.restores import restore_later
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.run.stored import blobs_in_files, is_last_copy, last_copies
 from peerdisco_sim.world.disk import DiskFaults, SimDisk
@@ -339,6 +340,14 @@ def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
     injector.hold(name, float(params["back_s"]))
 
 
+def _restore_disk(injector: Injector, names: list[str], params: Params) -> None:
+    arena = injector.arena
+    name = names[0]
+    if name not in arena.up or name not in arena.permanent or len(arena.permanent) < 2:
+        raise NothingToDo
+    restore_later(injector, name, float(params["age_s"]))
+
+
 # -- workers --------------------------------------------------------------------------------
 
 
@@ -459,6 +468,9 @@ FAULTS: Mapping[str, FaultKind] = {
     ),
     "disk_loss": FaultKind(
         "back with an empty disk", _lose_disk, {"back_s": 3.0, "last_copy": False}
+    ),
+    "disk_restore": FaultKind(
+        "back with an old snapshot of its metadata", _restore_disk, {"age_s": 2.0}
     ),
     "mover_crash": FaultKind(
         "movers die amid transfers",

@@ -17,6 +17,9 @@ from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.processes import ServiceFactory, SimProcesses, WorkerCosts
 from peerdisco_sim.world.store import StoreFile
 
+RESTORED_LOG = "restored log"
+"""While a node has a device of this name, its processes open that device as the store "log"."""
+
 
 def sim_machine(
     node: SimNode,
@@ -80,7 +83,7 @@ def mover_faults_of(node: SimNode) -> MoverFaults:
 
 def open_store(node: SimNode, name: str) -> MetadataStore:
     """Open the node's metadata store with the given name, creating it on first use."""
-    key = f"store {name}"
+    key = RESTORED_LOG if name == "log" and RESTORED_LOG in node.devices else f"store {name}"
     if key not in node.devices:
         node.devices[key] = StoreFile(node, disk_of(node), name)
     file = node.devices[key]

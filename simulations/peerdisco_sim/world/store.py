@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import bisect
+import copy
 import errno
 import os
 from collections.abc import Sequence
@@ -59,6 +60,15 @@ class StoreFile:
         self._decide()
         self._opened = SimStore(self)
         return self._opened
+
+    def snapshot(self) -> StoreFile:
+        """Return a separate file with the data that has been committed so far."""
+        file = copy.copy(self)
+        file._values = dict(self._values)
+        file._keys = list(self._keys)
+        file._undecided = []
+        file._opened = None
+        return file
 
     def get(self, key: bytes) -> bytes | None:
         return self._values.get(key)
@@ -123,6 +133,7 @@ class SimStore:
         self._idle: asyncio.Future[None] | None = None
         """The future that `close` awaits until no commit is in flight."""
         self.is_closed = False
+        self.batches = 0
 
     @property
     def failure(self) -> OSError | None:
@@ -148,6 +159,7 @@ class SimStore:
             raise OSError(errno.EAGAIN, f"{_PENDING_BATCHES_MAX} batches already wait")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._pending.append(WriteBatch(tuple(writes), done))
+        self.batches += bool(writes)
         self._start()
         await done  # a cancelled caller stops waiting; the writes continue
 

@@ -94,6 +94,7 @@ class ClusterApi:
         since: Returns the time at which a member entered its current state.
         build: The hash of this node's code.
         default_failed_inputs: Returns the default of the job option `max_failed_inputs`.
+        former_address: Returns the address at which the other nodes last knew this node, or "".
     """
 
     def __init__(
@@ -109,6 +110,7 @@ class ClusterApi:
         since: Callable[[str], float] = lambda _: 0.0,
         build: str = "",
         default_failed_inputs: Callable[[], float] = float,
+        former_address: Callable[[], str] = str,
     ) -> None:
         self._identity = identity
         self._config = config
@@ -120,6 +122,7 @@ class ClusterApi:
         self._now = now
         self._since = since
         self._build = build
+        self._former_address = former_address
         self._default_failed_inputs = default_failed_inputs
         self._moved_at = -math.inf
         """When a permanent member last joined or left."""
@@ -248,6 +251,7 @@ class ClusterApi:
             # Nodes that wait together are added together. An estimate that has passed becomes 0.
             joining_s=max(0, math.ceil(min(map(self._estimate_join_s, joining), default=0))),
             build=self._build,
+            former_address=self._former_address(),
         )
 
     def health(self) -> Health:

@@ -1,0 +1,5 @@
+"""Protects a cluster after disasters: restored disks, and machines that are lost for good.
+
+`rollback.py` stops a node whose data directory is outdated, using the rules in `counters.py`.
+`recovery.py` continues a cluster without its lost nodes, using the reports from `survivors.py`.
+"""
