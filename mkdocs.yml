@@ -61,6 +61,7 @@ nav:
       - docs/security.md
       - docs/monitoring.md
       - docs/backup.md
+      - docs/recovery.md
       - docs/scale.md
   - Reference:
       - docs/reference/access.md

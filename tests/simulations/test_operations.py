@@ -5,11 +5,11 @@ import pytest
 from peerdisco_sim.measure import operations
 
 SMALL_JOB = {
-    "messages": 46.5,
+    "messages": 50.5,
     "own_calls": 10,
     "raft_entries": 1.2,
-    "hand_overs": 30.5,
-    "syncs": 26,
+    "hand_overs": 35,
+    "syncs": 30.5,
     "files": 5,
     "folders": 4,
     "processes": 1,

@@ -1,7 +1,7 @@
 """Counts the operations that a small job and a single task cause on three nodes.
 
 The counts express fixed costs in a form that does not depend on the machine. They include the
-background work of idle nodes, which adds a few tenths.
+background work of idle nodes, and the counters that busy nodes save once per second.
 """
 
 from __future__ import annotations

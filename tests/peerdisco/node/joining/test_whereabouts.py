@@ -9,7 +9,7 @@ from peerdisco.node.joining.identity import GENERATION_PATH, KEY_PATH
 from peerdisco_gossip import MemberState
 from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
-from peerdisco_sim.world.machine import disk_of
+from peerdisco_sim.world.machine import disk_of, open_store
 from peerdisco_sim.world.world import World
 from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
@@ -50,6 +50,10 @@ async def copied(sim, seeds, ready, original=None):
     if original is not None:
         for path in (KEY_PATH, GENERATION_PATH):
             await disk_of(sim).write(path, await disk_of(original).read(path))
+        rows = original.devices["store log"].scan(b"", b"~", 10_000, reverse=False)
+        log = open_store(sim, "log")
+        await log.commit(rows)
+        await log.close()
     await daemon(sim, seeds, ready)
 
 
@@ -105,11 +109,11 @@ def test_a_frozen_node_stops_when_it_wakes_beside_its_successor():
 
 
 @pytest.mark.ci
-def test_a_node_and_its_clone_that_start_together_both_stop():
+def test_only_the_clone_stops_even_if_the_original_has_just_started():
     with World(34) as world:
         story = Story(world)
         world.run_for(1.0)
         story.copy()
         world.run_for(15.0)
-        assert ["copy", "n2"] == sorted(story.ended)
-        assert all("so both stop" in reason for reason in story.ended.values())
+        assert ["copy"] == sorted(story.ended)
+        assert "duplicate node id" in story.ended["copy"]

@@ -123,4 +123,4 @@ def test_a_zone_is_lost_while_all_of_its_nodes_are_dead(state, placed, given_up,
     nodes = tuple(StorageNode(name, f"zone-{name}") for name in placed)
     layout = Layout(epoch=1, nodes=nodes, lost=tuple(given_up))
     assert find_lost_zones(layout, members, str) == ({"zone-b": ("b",)} if is_lost else {})
-    assert are_all_living(layout, members) == (state is MemberState.SUSPECT)
+    assert are_all_living(layout, members) == (state is MemberState.SUSPECT or bool(given_up))
