@@ -290,6 +290,7 @@ class Injector:
             detail = f"{kept[-1].kind} stays"
             self.draws = draws
             kind = FAULTS[kept[-1].kind]
+            node.slow_down(0.0)  # An earlier slowdown must not last at its full strength.
             kind.inflict(self, [name], {**kind.params, **kept[-1].params, **kind.lasting})
         else:
             word = draws.choice(("kill", "power_cut", "partition", "one_way"))
