@@ -45,9 +45,11 @@ from peerdisco_dht.capacity.tree import TagTree
 from peerdisco_dht.capacity.usage import Usage
 from peerdisco_dht.collection.collector import Collector
 from peerdisco_dht.collection.marker import Marker, References
+from peerdisco_dht.collection.messages import Restorable
 from peerdisco_dht.collection.participant import Participant
 from peerdisco_dht.collection.tombstone_collector import TombstoneCollector
 from peerdisco_dht.collection.tombstones import Tombstones
+from peerdisco_dht.collection.waivers import Waivers
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError, Unavailable
@@ -74,10 +76,11 @@ from peerdisco_dht.repair.lost import LostBlobs
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.requests import ReplicaRequests
 from peerdisco_dht.tags.compaction import Compactor
-from peerdisco_dht.tags.head import TagHead, segments
+from peerdisco_dht.tags.head import TagHead, check_name, open_content, segments
 from peerdisco_dht.tags.quarantine import Quarantine
 from peerdisco_dht.tags.tags import PREFIX as TAG_PREFIX
-from peerdisco_dht.tags.tags import ids_in
+from peerdisco_dht.tags.tags import OpId, ids_in
+from peerdisco_dht.tags.tokens import ANONYMOUS, Caller, check_caller, may_write
 from peerdisco_dht.versions.pages import Pages
 from peerdisco_dht.versions.retention import Retention
 from peerdisco_dht.versions.rules import VersionedKind
@@ -97,6 +100,7 @@ class Storage:
         busy: Returns True while the node has other foreground work, which slows repair down.
 
     Attributes:
+        me: This node's ID.
         few_copies: The locally stored tags that request only one or two copies, with that number.
     """
 
@@ -110,12 +114,13 @@ class Storage:
         busy: Callable[[], bool] = lambda: False,
     ) -> None:
         config = context.config
+        self.me = context.me
         self._background = context.background
         self._layouts = context.layouts
         self._why_unversioned = context.find_versioning_obstacle
         self._owner_of = owner_of
         self._is_over = is_over
-        router = self._make_registers(context)
+        router = self._router = self._make_registers(context)
         self.kademlia = _make_kademlia(context, datagrams)
 
         # Blobs. Components that are not assigned to a name register their own RPC handlers.
@@ -161,10 +166,7 @@ class Storage:
             context, self._blob_store, disk_space, self._repair, traffic, replica_sets
         )
         self.collector = self._make_collector(context, router)
-        objection = self.collector.object_to_earlier_release
-        Participant(
-            context, self._blob_store, leases, replica_sets, self._repair, disk_space, objection
-        )
+        self._make_participant(context, leases, replica_sets, disk_space, pinner)
         self._tombstones = Tombstones(context, self._rows, self._is_dead)
         self.tombstone_collector = TombstoneCollector(context, router, self.collector)
         self.on_forgetting(pin_releaser.forget)
@@ -203,10 +205,39 @@ class Storage:
     def _make_collector(self, context: StorageContext, router: Router) -> Collector:
         """Create the components for the mark phase of garbage collection, and its coordinator."""
         is_low = self.health.is_low
+        self._quarantine_s = context.config.quarantine_s
         self._quarantine = Quarantine(router, context.wall_time, context.config.quarantine_s)
         self._retention = Retention(context, router, self.tags, self._pages, self.usage, is_low)
-        Marker(context, router, self._read_references)
-        return Collector(context, self.registers, is_low, self._retention.find_downgrade_obstacle)
+        Marker(context, router, self._read_references, self.blobs.list_readers)
+        return Collector(
+            context,
+            self.registers,
+            is_low,
+            self._retention.find_downgrade_obstacle,
+            self.health.repair,
+        )
+
+    def _make_participant(
+        self,
+        context: StorageContext,
+        leases: Leases,
+        replica_sets: ReplicaSets,
+        disk_space: DiskSpace,
+        pinner: Pinner,
+    ) -> None:
+        """Create the components that collect the garbage among this node's copies."""
+        self._waivers = Waivers(context, self._blob_store)
+        Participant(
+            context,
+            self._blob_store,
+            leases,
+            replica_sets,
+            self._repair,
+            disk_space,
+            pinner,
+            self._waivers,
+            self.collector.object_to_earlier_release,
+        )
 
     async def run(self) -> None:
         """Serve and maintain the data until cancelled."""
@@ -288,10 +319,40 @@ class Storage:
         await self.quotas.admit(quotas, size=size)
         if durability is None:
             durability = durability_of(await self.tags.attributes(tag) if tag else {})
-        info = await self.blobs.put(source, replicas=replicas, durability=durability, owner=owner)
+        info = await self.blobs.put(
+            source, replicas=replicas, durability=durability, owner=owner, tag=tag
+        )
         if size:
             self.quotas.note_put(quotas, info.id)
         return info
+
+    async def delete_tag(
+        self,
+        name: str,
+        *,
+        now: bool = False,
+        if_version: int | None = None,
+        op_id: OpId | None = None,
+        caller: Caller = ANONYMOUS,
+    ) -> None:
+        """Delete a user's tag, as `Tags.delete` does.
+
+        After a permanent deletion, an immediate garbage collection can free the tag's space.
+        """
+        if now or not self._quarantine_s:
+            check_caller(caller)
+            # The waivers come first, because a retry could no longer read the deleted tag.
+            register = TAG_PREFIX + check_name(name)
+            value = await self._router.read(register)
+            head = open_content(register, value)
+
+            async def list_blobs() -> Sequence[str]:
+                return (await self._read_tag_references(register, value, 0)).blobs
+
+            is_allowed = head is None or may_write(head, caller.token)
+            if is_allowed and if_version in (None, value.version):
+                await self._waivers.waive_tag(name, list_blobs)
+        await self.tags.delete(name, now=now, if_version=if_version, op_id=op_id, caller=caller)
 
     async def admit(self, tag: str, user: str, urls: Iterable[Sequence[str]] = ()) -> None:
         """Check that a write to a tag stays within the quotas, and raise OverQuota otherwise.
@@ -366,16 +427,26 @@ class Storage:
         head = await self._quarantine.find_protected_head(register, value, generation)
         if head is None:
             return References()
+        tag = register.removeprefix(TAG_PREFIX)
         try:
             if generation:
                 head = await self._retention.release(register, head, generation)
             kept = await self._retention.kept_blobs(head)
             blobs = [*await self.tags.list_blob_ids(head), *kept.blobs]
         except StorageError as error:
-            tag = register.removeprefix(TAG_PREFIX)
             raise Unavailable(f"cannot tell which blobs tag {tag} references: {error}") from error
+        restorable = None
+        if blobs and (head.deleted or kept.replaced_at):
+            restorable = Restorable(
+                name=tag,
+                is_deleted=head.deleted,
+                blobs=len(blobs if head.deleted else kept.blobs),
+                until=(head.modified if head.deleted else kept.replaced_at) + self._quarantine_s,
+            )
         replicas = replicas_of(head.attributes)
-        return References(blobs, replicas=replicas, segments=[*segments(head), *kept.vital])
+        return References(
+            blobs, replicas=replicas, segments=[*segments(head), *kept.vital], restorable=restorable
+        )
 
     def _is_dead(self, name: str, value: RegisterValue) -> bool:
         """Return True if a replicated key is permanently deleted or obsolete, and may be erased."""

@@ -256,15 +256,22 @@ def remove_quota(kind: str, name: str, cluster: Cluster, output: Printer) -> Non
 @click.command()
 @click.option("--dry-run", is_flag=True, help="Only list what would be deleted, and why.")
 @click.option(
+    "--now",
+    is_flag=True,
+    help="Free the space of permanently deleted tags and purged jobs at once.",
+)
+@click.option(
     "--hold", "action", flag_value="hold", help="Suspend garbage collection until it is released."
 )
 @click.option("--release", "action", flag_value="release", help="Resume garbage collection.")
 @click.option("--status", "action", flag_value="status", help="Show the latest collection.")
 @client_command
-def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Printer) -> None:
-    """Delete blobs that have been unreferenced for a day."""
+def gc(dry_run: bool, now: bool, action: str | None, cluster: Cluster, output: Printer) -> None:
+    """Delete blobs that have been unreferenced for a day, and explain what is kept."""
     from peerdisco_common.rest.upkeep import CollectionAction
 
+    if now and (dry_run or action):
+        raise click.UsageError(f"--now cannot be combined with --{action or 'dry-run'}")
     if action == "status":
         _print_collection(cluster.collection(), output)
         return
@@ -276,9 +283,9 @@ def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Printer) -> 
         )
         return
     kind = CollectionAction.DRY_RUN if dry_run else CollectionAction.RUN
-    view = cluster.collect(kind)
+    view = cluster.collect(CollectionAction.NOW if now else kind)
     generation = view.generation
-    while view.running and view.generation == generation:
+    while view.running and (view.now or view.generation == generation):
         time.sleep(GC_POLL_S)  # noqa: TID251 - a client, not a node
         view = cluster.collection()
         if output.fancy:
@@ -288,6 +295,8 @@ def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Printer) -> 
     if output.fancy:
         click.echo(f"\r{'':60}\r", nl=False, err=True)
     _print_collection(view, output)
+    if now and not view.now and not view.failed:
+        raise click.ClickException("the collection was interrupted: run `gc --now` again")
     if view.failed:
         sys.exit(1)
 
@@ -302,6 +311,7 @@ def _print_collection(view: CollectionView, output: Printer) -> None:
     for tally in view.tallies:
         label = VERDICTS.get(tally.verdict, tally.verdict)
         lines.append(f"{label}: {plural(tally.copies, 'copy')}, {size(tally.bytes)}")
+    lines += _explain_kept(view)
     for blob in view.sample:
         label = VERDICTS.get(blob.verdict, blob.verdict)
         lines.append(f"{blob.id}\t{size(blob.bytes)}\t{label}: {blob.reason}")
@@ -310,6 +320,27 @@ def _print_collection(view: CollectionView, output: Printer) -> None:
     if view.failed:
         lines.append(f"ended early: {view.failed}")
     output.value(view, "\n".join(lines))
+
+
+def _explain_kept(view: CollectionView) -> list[str]:
+    from peerdisco_common.display import moment
+
+    lines = ["still on disk:"] if view.kept else []
+    for kept in view.kept:
+        until = f", until {moment(kept.until)}" if kept.until else ""
+        lines.append(f"  {plural(kept.copies, 'copy')}, {size(kept.bytes)}{until}: {kept.reason}")
+    for tag in view.restorable:
+        subject = (
+            f"the deleted tag {tag.name} keeps"
+            if tag.deleted
+            else f"earlier versions of {tag.name} keep"
+        )
+        command = "rm --now" if tag.deleted else "drop-versions"
+        lines.append(
+            f"{subject} {plural(tag.blobs, 'blob')} until {moment(tag.until)}, unless you run "
+            f"`peerdisco ddfs {command} {tag.name}`"
+        )
+    return lines
 
 
 COMMANDS = (df, du, gc, quota, scrub)

@@ -595,7 +595,11 @@ class Cluster:
         return self.session.call("GET", "/api/v1/gc", CollectionView)
 
     def collect(self, action: CollectionAction) -> CollectionView:
-        """Start a garbage collection or a dry run, or pause or resume garbage collection."""
+        """Start a garbage collection or a dry run, or pause or resume garbage collection.
+
+        The action `now` frees the space of permanently deleted tags without the usual waits. Call
+        `collection` to follow the progress.
+        """
         request = CollectionRequest(action=action)
         return self.session.call("POST", "/api/v1/gc", CollectionView, value=request)
 

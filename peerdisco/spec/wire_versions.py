@@ -93,6 +93,7 @@ class Feature(enum.Enum):
     SCAN_TEAMS = 7, "One task of a dataset may read the small sides of several joins."
     PARTIAL_VARIANCES = 7, "A dataset's tasks aggregate variances before the shuffle."
 
+    WAIVERS = 8, "Garbage collection can free the blobs of permanently deleted tags at once."
     SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."
     WEBHOOK_FORMATS = 8, "Notifications can have the format of a chat program or a watchdog."
 

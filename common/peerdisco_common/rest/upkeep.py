@@ -21,6 +21,8 @@ class CollectionAction(enum.StrEnum):
     DRY_RUN = "dry_run"
     HOLD = "hold"
     RELEASE = "release"
+    NOW = "now"
+    """Free the space of permanently deleted tags and purged jobs without the usual waits."""
 
 
 class CollectionRequest(View, frozen=True, kw_only=True):
@@ -53,6 +55,28 @@ class Doomed(View, frozen=True, kw_only=True):
     reason: str
 
 
+class KeptCopies(View, frozen=True, kw_only=True):
+    """The blob copies that a garbage collection has kept for one reason.
+
+    Attributes:
+        until: The earliest time at which all these copies can be deleted, or 0 if they are in use.
+    """
+
+    reason: str
+    copies: int
+    bytes: int
+    until: float = 0.0
+
+
+class RestorableTag(View, frozen=True, kw_only=True):
+    """A deleted tag, or a tag with earlier versions, that keeps `blobs` blobs until a time."""
+
+    name: str
+    deleted: bool
+    blobs: int
+    until: float
+
+
 class CollectionView(View, frozen=True, kw_only=True):
     """The response to `GET` and `POST /api/v1/gc`: the newest garbage collection.
 
@@ -69,6 +93,9 @@ class CollectionView(View, frozen=True, kw_only=True):
         sample: For a dry run, some of the blob copies that a real collection would delete.
         began_at: When the latest collection began, not counting dry runs. It is 0 if there was
             none.
+        now: Whether the collection was started with the action `now`, and so has two generations.
+        kept: Why the remaining copies were not deleted. Nodes before 0.8.0 report no reasons.
+        restorable: The ten tags that keep the most blobs only so that they can be restored.
     """
 
     generation: int
@@ -86,6 +113,9 @@ class CollectionView(View, frozen=True, kw_only=True):
     failed: str = ""
     sample: tuple[Doomed, ...] = ()
     began_at: float = 0.0
+    now: bool = False
+    kept: tuple[KeptCopies, ...] = ()
+    restorable: tuple[RestorableTag, ...] = ()
 
 
 class LayoutNode(View, frozen=True, kw_only=True):

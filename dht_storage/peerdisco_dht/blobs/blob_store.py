@@ -34,7 +34,15 @@ from peerdisco_dht.blobs.messages import (
     Where,
 )
 from peerdisco_dht.blobs.moving import BlobFile, Steps
-from peerdisco_dht.blobs.pins import Pins, merge, owners_that_end, release
+from peerdisco_dht.blobs.pins import (
+    SEGMENT_OWNER,
+    Pins,
+    list_index_names,
+    merge,
+    owner_of,
+    owners_that_end,
+    release,
+)
 from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.ports import NodeId, Write
@@ -231,7 +239,13 @@ class BlobStore:
             return await self._keep(blob, new, [content])
 
     async def hold(
-        self, blob: str, pins: Pins, lease: float, replicas: int | None = None
+        self,
+        blob: str,
+        pins: Pins,
+        lease: float,
+        replicas: int | None = None,
+        *,
+        is_upload: bool = False,
     ) -> Stored:
         """Keep the local copy of a blob as a replica, at another node's request.
 
@@ -245,6 +259,7 @@ class BlobStore:
             pins: The claims of the owners, such as jobs, that need the blob.
             lease: The time until which garbage collection must keep the blob.
             replicas: The requested number of copies.
+            is_upload: True if a client is storing the blob again.
         """
         async with self._locks.hold(blob):
             row = self.row(blob)
@@ -261,7 +276,8 @@ class BlobStore:
                 replicas = row.replicas
             new = msgspec.structs.replace(row, pins=merged, role=Role.REPLICA, replicas=replicas)
             # Repair repeats this request. Unless it brings news, garbage must stay in the trash.
-            if lease > row.lease or merged.live != row.pins.live:
+            has_new_owner = merged.live != row.pins.live and not row.is_waived
+            if is_upload or lease > row.lease or has_new_owner:
                 new = self._leases.touch(new, max(lease, row.lease))
             await self._commit(blob, row, new)
             trashed = new.trashed is not None
@@ -290,9 +306,24 @@ class BlobStore:
                 return
             pins = release(row.pins, owner)
             if row.where is Where.NOWHERE or pins.live:
-                await self._commit(blob, row, msgspec.structs.replace(row, pins=pins))
+                new = msgspec.structs.replace(row, pins=pins)
+                # The last job is purged, and the pin of a tag remains even if that tag is gone.
+                is_last = owners_that_end(row.pins) == [owner]
+                if is_last and not self._context.is_internal_tag(owner):
+                    new = _add_waiver(new)
+                await self._commit(blob, row, new)
             else:
                 await self._remove(blob, row, pins)
+
+    async def waive(self, blob: str, lease: float | None = None) -> None:
+        """Let an immediate garbage collection delete a copy, provided that nothing references it.
+
+        If `lease` is given, a copy with any other lease is left unchanged.
+        """
+        async with self._locks.hold(blob):
+            row = self.row(blob)
+            if row is not None and lease in (None, row.lease):
+                await self._commit(blob, row, _add_waiver(row))
 
     async def demote(self, blob: str) -> None:
         """Turn a local replica into a cached copy, which may be deleted to free space.
@@ -493,7 +524,7 @@ class BlobStore:
         replicas = new.replicas
         if row is not None:
             pins = merge(row.pins, pins)
-            lease = max(row.lease, lease)
+            lease = self._leases.touch(row, max(row.lease, lease)).lease
             # Other nodes count on an existing replica, so it must not become an evictable cache.
             if row.role is Role.REPLICA and row.where is not Where.NOWHERE:
                 role = Role.REPLICA
@@ -532,8 +563,8 @@ class BlobStore:
         self, blob: str, old: BlobRow | None, new: BlobRow | None, others: Sequence[Write] = ()
     ) -> None:
         """Atomically replace or delete a blob's index entry, and update the index of owners."""
-        before = owners_that_end(old.pins) if old else []
-        after = owners_that_end(new.pins) if new else []
+        before = list_index_names(old.pins) if old else []
+        after = list_index_names(new.pins) if new else []
         added = [owner for owner in after if owner not in before]
         await self._context.index.commit(
             [
@@ -577,6 +608,13 @@ class BlobStore:
 def file_path(blob: str) -> str:
     """Return the path of a blob's file, relative to the node's data directory."""
     return f"{BLOBS}/{blob[3:5]}/{blob}"
+
+
+def _add_waiver(row: BlobRow) -> BlobRow:
+    # Tags store their segments in the background, where only the lease protects a new segment.
+    if row.where is Where.NOWHERE or SEGMENT_OWNER in map(owner_of, row.pins.live):
+        return row
+    return msgspec.structs.replace(row, is_waived=True)
 
 
 def _owned_key(owner: str, blob: str) -> bytes:

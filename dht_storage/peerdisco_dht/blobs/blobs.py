@@ -10,8 +10,16 @@ read that misses the replica set finds these copies with a Kademlia lookup (`kad
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Sequence,
+)
+from contextlib import aclosing, asynccontextmanager, contextmanager
 
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
@@ -65,6 +73,7 @@ class Blobs:
         self._traffic = traffic
         self._admit = admit
         self._pin_releaser = pin_releaser
+        self._readers: dict[Callable[[], Iterable[str]], str] = {}
 
     async def put(
         self,
@@ -74,6 +83,7 @@ class Blobs:
         durability: Durability = Durability.QUORUM,
         owner: str = "",
         vital: bool = False,
+        tag: str = "",
     ) -> BlobInfo:
         """Store the data from `source` as a blob, and return its ID and size.
 
@@ -84,7 +94,8 @@ class Blobs:
         has also deleted it.
 
         Set `vital` for a blob that the cluster needs in order to operate. Such a blob is buffered
-        in memory, and accepted even if this node's disk is full.
+        in memory, and accepted even if this node's disk is full. `tag` is the tag that will list
+        the blob, if it is known.
 
         Raises:
             StorageFull: This node has no free space.
@@ -93,7 +104,9 @@ class Blobs:
         """
         if not vital:
             await self._admit()
-        options = PutOptions(replicas=replicas, durability=durability, owner=owner, vital=vital)
+        options = PutOptions(
+            replicas=replicas, durability=durability, owner=owner, vital=vital, tag=tag
+        )
         return await self._track_upload(options, self._putter.put(source, options))
 
     async def adopt(self, path: str, size: int, *, owner: str = "") -> BlobInfo:
@@ -122,6 +135,22 @@ class Blobs:
         Raises NoSuchBlob if a blob is missing, and Unavailable if too few replicas respond.
         """
         await self._pinner.pin(blobs, owner)
+
+    @contextmanager
+    def reading(self, job: str, list_urls: Callable[[], Iterable[str]]) -> Iterator[None]:
+        """Keep immediate garbage collections from deleting a job's inputs during a `with` block.
+
+        Unlike a pin, this needs no I/O, and ends if this node stops.
+        """
+        self._readers[list_urls] = job
+        try:
+            yield
+        finally:
+            del self._readers[list_urls]
+
+    def list_readers(self) -> list[tuple[str, Iterable[str]]]:
+        """Return each job that is inside `reading` on this node, with the URLs of its inputs."""
+        return [(job, list_urls()) for list_urls, job in self._readers.items()]
 
     async def _track_upload(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
         """Await an upload, and record that the new blob is already protected for its owner.

@@ -14,6 +14,9 @@ import msgspec
 
 from peerdisco_dht.blobs.messages import BlobRow
 
+RENEWAL_MIN_S = 0.001
+"""The least by which a waived lease is extended when the blob is needed again."""
+
 
 class Leases:
     """Grants the leases that protect blobs from garbage collection for `lease_s` seconds."""
@@ -43,6 +46,10 @@ class Leases:
         """Return a blob's index entry, updated to protect the blob from garbage collection.
 
         The blob is protected until the time `lease`, and from any collection that is already
-        running. If it was marked for deletion, the mark is removed.
+        running. If it was marked for deletion, the mark is removed, and so is a waiver.
         """
-        return msgspec.structs.replace(row, lease=lease, touched=self.generation, trashed=None)
+        if row.is_waived:  # Other nodes' waivers for the old lease must no longer match.
+            lease = max(lease, row.lease + RENEWAL_MIN_S)
+        return msgspec.structs.replace(
+            row, lease=lease, touched=self.generation, trashed=None, is_waived=False
+        )

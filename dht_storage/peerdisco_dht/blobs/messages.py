@@ -64,6 +64,8 @@ class BlobRow(Message, frozen=True, array_like=True):
             claimed. Only later collections may delete the copy.
         trashed: When the copy was marked for deletion, or None if it is not marked.
         replicas: The requested number of copies, or 0 for the cluster's default.
+        is_waived: True if the blob belonged to a permanently deleted tag or a purged job, and was
+            not stored or pinned since (`collection/waivers.py`). Earlier releases drop this field.
     """
 
     size: int
@@ -74,6 +76,7 @@ class BlobRow(Message, frozen=True, array_like=True):
     touched: int = 0
     trashed: Trashed | None = None
     replicas: int = 0
+    is_waived: bool = False
 
 
 class Ids(Message, frozen=True, array_like=True):
@@ -119,6 +122,7 @@ class Hold(Message, frozen=True, array_like=True):
         replicas: The requested number of copies.
         read_within_s: If this is not 0, the sender is about to delete its own copy. The node must
             then verify its copy, unless it has done so within this many seconds.
+        is_upload: True if a client is storing the blob, and False for repair.
     """
 
     id: str
@@ -126,6 +130,7 @@ class Hold(Message, frozen=True, array_like=True):
     lease: float = 0.0
     replicas: int = 0
     read_within_s: float = 0.0
+    is_upload: bool = False
 
 
 class Holds(Message, frozen=True, array_like=True):

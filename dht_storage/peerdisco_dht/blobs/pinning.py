@@ -9,18 +9,25 @@ are leased or were recently touched, and the next collection finds the tag.
 
 A blob that the same owner has just uploaded through this node is skipped, because the upload has
 already pinned and leased it.
+
+An immediate collection ignores some leases (`collection/waivers.py`). It first waits for the tag
+writes of every storage node, and makes those nodes forget their recent uploads. Any other node
+hears of no collection, and so pins the blobs both before and after the commit.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.acknowledgement import QUORUM_COPIES
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import check_id, partition_of_blob
+from peerdisco_dht.blobs.keyed_locks import KeyedLocks
 from peerdisco_dht.blobs.messages import BATCH_MAX, Copy, PinRequest, Stored, StoredItems
 from peerdisco_dht.blobs.pins import pin
 from peerdisco_dht.blobs.verification import Verifier
@@ -29,6 +36,7 @@ from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import BadName, NoSuchBlob, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.layout.epochs import StaleEpoch
+from peerdisco_dht.layout.layout import Layout
 from peerdisco_dht.ports import NodeId
 
 PIN = Method("dht/blob/pin", PinRequest, StoredItems)
@@ -64,7 +72,44 @@ class Pinner:
         self._verifier = verifier
         self._recent: BoundedDict[tuple[str, str], float] = BoundedDict(RECENT_MAX)
         self._recent_s = min(RECENT_S, context.config.lease_s / RECENT_SHARE)
+        self._forgot_at = -math.inf
+        """An upload that began by this time of the event loop does not replace a pin."""
+        self._writes = KeyedLocks()
+        self._since = -1
+        self._is_storage_node = False
+        self._on_layout(context.layouts.layout)
+        context.layouts.subscribe(self._on_layout)
         context.epochs.serve(PIN, self._serve)
+
+    def _on_layout(self, layout: Layout) -> None:
+        nodes = layout.placement.candidates()
+        self._is_storage_node = any(node.id == self._context.me for node in nodes)
+        if layout.since != self._since:  # This node may have been absent from a collection.
+            self._since = layout.since
+            self._recent.clear()
+
+    @asynccontextmanager
+    async def writing(
+        self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
+    ) -> AsyncIterator[None]:
+        """Protect the blobs in `entries` while an `async with` block adds them to a tag."""
+        since = self._since
+        async with self._writes.hold(self._context.make_unique_name()):
+            await self.pin_urls(entries, owner, missing_ok=missing_ok)
+            yield
+        if missing_ok or (self._is_storage_node and since == self._since):
+            return
+        try:
+            await self.pin_urls(entries, owner)
+        except (NoSuchBlob, Unavailable) as error:
+            raise Unavailable(
+                f"the tag was written, but its blobs cannot be confirmed: {error}", unknown=True
+            ) from error
+
+    async def finish_writes(self) -> None:
+        """Wait for the tag writes in progress, and make later writes pin all earlier uploads."""
+        self._forgot_at = asyncio.get_running_loop().time()
+        await self._writes.wait_for_holders()
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
         """Record that `owner` has just uploaded a blob.
@@ -72,6 +117,8 @@ class Pinner:
         A new blob is safe from garbage collection for a while, so pinning it again can be skipped.
         `began` is the event loop's time at the start of the upload.
         """
+        if not self._is_storage_node:
+            return
         self._recent.put((blob, owner), began)
         since = began - self._recent_s
         while next(iter(self._recent.values())) < since:
@@ -90,7 +137,7 @@ class Pinner:
         Raises NoSuchBlob if all nodes report that a blob is missing, and Unavailable if too few
         nodes respond. With `missing_ok`, a blob that no responding node has is skipped.
         """
-        since = asyncio.get_running_loop().time() - self._recent_s
+        since = max(asyncio.get_running_loop().time() - self._recent_s, self._forgot_at)
         wanted = [
             check_id(blob)
             for blob in dict.fromkeys(blobs)

@@ -15,6 +15,8 @@ collection, and lists every way in which a copy is deleted.
 
 from __future__ import annotations
 
+import hashlib
+
 from peerdisco_common.codec import Message
 
 LIVE_MAX = 64
@@ -28,6 +30,8 @@ TAG_OWNER = "@tags"
 only garbage collection deletes such a blob, once no tag references it."""
 SEGMENT_OWNER = "tags"
 """The owner of the pins that hold the segments of tags."""
+_LABEL = "~"
+_LABEL_DIGITS = 16
 
 
 class Pins(Message, frozen=True, array_like=True):
@@ -43,12 +47,27 @@ class Pins(Message, frozen=True, array_like=True):
     gone: tuple[str, ...] = ()
 
 
-def pin(owner: str, number: str) -> str:
+def pin(owner: str, number: str, tag: str = "") -> str:
     """Return the name of a new pin, which records that `owner` needs a blob.
 
-    `number` must never have been used before.
+    `number` must never have been used before. `tag` is the tag that a client's upload is meant for.
     """
-    return f"{owner}/{number}"
+    label = label_of_tag(tag) if tag and owner == TAG_OWNER else ""
+    return f"{owner}/{number}{label}"
+
+
+def label_of_tag(tag: str) -> str:
+    """Return the suffix of the pins of uploads that are meant for `tag`.
+
+    The label lets the deletion of a tag find the blobs of an upload that failed halfway.
+    """
+    return _LABEL + hashlib.sha256(tag.encode(errors="replace")).hexdigest()[:_LABEL_DIGITS]
+
+
+def list_index_names(pins: Pins) -> list[str]:
+    """Return the temporary owners and the tag labels under which a node indexes a blob."""
+    labels = (name.partition(_LABEL)[2] for name in pins.live if owner_of(name) == TAG_OWNER)
+    return [*owners_that_end(pins), *(_LABEL + label for label in labels if label)]
 
 
 def owner_of(pin: str) -> str:

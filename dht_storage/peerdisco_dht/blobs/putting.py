@@ -76,12 +76,14 @@ class PutOptions:
         replicas: The number of copies, up to the size of the replica set, or None for the default.
         owner: The owner for whom the blob is pinned.
         vital: True if the cluster needs the blob to operate, so a full disk must not reject it.
+        tag: The tag that will list the blob, if it is known.
     """
 
     replicas: int | None = None
     durability: Durability = Durability.QUORUM
     owner: str = ""
     vital: bool = False
+    tag: str = ""
 
 
 class Putter:
@@ -201,7 +203,7 @@ class Putter:
         return pins, targets
 
     def _make_pins(self, options: PutOptions) -> Pins:
-        return Pins((pin(options.owner, self._context.make_unique_name()),))
+        return Pins((pin(options.owner, self._context.make_unique_name(), options.tag),))
 
     def _choose_role(self, targets: Targets) -> Role:
         return Role.REPLICA if self._context.me in targets.now else Role.CACHE

@@ -69,7 +69,8 @@ class Sender:
                 return await self.send_small(peer, keep)
             background = throttle is not None
             if background or chunks.size > UNOFFERED_BYTES_MAX:
-                held = (await self.hold(peer, [Hold(blob, pins, row.lease, row.replicas)]))[0]
+                hold = Hold(blob, pins, row.lease, row.replicas, is_upload=not background)
+                held = (await self.hold(peer, [hold]))[0]
                 if held.copy is not Copy.MISSING or (held.arriving and background):
                     return held
             offer = Offer(

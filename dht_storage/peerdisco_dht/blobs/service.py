@@ -142,7 +142,9 @@ class BlobService:
                 if self._replica_sets.should_adopt_count(self._context.me, peer, item.id)
                 else None
             )
-            stored = await self._blob_store.hold(item.id, item.pins, item.lease, replicas)
+            stored = await self._blob_store.hold(
+                item.id, item.pins, item.lease, replicas, is_upload=item.is_upload
+            )
             if stored.copy is Copy.MISSING:
                 return await self._refuse_if_full() or self._report_missing(item.id)
             return stored
@@ -212,7 +214,9 @@ class BlobService:
             chunks = ChunkList(offer.size, offer.hashes)
             _check(0 <= offer.size <= BLOB_BYTES_MAX, "invalid size")
             _check(chunks.matches(offer.id), "the chunk list does not match the blob")
-            known = Hold(offer.id, offer.pins, offer.lease, offer.replicas)
+            known = Hold(
+                offer.id, offer.pins, offer.lease, offer.replicas, is_upload=not offer.background
+            )
             stored = await self._hold_one(peer, known)
             if stored.copy is Copy.MISSING and not (offer.background and stored.arriving):
                 async with self._spooling(offer) as spool:

@@ -106,6 +106,11 @@ class DiskSpace:
             self.space = Space(found.total_bytes, found.free_bytes, state)
         return self.space
 
+    async def measure_again(self) -> None:
+        """Measure the space at once, because files were deleted."""
+        self._asked_at = -AGE_S
+        await self.measure()
+
     async def check_put(self) -> None:
         """Raise StorageFull if this node's disk is too full to accept an upload."""
         space = await self.measure()

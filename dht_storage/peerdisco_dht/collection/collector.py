@@ -7,9 +7,10 @@ assigns the generation numbers, and records whether an operator has put collecti
 Safety does not depend on the collector. Each node checks for itself that it has received all marks
 (`participant.py`), so a collector that fails, or two that overlap, only leave garbage behind.
 
-There is one exception. Releases before 0.6.0 do not mark the earlier versions of tags. A collector
-therefore chooses newer nodes as markers, and a newer node refuses a collector of an older release
-while any earlier version needs a blob.
+There are two exceptions. Releases before 0.6.0 do not mark the earlier versions of tags. A
+collector therefore chooses newer nodes as markers, and a newer node refuses a collector of an older
+release while any earlier version needs a blob. And the collector checks that every storage node
+takes part in an immediate collection (`waivers.py`).
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ import msgspec
 
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_dht.blobs.messages import Verdict
 from peerdisco_dht.calls import NOTHING, A, Method, Nothing, Q
+from peerdisco_dht.collection.kept import merge_kept, select_largest
 from peerdisco_dht.collection.marker import MARK
 from peerdisco_dht.collection.messages import (
     Begin,
@@ -36,6 +39,7 @@ from peerdisco_dht.collection.messages import (
 )
 from peerdisco_dht.collection.participant import BEGIN, SAMPLE_MAX, SWEEP
 from peerdisco_dht.collection.rules import TRASH_S_LOW
+from peerdisco_dht.collection.waivers import SHARE
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Conflict, StorageError, Unavailable
 from peerdisco_dht.fanout import ask_all
@@ -76,6 +80,7 @@ class Collector:
             frequent.
         objection: Returns the reason why nodes older than 0.6.0 must not decide which blobs are in
             use, or an empty string if they may.
+        repair: Asks all nodes to restore missing copies, for which there may be space again.
     """
 
     def __init__(
@@ -84,7 +89,9 @@ class Collector:
         registers: Registers,
         is_low: Callable[[], Awaitable[bool]],
         objection: Callable[[], Awaitable[str]],
+        repair: Callable[[], Awaitable[object]],
     ) -> None:
+        self._repair = repair
         self._objection = objection
         self._must_take_over = False
         """Whether this node has refused a collector, and so has to start the collection itself."""
@@ -131,24 +138,27 @@ class Collector:
         self._must_take_over = bool(reason)
         return reason
 
-    async def start(self, *, dry_run: bool = False) -> None:
+    async def start(self, *, dry_run: bool = False, now: bool = False) -> None:
         """Start a garbage collection in the background. A dry run only reports what it would do.
+
+        With `now`, the collection frees the space of permanently deleted tags (`waivers.py`).
 
         Raises:
             Conflict: A collection is already running on this node, or an operator has suspended
                 collection.
             Unavailable: Too few nodes responded to agree on a number for the new collection.
         """
-        generation = await self._claim_generation(dry_run=dry_run)
-        self._context.background.start(self._run(generation, dry_run=dry_run))
+        await self._prepare(dry_run=dry_run, now=now)
+        self._context.background.start(self._run())
 
-    async def collect(self, *, dry_run: bool = False) -> CollectionProgress:
+    async def collect(self, *, dry_run: bool = False, now: bool = False) -> CollectionProgress:
         """Run a garbage collection to its end, and return its final progress report.
 
         A failure during the run is reported in the result. Raises Conflict or Unavailable if the
         run cannot start.
         """
-        await self._run(await self._claim_generation(dry_run=dry_run), dry_run=dry_run)
+        await self._prepare(dry_run=dry_run, now=now)
+        await self._run()
         return self._progress
 
     async def hold(self, *, held: bool) -> CollectionState:
@@ -234,11 +244,19 @@ class Collector:
         """
         return abs(self._context.wall_time() - began) >= interval_s
 
-    async def _claim_generation(self, *, dry_run: bool) -> int:
-        """Reserve the number of a new garbage collection run, which is unique in the cluster."""
+    async def _prepare(self, *, dry_run: bool, now: bool) -> None:
+        """Make this node the coordinator of a new garbage collection."""
         if self._running:
             raise Conflict("garbage collection is already running on this node")
         self._running = True
+        try:
+            await self._claim_generation(dry_run=dry_run, now=now)
+        except BaseException:
+            self._running = False
+            raise
+
+    async def _claim_generation(self, *, dry_run: bool, now: bool) -> None:
+        """Reserve a generation number that is unique in the cluster, and reset the progress."""
 
         def claim(state: CollectionState) -> CollectionState:
             if state.held:
@@ -251,11 +269,8 @@ class Collector:
                 dry_run=dry_run,
             )
 
-        try:
-            return (await self._update_state(claim)).generation
-        except BaseException:
-            self._running = False
-            raise
+        generation = (await self._update_state(claim)).generation
+        self._progress = CollectionProgress(generation, phase="begin", dry_run=dry_run, now=now)
 
     async def _update_state(
         self, change: Callable[[CollectionState], CollectionState]
@@ -271,18 +286,17 @@ class Collector:
 
     # The phases of a run.
 
-    async def _run(self, generation: int, *, dry_run: bool) -> None:
-        self._progress = CollectionProgress(generation=generation, phase="begin", dry_run=dry_run)
+    async def _run(self) -> None:
         try:
-            participants, markers = await self._begin(generation)
-            await self._mark(generation, participants, markers, dry_run=dry_run)
-            await self._sweep(generation, participants, dry_run=dry_run)
+            await (self._run_immediately() if self._progress.now else self._run_generation())
         except (Aborted, StorageError) as error:
             self._update_progress(failed=str(error))
         finally:
             self._running = False
             self._update_progress(phase="done")
         progress = self._progress
+        generation = progress.generation
+        dry_run = progress.dry_run
         logger.info(
             f"event=collection_ended generation={generation} {dry_run=} "
             f"counts={progress.counts} failed={progress.failed!r}"
@@ -299,6 +313,40 @@ class Collector:
             except Unavailable as error:
                 logger.info(f"event=collection_unrecorded {error=}")
 
+    async def _run_immediately(self) -> None:
+        """Run two generations in a row, and report the copies that both have deleted."""
+        nodes = [node.id for node in self._context.layouts.layout.placement.candidates()]
+        _require_all(nodes, self._context.members.alive())
+
+        async def share_waivers(node: NodeId) -> str:
+            refused = (await self._call(node, SHARE, NOTHING)).refused
+            return f"{node}: {refused}" if refused else ""
+
+        outcomes = await ask_all(nodes, share_waivers)
+        _require_all(nodes, [node for node in nodes if isinstance(outcomes[node], str)])
+        _abort_on_failure(outcomes)
+        await self._run_generation()
+        removed = self._progress.counts.get(Verdict.REMOVE, (0, 0))
+        await self._claim_generation(dry_run=self._progress.dry_run, now=True)
+        self._update_progress(counts={Verdict.REMOVE: removed})
+        await self._run_generation()
+        await self._repair()
+
+    async def _run_generation(self) -> None:
+        generation = self._progress.generation
+        dry_run = self._progress.dry_run
+        participants, markers = await self._begin(generation)
+
+        async def mark_job_inputs(node: NodeId) -> str:
+            request = MarkPartitions(generation, partitions=(), participants=participants, now=True)
+            failed = (await self._call(node, MARK, request)).failed
+            return f"{node}: {failed}" if failed else ""
+
+        if self._progress.now:
+            _abort_on_failure(await ask_all(participants, mark_job_inputs))
+        await self._mark(generation, participants, markers, dry_run=dry_run)
+        await self._sweep(generation, participants, dry_run=dry_run)
+
     async def _begin(self, generation: int) -> tuple[tuple[NodeId, ...], Sequence[NodeId]]:
         """Announce a new garbage collection run to every live storage node.
 
@@ -314,7 +362,7 @@ class Collector:
         asked = [node for node in nodes if node in alive]
         participants = []
         markers = []
-        request = Begin(generation, knows_versions=True)
+        request = Begin(generation, knows_versions=True, now=self._progress.now)
         responses = await ask_all(asked, lambda node: self._call(node, BEGIN, request))
         for node, response in responses.items():
             if isinstance(response, Exception):
@@ -323,9 +371,12 @@ class Collector:
                 continue
             if response.refused:
                 raise Aborted(f"{node}: {response.refused}")
-            participants.append(node)
+            if response.now == request.now:
+                participants.append(node)
             if response.knows_versions:
                 markers.append(node)
+        if request.now:
+            _require_all(nodes, participants)
         if not participants:
             raise Aborted("no node is available for the garbage collection")
         if not markers and (reason := await self._objection()):
@@ -368,6 +419,7 @@ class Collector:
                     partitions=batch,
                     participants=participants,
                     dry_run=dry_run,
+                    now=self._progress.now,
                 )
                 marked = await self._call(marker, MARK, request)
                 if marked.failed:
@@ -377,6 +429,7 @@ class Collector:
                     partitions=progress.partitions + len(batch),
                     registers=progress.registers + marked.registers,
                     references=progress.references + marked.references,
+                    restorable=select_largest([*progress.restorable, *marked.restorable]),
                 )
                 is_quick = marked.registers < FEW_REGISTERS
                 size = min(2 * size, PARTITIONS_AT_A_TIME_MAX) if is_quick else PARTITIONS_AT_A_TIME
@@ -471,7 +524,8 @@ class Collector:
             copies_before, size_before = counts.get(verdict, (0, 0))
             counts[verdict] = (copies_before + copies, size_before + size)
         sample = (*self._progress.sample, *swept.sample)[:SAMPLE_MAX]
-        self._update_progress(counts=counts, sample=sample)
+        kept = merge_kept([*self._progress.kept, *swept.kept])
+        self._update_progress(counts=counts, sample=sample, kept=kept)
 
     def _update_progress(self, **changes: object) -> None:
         self._progress = msgspec.structs.replace(self._progress, **changes)
@@ -479,6 +533,15 @@ class Collector:
 
 def _decode_state(versioned: Versioned | None) -> CollectionState:
     return decode(versioned.value, CollectionState) if versioned is not None else CollectionState()
+
+
+def _require_all(nodes: Sequence[NodeId], available: Sequence[NodeId]) -> None:
+    if absent := next((node for node in nodes if node not in available), None):
+        raise Aborted(
+            f"`gc --now` needs every storage node, but {absent} does not respond or runs a release "
+            "before 0.8.0. Start or upgrade that node. If it is lost for good, run "
+            f"`peerdisco layout remove {absent}`"
+        )
 
 
 def _abort_on_failure(outcomes: dict[NodeId, str | Exception]) -> None:

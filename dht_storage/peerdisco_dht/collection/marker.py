@@ -12,14 +12,15 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.blobs.identity import digest_of
 from peerdisco_dht.blobs.replica_sets import USUAL
 from peerdisco_dht.calls import Method, complete
-from peerdisco_dht.collection.messages import IDS_MAX, Marked, MarkPartitions, Marks
+from peerdisco_dht.collection.kept import select_largest
+from peerdisco_dht.collection.messages import IDS_MAX, Marked, MarkPartitions, Marks, Restorable
 from peerdisco_dht.collection.participant import MARKS
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError
@@ -34,11 +35,14 @@ from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.handover import fetch_register_names
 from peerdisco_dht.registers.messages import AcceptorRequests, AcceptorResponse, Peek, RegisterValue
 from peerdisco_dht.registers.router import Router
+from peerdisco_dht.tags.tags import PREFIX, ids_in
 
 logger = logging.getLogger(__name__)
 
 MARK = Method("dht/collection/mark", MarkPartitions, Marked)
 PEEKS_AT_A_TIME = 64
+USERS_MAX = 256
+"""Maximum number of tag and job names in one message."""
 TRIES_MAX = 3
 """Maximum number of attempts to mark, if the layout changes without moving any data."""
 
@@ -53,12 +57,14 @@ class References:
         replicas: The number of copies requested for the blobs, or 0 for the cluster's default.
         segments: The blobs that store parts of the record itself, such as a long tag's entries.
             They cannot be recreated, so they get at least the default number of copies.
+        restorable: Set if some of the blobs are kept only so that a tag can be restored.
     """
 
     blobs: Sequence[str] = ()
     owners: Sequence[str] = ()
     replicas: int = USUAL
     segments: Sequence[str] = ()
+    restorable: Restorable | None = None
 
 
 ReadReferences = Callable[[str, RegisterValue, int], Awaitable[References]]
@@ -83,20 +89,34 @@ class _Report:
     generation: int
     participants: dict[NodeId, None]
     dry_run: bool
+    now: bool
     ids: dict[NodeId, list[bytes]] = field(default_factory=dict)
     requested: dict[NodeId, list[tuple[bytes, int]]] = field(default_factory=dict)
     owners: dict[str, None] = field(default_factory=dict)
     registers: int = 0
     references: int = 0
+    restorable: tuple[Restorable, ...] = ()
+    in_use: dict[str, list[bytes]] = field(default_factory=dict)
+    in_use_count: int = 0
 
 
 class Marker:
     """Runs the mark phase of garbage collection for a share of the cluster's metadata.
 
     It reads tags and job records, and tells the storage nodes which blobs are in use.
+
+    Args:
+        list_readers: Returns the jobs that this node coordinates, with the URLs of their inputs.
     """
 
-    def __init__(self, context: StorageContext, router: Router, references: ReadReferences) -> None:
+    def __init__(
+        self,
+        context: StorageContext,
+        router: Router,
+        references: ReadReferences,
+        list_readers: Callable[[], Iterable[tuple[str, Iterable[str]]]],
+    ) -> None:
+        self._list_readers = list_readers
         self._context = context
         self._router = router
         self._references = references
@@ -120,8 +140,13 @@ class Marker:
             generation=request.generation,
             participants=dict.fromkeys(request.participants),
             dry_run=request.dry_run,
+            now=request.now,
         )
-        registers = await self._list_registers(request.partitions)
+        if not request.partitions:
+            for job, urls in self._list_readers():
+                async for url in in_steps(urls):
+                    await self._add_in_use(f"job {job}", ids_in([url]), report)
+        registers = await self._list_registers(request.partitions, now=request.now)
         for start in range(0, len(registers), PEEKS_AT_A_TIME):
             await self._read_registers(dict(registers[start : start + PEEKS_AT_A_TIME]), report)
         for participant in report.participants:
@@ -131,11 +156,16 @@ class Marker:
                 owners=tuple(report.owners),
                 partitions=request.partitions,
                 requested=tuple(report.requested.pop(participant, ())),
+                in_use=report.in_use,
             )
             await self._send(participant, last_marks)
-        return Marked(registers=report.registers, references=report.references)
+        return Marked(
+            registers=report.registers, references=report.references, restorable=report.restorable
+        )
 
-    async def _list_registers(self, partitions: Sequence[int]) -> list[tuple[str, QuorumSets]]:
+    async def _list_registers(
+        self, partitions: Sequence[int], *, now: bool
+    ) -> list[tuple[str, QuorumSets]]:
         """Return the name of each metadata record in `partitions`, and the nodes storing it."""
         quorum_sets = {
             partition: self._context.layouts.quorum_sets(partition) for partition in partitions
@@ -146,7 +176,7 @@ class Marker:
             {partition: acceptors(sets) for partition, sets in quorum_sets.items()},
             self._context.config.call_timeout_s,
         )
-        _raise_if_stale(responses)
+        _check_responses(responses, needs_all=now)
         listings = {node: names for node, names in responses.items() if isinstance(names, list)}
         # A minority might never have heard of a tag, whose blobs would then appear unreferenced.
         distinct_sets = dict.fromkeys(quorum_sets.values())
@@ -176,7 +206,7 @@ class Marker:
             return dict(zip(names, complete(node, reply.items, names), strict=True))
 
         responses = await ask_all(list(names_by_node), peek)
-        _raise_if_stale(responses)
+        _check_responses(responses, needs_all=report.now)
         succeeded = {node: items for node, items in responses.items() if isinstance(items, dict)}
         for name, sets in quorum_sets.items():
             rows = {node: items[name] for node, items in succeeded.items() if name in items}
@@ -187,10 +217,31 @@ class Marker:
             else:
                 value = decode(chosen.value, RegisterValue) if chosen.value else RegisterValue()
             generation = 0 if report.dry_run else report.generation
-            await self._add_references(await self._references(name, value, generation), report)
+            references = await self._references(name, value, generation)
+            await self._add_references(references, report)
+            if report.now:
+                user = f"tag {name.removeprefix(PREFIX)}"
+                await self._add_in_use(user, references.blobs, report)
+                if chosen is None and (newest := quorum.find_newest(rows).value):
+                    # An interrupted write that only a minority has accepted may still take effect.
+                    pending = await self._references(name, decode(newest, RegisterValue), 0)
+                    await self._add_in_use(user, pending.blobs, report)
+
+    async def _add_in_use(self, user: str, blobs: Sequence[str], report: _Report) -> None:
+        """Tell all participants, in batches, that the tag or job `user` needs `blobs`."""
+        for blob in blobs:
+            report.in_use.setdefault(user, []).append(digest_of(blob))
+            report.in_use_count += 1
+            if report.in_use_count >= IDS_MAX or len(report.in_use) >= USERS_MAX:
+                for participant in report.participants:
+                    await self._send(participant, Marks(report.generation, in_use=report.in_use))
+                report.in_use = {}
+                report.in_use_count = 0
 
     async def _add_references(self, references: References, report: _Report) -> None:
         report.registers += 1
+        if references.restorable is not None:
+            report.restorable = select_largest([*report.restorable, references.restorable])
         report.references += len(references.blobs)
         report.owners.update(dict.fromkeys(references.owners))
         await self._add_blobs(references.blobs, references.replicas, report)
@@ -228,7 +279,9 @@ class Marker:
             raise Incomplete(f"{participant}: {ack.refused}")
 
 
-def _raise_if_stale(responses: Mapping[NodeId, object]) -> None:
-    for response in responses.values():
+def _check_responses(responses: Mapping[NodeId, object], *, needs_all: bool) -> None:
+    for node, response in responses.items():
         if isinstance(response, StaleEpoch):
             raise response
+        if needs_all and isinstance(response, Exception):
+            raise Incomplete(f"{node} does not respond")

@@ -11,6 +11,40 @@ IDS_MAX = 4096
 """Maximum number of blob ids in one message."""
 
 
+class Waive(Message, frozen=True, array_like=True):
+    """Tells a node that blobs belonged to a permanently deleted tag (`waivers.py`).
+
+    Attributes:
+        leases: For each blob, the lease that is waived, or None for the copy's current lease.
+        tag: If set, the blobs that were uploaded for this tag are waived too.
+    """
+
+    leases: dict[str, float | None] = msgspec.field(default_factory=dict)
+    tag: str = ""
+
+
+class Kept(Message, frozen=True, array_like=True):
+    """The number and total size of the copies that garbage collection keeps for one reason.
+
+    Attributes:
+        until: The wall time from which all these copies can be deleted, or 0 if they are in use.
+    """
+
+    reason: str
+    copies: int
+    size: int
+    until: float = 0.0
+
+
+class Restorable(Message, frozen=True, array_like=True):
+    """A deleted tag, or a tag with earlier versions, that keeps `blobs` blobs until a wall time."""
+
+    name: str
+    is_deleted: bool
+    blobs: int
+    until: float
+
+
 class Begin(Message, frozen=True, array_like=True):
     """Tells a storage node that a garbage collection begins.
 
@@ -18,23 +52,27 @@ class Begin(Message, frozen=True, array_like=True):
         generation: The number of the collection.
         knows_versions: True if the collection will keep the blobs that only earlier versions of
             tags refer to. Releases before 0.6.0 do not keep them.
+        now: True if the generation is part of an immediate collection (`waivers.py`).
     """
 
     generation: int
     knows_versions: bool = False
+    now: bool = False
 
 
 class MarkPartitions(Message, frozen=True, array_like=True):
     """Asks a node to read the metadata in `partitions`, and to report the blobs that are in use.
 
     The reports go to the storage nodes in `participants`. In a dry run, the node changes no
-    metadata.
+    metadata. In an immediate collection (`now`), a request without partitions asks for the inputs
+    of the jobs that the node coordinates.
     """
 
     generation: int
     partitions: tuple[int, ...]
     participants: tuple[str, ...]
     dry_run: bool = False
+    now: bool = False
 
 
 class Marked(Message, frozen=True, array_like=True):
@@ -44,11 +82,13 @@ class Marked(Message, frozen=True, array_like=True):
         registers: The number of metadata records, such as tags, that were read.
         references: The number of blob references in those records.
         failed: An error message, or empty if every storage node was told which blobs to keep.
+        restorable: The tags that keep the most blobs only so that they can be restored.
     """
 
     registers: int = 0
     references: int = 0
     failed: str = ""
+    restorable: tuple[Restorable, ...] = ()
 
 
 class Marks(Message, frozen=True, array_like=True):
@@ -59,6 +99,8 @@ class Marks(Message, frozen=True, array_like=True):
         owners: The live owners, such as running jobs, whose pinned blobs must be kept.
         partitions: The partitions whose references have all been sent, as of this message.
         requested: A (digest, copies) pair for each blob whose tag sets its own number of copies.
+        in_use: In an immediate collection, the digests that each tag or job needs. Every node
+            receives all of these, because full disks leave copies outside their replica sets.
     """
 
     generation: int
@@ -66,6 +108,7 @@ class Marks(Message, frozen=True, array_like=True):
     owners: tuple[str, ...] = ()
     partitions: tuple[int, ...] = ()
     requested: tuple[tuple[bytes, int], ...] = ()
+    in_use: dict[str, list[bytes]] = msgspec.field(default_factory=dict)
 
 
 class Ack(Message, frozen=True, array_like=True):
@@ -75,10 +118,12 @@ class Ack(Message, frozen=True, array_like=True):
         refused: The reason for refusing the message, or empty if it was accepted.
         knows_versions: True if the node can find the blobs that earlier versions of tags refer to.
             It is set only in the response to `Begin`.
+        now: True if the node has begun an immediate generation, which earlier releases cannot.
     """
 
     refused: str = ""
     knows_versions: bool = False
+    now: bool = False
 
 
 class Sweep(Message, frozen=True, array_like=True):
@@ -103,12 +148,14 @@ class Swept(Message, frozen=True, array_like=True):
         after: The blob ID after which the next page starts, or empty after the last page.
         sample: In a dry run, (ID, bytes, decision, reason) for some blobs that would be collected.
         refused: The reason why the node did not finish the page, or empty.
+        kept: Why the remaining copies were not deleted.
     """
 
     counts: dict[str, tuple[int, int]]
     after: str = ""
     sample: tuple[tuple[str, int, str, str], ...] = ()
     refused: str = ""
+    kept: tuple[Kept, ...] = ()
 
 
 class CollectionResult(Message, frozen=True, array_like=True):
@@ -160,6 +207,9 @@ class CollectionProgress(Message, frozen=True, array_like=True):
         counts: The number of copies and their total bytes for each decision, such as "keep".
         failed: The reason why the collection ended early, or empty.
         sample: In a dry run, (ID, bytes, decision, reason) for some blobs that would be collected.
+        now: True for an immediate collection, whose two generations share this report.
+        kept: Why the remaining copies were not deleted.
+        restorable: The tags that keep the most blobs only so that they can be restored.
     """
 
     generation: int = 0
@@ -173,6 +223,9 @@ class CollectionProgress(Message, frozen=True, array_like=True):
     counts: dict[str, tuple[int, int]] = msgspec.field(default_factory=dict)
     failed: str = ""
     sample: tuple[tuple[str, int, str, str], ...] = ()
+    now: bool = False
+    kept: tuple[Kept, ...] = ()
+    restorable: tuple[Restorable, ...] = ()
 
 
 class Rows(Message, frozen=True, array_like=True):

@@ -15,7 +15,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import msgspec
 
@@ -24,13 +24,16 @@ from peerdisco_dht.blobs.bloom_filter import BloomFilter
 from peerdisco_dht.blobs.identity import digest_of, partition_of_blob
 from peerdisco_dht.blobs.leases import Leases
 from peerdisco_dht.blobs.messages import BATCH_MAX, BlobRow, Role, Verdict, Where
+from peerdisco_dht.blobs.pinning import Pinner
 from peerdisco_dht.blobs.pins import SHARED, owner_of
 from peerdisco_dht.blobs.replica_sets import USUAL, ReplicaSets
 from peerdisco_dht.calls import Method
 from peerdisco_dht.capacity.space import DiskSpace, SpaceState
 from peerdisco_dht.collection import rules
-from peerdisco_dht.collection.messages import Ack, Begin, Marks, Sweep, Swept
+from peerdisco_dht.collection.kept import merge_kept
+from peerdisco_dht.collection.messages import Ack, Begin, Kept, Marks, Sweep, Swept
 from peerdisco_dht.collection.rules import TRASH_S_LOW, Decision, Generation
+from peerdisco_dht.collection.waivers import Waivers
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.ports import NodeId
@@ -46,6 +49,8 @@ PAGE_ROWS = BATCH_MAX
 COUNT_ROWS = 1000
 SAMPLE_MAX = 100
 """Maximum number of verdicts that a page of a dry run reports."""
+WRITES_WAIT_S = 60.0
+"""How long an immediate collection waits for this node's tag writes before it is aborted."""
 
 
 @dataclass(slots=True)
@@ -59,6 +64,8 @@ class _OpenGeneration:
             submitted, if one is known.
         requested: The blobs whose tags set their own number of copies, with that number.
         reported: The partitions of the metadata whose references have all arrived.
+        waived: The copies that were waived when an immediate generation began. Each maps to a tag
+            or job that still needs the blob, or to None.
     """
 
     generation: Generation
@@ -67,6 +74,7 @@ class _OpenGeneration:
     owners: dict[str, Generation | None] = field(default_factory=dict)
     requested: dict[bytes, int] = field(default_factory=dict)
     reported: dict[int, None] = field(default_factory=dict)
+    waived: dict[bytes, str | None] = field(default_factory=dict)
 
     @property
     def is_complete(self) -> bool:
@@ -89,12 +97,16 @@ class Participant:
         replica_sets: ReplicaSets,
         repair: Repair,
         disk_space: DiskSpace,
+        pinner: Pinner,
+        waivers: Waivers,
         objection: Callable[[], Awaitable[str]],
     ) -> None:
         self._objection = objection
         self._context = context
         self._blob_store = blob_store
         self._leases = leases
+        self._pinner = pinner
+        self._waivers = waivers
         self._replica_sets = replica_sets
         self._repair = repair.check_soon
         self._replicated_elsewhere = repair.missing.replicated_elsewhere
@@ -124,6 +136,14 @@ class Participant:
         await self._context.index.commit([(GENERATION_ROW, b"%d" % number)])
         # Writes that were stamped with the previous number must end before this generation begins.
         await self._blob_store.wait_for_changes()
+        waived: dict[bytes, str | None] = {}
+        if request.now:
+            try:
+                async with asyncio.timeout(WRITES_WAIT_S):
+                    await self._pinner.finish_writes()
+            except TimeoutError:
+                return Ack("a change of a tag has not finished yet; try again")
+            waived |= await self._waivers.list_digests()
         expected = await self._count_blobs()
         is_low = (await self._disk_space.measure()).state is not SpaceState.OK
         if number != self._leases.generation:
@@ -139,9 +159,10 @@ class Participant:
             generation=generation,
             since=self._context.layouts.layout.since,
             marks=BloomFilter(expected, seed=number),
+            waived=waived,
         )
         logger.info(f"event=collection_begins generation={number} collector={peer} rows={expected}")
-        return Ack(knows_versions=True)
+        return Ack(knows_versions=True, now=request.now)
 
     async def _receive_marks(self, _peer: NodeId, marks: Marks) -> Ack:
         current = self._get_open_generation(marks.generation)
@@ -151,6 +172,8 @@ class Participant:
             current.marks.add(digest)
         for digest, replicas in marks.requested:
             current.requested[digest] = max(replicas, current.requested.get(digest, 0))
+        for user, digests in marks.in_use.items():
+            current.waived |= {digest: user for digest in digests if digest in current.waived}
         for owner in marks.owners:
             current.owners.setdefault(owner, None)
         current.reported.update(dict.fromkeys(marks.partitions))
@@ -177,6 +200,7 @@ class Participant:
         replicated = await self._replicated_elsewhere(caches) if caches else ()
         counts: dict[str, tuple[int, int]] = {}
         sample: list[tuple[str, int, str, str]] = []
+        kept: list[Kept] = []
         for blob, row in rows:
             if self._get_open_generation(request.generation) is None:
                 return Swept(counts, refused="the storage layout has changed since")
@@ -186,6 +210,8 @@ class Participant:
             bytes_here = row.size if row.where is not Where.NOWHERE else 0
             copies, size = counts.get(decision.verdict, (0, 0))
             counts[decision.verdict] = (copies + 1, size + bytes_here)
+            if row.where is not Where.NOWHERE and decision.verdict is not Verdict.REMOVE:
+                kept.append(Kept(decision.reason, 1, row.size, decision.until))
             if request.dry_run and decision.verdict in (Verdict.TRASH, Verdict.REMOVE):
                 sample.append((blob, bytes_here, decision.verdict, decision.reason))
         last_blob = rows[-1][0] if rows else ""
@@ -193,7 +219,10 @@ class Participant:
         after = last_blob if has_more else ""
         if not after and not request.dry_run:
             await self._remove_orphans()
-        return Swept(counts=counts, after=after, sample=tuple(sample[:SAMPLE_MAX]))
+            await self._disk_space.measure_again()
+        return Swept(
+            counts=counts, after=after, sample=tuple(sample[:SAMPLE_MAX]), kept=merge_kept(kept)
+        )
 
     def _record_new_owners(self, current: _OpenGeneration) -> None:
         """Record which active jobs were submitted after the previous garbage collection."""
@@ -272,14 +301,20 @@ class Participant:
         is_pinned = any(owner_of(pin) in current.owners for pin in row.pins.live)
         if not is_pinned and SHARED in row.pins.live:
             is_pinned = rules.may_be_pinned(row, current.owners.values())
-        return rules.decide(
+        user = current.waived.get(digest)
+        if row.is_waived and digest in current.waived and user is None and not is_pinned:
+            return rules.decide_waived(row, current.generation)
+        decision = rules.decide(
             row,
             current.generation,
             is_replica=is_replica,
             is_referenced=digest in current.marks or digest in current.requested,
-            is_pinned=is_pinned,
+            is_pinned=is_pinned or user is not None,
             is_replicated=is_replicated,
         )
+        if user is None or decision.verdict is Verdict.REMOVE:
+            return decision
+        return replace(decision, reason=f"still used by {user}")
 
     def _get_open_generation(self, generation: int) -> _OpenGeneration | None:
         """Return this node's state for the garbage collection with the number `generation`.

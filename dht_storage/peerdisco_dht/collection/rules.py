@@ -28,6 +28,9 @@ clock can delete data.
 A cached copy outside the blob's replica set needs no trash. It is deleted when its lease has ended,
 provided that a replica has the blob.
 
+An operator can skip the lease and the time in the trash for the blobs of permanently deleted tags.
+Both generations still have to agree (`waivers.py`).
+
 A worked example
 ----------------
 
@@ -87,11 +90,13 @@ class Decision:
     Attributes:
         reason: An explanation for operators.
         trashed: When the copy entered the trash, or None if it should not be in the trash.
+        until: The wall time from which an unused copy can be deleted, or 0.
     """
 
     verdict: Verdict
     reason: str
     trashed: Trashed | None = None
+    until: float = 0.0
 
 
 def decide(
@@ -131,8 +136,24 @@ def decide(
     # The lease is compared with the start of the generation, and not with the present. A blob that
     # was pinned just before that start may also have reached its tag after the tag was read.
     if row.lease >= generation.began:
-        return Decision(Verdict.KEEP, "leased")
+        reason = (
+            "deleted permanently; `gc --now` skips the wait"
+            if row.is_waived
+            else "stored or tagged recently, so a client may still add it to a tag"
+        )
+        return Decision(Verdict.KEEP, reason, until=row.lease + generation.trash_s)
     return _decide_unused_copy(row.trashed, generation)
+
+
+def decide_waived(row: BlobRow, generation: Generation) -> Decision:
+    """Decide what an immediate collection does with a waived copy that no tag or job needs."""
+    if row.touched >= generation.number:
+        return Decision(Verdict.KEEP, "stored or pinned after the collection began")
+    if row.trashed is None or row.trashed.generation >= generation.number:
+        trashed = Trashed(generation.number, generation.began)
+        return Decision(Verdict.TRASH, "deleted permanently; the next `gc --now` frees it", trashed)
+    numbers = f"{row.trashed.generation} and {generation.number}"
+    return Decision(Verdict.REMOVE, f"deleted permanently, and unused in generations {numbers}")
 
 
 def _decide_unused_copy(trashed: Trashed | None, generation: Generation) -> Decision:
@@ -142,7 +163,8 @@ def _decide_unused_copy(trashed: Trashed | None, generation: Generation) -> Deci
     """
     if trashed is None:
         reason = "not referenced by a tag, and its lease has expired"
-        return Decision(Verdict.TRASH, reason, Trashed(generation.number, generation.began))
+        trashed = Trashed(generation.number, generation.began)
+        return Decision(Verdict.TRASH, reason, trashed, trashed.at + generation.trash_s)
     in_trash_s = generation.began - trashed.at
     if trashed.generation < generation.number and in_trash_s >= generation.trash_s:
         numbers = f"{trashed.generation} and {generation.number}"
@@ -150,7 +172,7 @@ def _decide_unused_copy(trashed: Trashed | None, generation: Generation) -> Deci
     if in_trash_s < 0:
         # The clock was ahead when the copy was trashed. Restart the wait, or it could last years.
         trashed = Trashed(trashed.generation, generation.began)
-    return Decision(Verdict.KEEP, "in the trash", trashed)
+    return Decision(Verdict.KEEP, "in the trash", trashed, trashed.at + generation.trash_s)
 
 
 def may_be_pinned(row: BlobRow, last_absences: Iterable[Generation | None]) -> bool:
@@ -178,7 +200,7 @@ def _decide_extra_copy(row: BlobRow, generation: Generation, *, is_replicated: b
     # the trash, which repair skips. If it is garbage, the replica set will trash it again.
     is_in_use = row.lease >= generation.began or row.touched >= generation.number
     if row.role is not Role.CACHE or is_in_use:
-        return Decision(Verdict.KEEP, "this node is not a replica")
+        return Decision(Verdict.KEEP, "a cached or displaced copy outside the replica set")
     # This may be the last copy. Repair will restore the replicas from it.
     if not is_replicated:
         return Decision(Verdict.KEEP, "cached copy of a blob without replicas")

@@ -683,6 +683,8 @@ class Repair:
             transfer.stand_in or transfer.node in self._list_replicas(transfer.blob, row)
         ):
             return Stored(Copy.FAILED, reason="the replicas of the blob have changed")
+        if row.trashed is not None:
+            return Stored(Copy.FAILED, reason="the blob is in the trash")
         if transfer.stand_in:
             hold = Hold(transfer.blob, row.pins, row.lease, row.replicas)
             try:

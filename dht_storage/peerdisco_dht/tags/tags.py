@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -197,6 +197,11 @@ class UrlPinner(Protocol):
         ID, and Unavailable if too few nodes respond.
         """
 
+    def writing(
+        self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
+    ) -> AbstractAsyncContextManager[None]:
+        """Like `pin_urls`, but also protect the blobs until the write in the block has ended."""
+
 
 class Tags:
     """Reads and writes the cluster's tags, which are named, mutable lists of URLs.
@@ -253,21 +258,21 @@ class Tags:
             check_replicas(str(replicas))
         claim = self._make_claim(caller)
         entries = [tuple(entry) for entry in urls]
-        await self._pinner.pin_urls(entries, owner, missing_ok=missing_ok)
-        base = Append(
-            items=(),
-            at=self._context.wall_time(),
-            if_version=if_version,
-            claim=claim,
-            replicas=replicas,
-            usual=self._context.layouts.layout.replicas,
-            is_internal=is_internal,
-            source=source,
-        )
-        if unique:
-            return await self._append_unique(name, entries, base, op_id)
-        action = msgspec.structs.replace(base, items=await self._store_items(entries))
-        return await self._write(name, action, op_id)
+        async with self._pinner.writing(entries, owner, missing_ok=missing_ok):
+            base = Append(
+                items=(),
+                at=self._context.wall_time(),
+                if_version=if_version,
+                claim=claim,
+                replicas=replicas,
+                usual=self._context.layouts.layout.replicas,
+                is_internal=is_internal,
+                source=source,
+            )
+            if unique:
+                return await self._append_unique(name, entries, base, op_id)
+            action = msgspec.structs.replace(base, items=await self._store_items(entries))
+            return await self._write(name, action, op_id)
 
     async def replace(
         self,
@@ -291,28 +296,32 @@ class Tags:
         """
         check_name(name)
         claim = self._make_claim(caller)
-        await self._pinner.pin_urls(urls, owner, missing_ok=missing_ok)
-        entries = [tuple(entry) for entry in urls]
-        items = await self._store_items(entries)
-        comparison = None
-        # A comparison lets the old version be stored as a small difference from the new one.
-        if if_version != 0 and not self._context.is_internal_tag(name):
-            version, head = await self._head(name, stale_ok=False)
-            if head is not None and if_version in (None, version) and may_write(head, claim.token):
-                comparison = await self._compare(head, version, entries)
-        if as_append is None:
-            as_append = bool(if_version)
-        action = Replace(
-            items=items,
-            at=self._context.wall_time(),
-            if_version=if_version,
-            claim=claim,
-            source=source,
-            comparison=comparison,
-            as_append=as_append,
-            summary=summary,
-        )
-        return await self._write(name, action, op_id)
+        async with self._pinner.writing(urls, owner, missing_ok=missing_ok):
+            entries = [tuple(entry) for entry in urls]
+            items = await self._store_items(entries)
+            comparison = None
+            # A comparison lets the old version be stored as a small difference from the new one.
+            if if_version != 0 and not self._context.is_internal_tag(name):
+                version, head = await self._head(name, stale_ok=False)
+                if (
+                    head is not None
+                    and if_version in (None, version)
+                    and may_write(head, claim.token)
+                ):
+                    comparison = await self._compare(head, version, entries)
+            if as_append is None:
+                as_append = bool(if_version)
+            action = Replace(
+                items=items,
+                at=self._context.wall_time(),
+                if_version=if_version,
+                claim=claim,
+                source=source,
+                comparison=comparison,
+                as_append=as_append,
+                summary=summary,
+            )
+            return await self._write(name, action, op_id)
 
     async def rewrite(
         self, name: str, urls: Sequence[Urls], version: int, *, caller: Caller = ANONYMOUS

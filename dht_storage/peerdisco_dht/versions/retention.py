@@ -37,10 +37,12 @@ class KeptBlobs:
     Attributes:
         blobs: The IDs of all these blobs.
         vital: The IDs that need at least the default number of copies, whatever the tag requests.
+        replaced_at: The wall time of the latest change that removed one of these blobs, or 0.
     """
 
     blobs: list[str] = field(default_factory=list)
     vital: list[str] = field(default_factory=list)
+    replaced_at: float = 0.0
 
 
 class Retention:
@@ -95,6 +97,8 @@ class Retention:
             removed = _make_removed_head(kept)
             blobs = await self._tags.list_blob_ids(removed)
             found.blobs += blobs
+            if blobs:
+                found.replaced_at = max(found.replaced_at, kept.until)
             # A new tag that asks for one copy must not take copies from its predecessor.
             found.vital += segments(removed) if wanted == replicas else blobs
         return found

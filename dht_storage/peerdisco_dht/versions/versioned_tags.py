@@ -141,29 +141,30 @@ class VersionedTags(Tags):
             NoSuchVersion: The version is not kept.
             Conflict: The tag's version is not `if_version`, or the tag has changed concurrently.
         """
-        try:
-            if version is not None and if_version is None:
-                for _ in range(REVERT_TRIES_MAX - 1):
+        async with self._pinner.writing((), TAG_OWNER):  # Each plan pins its own entries.
+            try:
+                if version is not None and if_version is None:
+                    for _ in range(REVERT_TRIES_MAX - 1):
+                        with suppress(Conflict):
+                            action = await self._plan_revert(name, version, None, caller, admit)
+                            return await self._write(name, action, op_id)
+                        await asyncio.sleep(self._context.rng.uniform(0, RACE_PAUSE_S))
+                action = await self._plan_revert(name, version, if_version, caller, admit)
+            except (Conflict, Denied, NoSuchTag, NoSuchVersion, OverQuota):
+                # This may be the retry of a revert that was applied. The register answers a retry
+                # from memory, and otherwise refuses this action, since no tag has version 0.
+                if op_id is not None:
                     with suppress(Conflict):
-                        action = await self._plan_revert(name, version, None, caller, admit)
-                        return await self._write(name, action, op_id)
-                    await asyncio.sleep(self._context.rng.uniform(0, RACE_PAUSE_S))
-            action = await self._plan_revert(name, version, if_version, caller, admit)
-        except (Conflict, Denied, NoSuchTag, NoSuchVersion, OverQuota):
-            # This may be the retry of a revert that was applied. The register answers a retry
-            # from memory, and otherwise refuses this action, since no tag has version 0.
-            if op_id is not None:
-                with suppress(Conflict):
-                    probe = Revert(
-                        items=(),
-                        at=0.0,
-                        claim=self._make_claim(caller),
-                        target=0,
-                        comparison=Comparison(version=0),
-                    )
-                    return await self._write(name, probe, op_id)
-            raise
-        return await self._write(name, action, op_id)
+                        probe = Revert(
+                            items=(),
+                            at=0.0,
+                            claim=self._make_claim(caller),
+                            target=0,
+                            comparison=Comparison(version=0),
+                        )
+                        return await self._write(name, probe, op_id)
+                raise
+            return await self._write(name, action, op_id)
 
     async def drop_versions(
         self, name: str, *, op_id: OpId | None = None, caller: Caller = ANONYMOUS

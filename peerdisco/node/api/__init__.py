@@ -154,8 +154,9 @@ class Api:
         self._add_secrets(secrets, notifier, machine, config.name)
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
-        self._add_data(machine, storage, peers)
-        self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
+        self._add_data(machine, storage, peers, name_of)
+        wires = scheduler.ports.members.wires
+        self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of, wires))
         self.jobs = add(JobsApi(jobs, name_of, submissions.pack, coordination.items))
         self.runs = add(RunsApi(self.jobs, storage, identity.secret.cluster_id))
         self.space = add(SpaceApi(storage.tree, retention, self.tags))
@@ -184,8 +185,10 @@ class Api:
         self._add(SecretsApi(secrets, notifier.store))
         self._add(WebhookApi(notifier, secrets, machine.entropy, node))
 
-    def _add_data(self, machine: Machine, storage: Storage, peers: Peers) -> None:
-        self.blobs: BlobsApi = self._add(BlobsApi(storage, peers.movers))
+    def _add_data(
+        self, machine: Machine, storage: Storage, peers: Peers, name_of: Callable[[str], str]
+    ) -> None:
+        self.blobs: BlobsApi = self._add(BlobsApi(storage, peers.movers, name_of))
         self.tags: TagsApi = self._add(TagsApi(storage, self.blobs))
         self.files = self._add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
 

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 
+from peerdisco.spec.disk_space import NO_SPACE
+from peerdisco_common.display import few
 from peerdisco_common.rest import errors
+from peerdisco_common.units import size
+from peerdisco_dht import SpaceState, Storage
+from peerdisco_dht.blobs.acknowledgement import QUORUM_COPIES
 from peerdisco_dht.errors import (
     BadName,
     Conflict,
@@ -62,3 +67,38 @@ def translate_storage_errors(what: str = "") -> Iterator[None]:
         raise build_error(str(error)) from error
     except StorageError as error:
         raise errors.Unavailable(str(error)) from error
+
+
+@contextlib.asynccontextmanager
+async def name_full_disks(
+    storage: Storage, name_of: Callable[[str], str], tag: str
+) -> AsyncIterator[None]:
+    """If an upload for `tag` fails while disks are full, name them and say how to free space."""
+    try:
+        yield
+    except (Unavailable, StorageFull, OSError) as error:
+        if isinstance(error, OSError) and error.errno not in NO_SPACE:
+            raise
+        conditions = await storage.health.conditions()
+        spaces = {node: condition.space for node, condition in conditions.items()}
+        full = {node: space for node, space in spaces.items() if space.state is not SpaceState.OK}
+        is_local = not isinstance(error, Unavailable)
+        if is_local:
+            full = {storage.me: await storage.health.space(), **full}
+        if not full:
+            raise
+        disks = [
+            f"{name_of(node)} ({size(space.free)} of {size(space.total)} free)"
+            for node, space in full.items()
+        ]
+        message = (
+            f"the disk is too full for this upload on {few(disks)}. To free space, run "
+            "`peerdisco ddfs rm --now TAG` and then `peerdisco ddfs gc --now`. "
+            "`peerdisco ddfs du` shows the sizes of tags"
+        )
+        if tag:
+            message += f". If you need nothing in {tag}, deleting it also frees the partial upload"
+        nodes = len(storage.layout.placement.candidates())
+        if is_local or nodes - len(full) < min(QUORUM_COPIES, nodes):
+            raise errors.StorageFull(message) from error
+        raise errors.Unavailable(f"too few nodes have stored a copy, and {message}") from error

@@ -11,7 +11,7 @@ import io
 import logging
 import re
 from codecs import BOM_UTF8
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from urllib.parse import quote
 
@@ -21,7 +21,7 @@ from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.dataflow.texts.streams import blocks_of_lines
 from peerdisco.machine import Movers, NoMovers
-from peerdisco.node.api.failures import translate_storage_errors
+from peerdisco.node.api.failures import name_full_disks, translate_storage_errors
 from peerdisco.node.api.storage.bodies import read_blob_pieces
 from peerdisco.node.api.storage.packs import has_pack
 from peerdisco.node.api.storage.relays import relay_if_large
@@ -71,7 +71,10 @@ log = logging.getLogger(__name__)
 class BlobsApi:
     """Stores and serves blobs, whichever nodes hold their replicas."""
 
-    def __init__(self, storage: Storage, movers: Movers | None = None) -> None:
+    def __init__(
+        self, storage: Storage, movers: Movers | None = None, name_of: Callable[[str], str] = str
+    ) -> None:
+        self._name_of = name_of
         self._storage = storage
         self._movers = movers or NoMovers()
         self.uploads = Uploads(self._movers)
@@ -263,15 +266,16 @@ class BlobsApi:
         the tag's attribute `ddfs:durability`.
         """
         with translate_storage_errors("new blobs"):
-            info = await self._storage.put(
-                source,
-                tag=tag,
-                user=caller.user,
-                size=size,
-                replicas=replicas,
-                durability=None if durability is None else Durability(durability.value),
-                owner=owner or TAG_OWNER,
-            )
+            async with name_full_disks(self._storage, self._name_of, tag):
+                info = await self._storage.put(
+                    source,
+                    tag=tag,
+                    user=caller.user,
+                    size=size,
+                    replicas=replicas,
+                    durability=None if durability is None else Durability(durability.value),
+                    owner=owner or TAG_OWNER,
+                )
         return BlobView(id=info.id, size=info.size, copies=info.copies)
 
     async def put_lines(

@@ -444,7 +444,7 @@ class TagsApi:
         storage_caller = _to_storage_caller(caller)
         op_id = caller.operation
         with translate_storage_errors(f"tag {name!r}"), suppress(NoSuchTag):
-            await self._storage.tags.delete(
+            await self._storage.delete_tag(
                 name, now=now, if_version=if_version, op_id=op_id, caller=storage_caller
             )
         self.changes.put(name, (asyncio.get_running_loop().time(), False))

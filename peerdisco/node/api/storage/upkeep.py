@@ -14,6 +14,7 @@ from aiohttp import web
 
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.joining.layout_group import LayoutGroup
+from peerdisco.spec.wire_versions import Feature, Wires, supports
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.upkeep import (
     CollectionAction,
@@ -21,6 +22,7 @@ from peerdisco_common.rest.upkeep import (
     CollectionView,
     Doomed,
     FoundView,
+    KeptCopies,
     LayoutAction,
     LayoutNode,
     LayoutPlan,
@@ -36,6 +38,7 @@ from peerdisco_common.rest.upkeep import (
     QuotaView,
     RepairStarted,
     RepairView,
+    RestorableTag,
     ScrubView,
     StorageView,
     Tally,
@@ -88,6 +91,7 @@ class StorageApi:
         layout_group: Commits changes to the layout, which lists the nodes that store data.
         alive: Returns the IDs of the nodes that are alive or suspected, including this node.
         name_of: Returns the display name for a node ID.
+        wires: Returns the wire versions that each node supports.
     """
 
     def __init__(
@@ -96,7 +100,9 @@ class StorageApi:
         layout_group: LayoutGroup,
         alive: Callable[[], list[str]],
         name_of: Callable[[str], str],
+        wires: Callable[[], Wires] = dict,
     ) -> None:
+        self._wires = wires
         self._storage = storage
         self._layout_group = layout_group
         self._alive = alive
@@ -159,6 +165,19 @@ class StorageApi:
             failed=self._describe_failure(progress),
             sample=sample,
             began_at=state.began,
+            now=progress.now,
+            kept=tuple(
+                KeptCopies(
+                    reason=kept.reason, copies=kept.copies, bytes=kept.size, until=kept.until
+                )
+                for kept in progress.kept
+            ),
+            restorable=tuple(
+                RestorableTag(
+                    name=tag.name, deleted=tag.is_deleted, blobs=tag.blobs, until=tag.until
+                )
+                for tag in progress.restorable
+            ),
         )
 
     def _describe_failure(self, progress: CollectionProgress) -> str:
@@ -175,9 +194,20 @@ class StorageApi:
             match action:
                 case CollectionAction.RUN | CollectionAction.DRY_RUN:
                     await collector.start(dry_run=action is CollectionAction.DRY_RUN)
+                case CollectionAction.NOW:
+                    self._check_releases()
+                    await collector.start(now=True)
                 case CollectionAction.HOLD | CollectionAction.RELEASE:
                     await collector.hold(held=action is CollectionAction.HOLD)
         return await self.collection()
+
+    def _check_releases(self) -> None:
+        """Refuse an immediate collection while any node, even an ephemeral one, is too old."""
+        for node, (_, wire) in self._wires().items():
+            if not supports(wire, Feature.WAIVERS):
+                raise Conflict(
+                    f"`gc --now` needs release 0.8.0 on every node: upgrade {self._name_of(node)}"
+                )
 
     # -- the layout
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from peerdisco.messages import Input, JobSpec
@@ -46,8 +46,18 @@ class InputPins:
     async def keep(self, replica: JobReplica, after_s: float) -> None:
         """After `after_s` seconds, protect the job's input blobs from garbage collection.
 
-        A failure is retried at the same interval.
+        A failure is retried at the same interval. Until the inputs are pinned, only an immediate
+        collection could delete them, and that collection asks this node for them.
         """
+
+        def list_urls() -> Iterator[str]:
+            inputs = () if self._is_over else replica.state.inputs or ()
+            return (url for given in inputs for url in given.urls)
+
+        with self._blobs.reading(self._job, list_urls):
+            await self._pin_later(replica, after_s)
+
+    async def _pin_later(self, replica: JobReplica, after_s: float) -> None:
         await asyncio.sleep(after_s)
         while True:
             state = replica.state
