@@ -601,7 +601,12 @@ class Cluster:
         `collection` to follow the progress.
         """
         request = CollectionRequest(action=action)
-        return self.session.call("POST", "/api/v1/gc", CollectionView, value=request)
+        try:
+            return self.session.call("POST", "/api/v1/gc", CollectionView, value=request)
+        except Refused as error:
+            if action != "now" or error.status != 400:
+                raise
+            raise Refused(400, "`gc --now` needs release 0.8.0 on every node") from None
 
     def layout(self) -> LayoutView:
         """Return the storage layout: which nodes store data, and how much each node holds."""

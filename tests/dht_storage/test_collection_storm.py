@@ -16,7 +16,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco_dht import TAG_OWNER, RemoveNodes, StorageError
+from peerdisco_dht import TAG_OWNER, StorageError
 from peerdisco_dht.blobs import pinning
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.messages import Copy, Stored, Trashed, Verdict
@@ -24,6 +24,7 @@ from peerdisco_dht.collection import collector, marker, participant, rules
 from peerdisco_dht.collection.rules import Decision
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.tags.tags import Tags
+from tests.dht_storage.collecting import disturb, node
 from tests.dht_storage.conftest import CONFIG
 
 Plant = Callable[[pytest.MonkeyPatch], None]
@@ -126,42 +127,6 @@ async def name_late(cluster, story, number, until):
             story.renamed += 1
         except (StorageError, OSError, asyncio.CancelledError):
             continue
-
-
-async def disturb(cluster, until):
-    """Crash a node, cut one or two off, or change the layout, one after the other."""
-    rng = random.Random(f"{cluster.seed}/chaos")
-    loop = asyncio.get_running_loop()
-    outside = 4
-    cluster.change(RemoveNodes((cluster[outside].id,)))
-    await cluster.hand_over()
-    while loop.time() < until:
-        await asyncio.sleep(rng.uniform(2, 10))
-        name = f"n{rng.randrange(5)}"
-        victim = cluster.nodes[name]
-        match rng.randrange(3):
-            case 0:
-                await cluster.crash(name)
-                await asyncio.sleep(rng.uniform(0.5, 4))
-                cluster.start(name).storage.adopt(cluster.layout)
-            case 1:
-                other = cluster[rng.randrange(5)]
-                cluster.network.island.update({victim.id: 1, other.id: 1})
-                await asyncio.sleep(rng.choice([0.5, 3.0, 9.0]))
-                cluster.network.island.clear()
-            case 2 if not cluster.layout.previous:
-                inside = [n for n in range(5) if n != outside]
-                leaving = inside[rng.randrange(4)]
-                cluster.add(outside)
-                cluster.change(RemoveNodes((cluster[leaving].id,)))
-                outside = leaving
-                await cluster.hand_over()
-
-
-def node(cluster, rng):
-    """A node that is up."""
-    up = list(cluster.network.up.values())
-    return up[rng.randrange(len(up))]
 
 
 def storm(world, seed, known=None):

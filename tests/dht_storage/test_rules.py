@@ -142,8 +142,8 @@ GOLDEN = [
     (
         BlobRow(1, Where.FILE, Role.REPLICA, Pins(("o/1",)), 2.5, 3, Trashed(4, 0.5)),
         (
-            "88016466696c65677265706c6963618281636f2f3180 fb4004000000000000 03"
-            " 8204fb3fe000000000000000"
+            "89016466696c65677265706c6963618281636f2f3180 fb4004000000000000 03"
+            " 8204fb3fe000000000000000 f4"
         ),
     ),
 ]
@@ -153,6 +153,11 @@ GOLDEN = [
 def test_wire_encoding_of_every_message_is_unchanged(message, golden):
     assert encode(message).hex() == golden.replace(" ", "")
     assert decode(encode(message), type(message)) == message
+
+
+def test_a_blob_row_of_an_earlier_release_is_read():
+    ((row, golden),) = (pair for pair in GOLDEN if isinstance(pair[0], BlobRow))
+    assert decode(bytes.fromhex("88" + golden[2:-2]), BlobRow) == row
 
 
 def test_a_layout_of_an_earlier_release_is_read():

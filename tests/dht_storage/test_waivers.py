@@ -15,9 +15,8 @@ from peerdisco_dht.collection.marker import Marker
 from peerdisco_dht.collection.participant import BEGIN
 from peerdisco_dht.tags.tags import Tags
 from peerdisco_dht.tags.tokens import Caller
-from tests.dht_storage.collecting import collect, with_calendar
+from tests.dht_storage.collecting import collect, disturb, node, with_calendar
 from tests.dht_storage.conftest import CONFIG, in_cluster
-from tests.dht_storage.test_collection_storm import disturb, node
 
 PATIENT = replace(CONFIG, collection_interval_s=1e9, repair_interval_s=15.0, mark_timeout_s=10.0)
 LARGE = bytes(70_000)
@@ -209,6 +208,24 @@ async def test_a_refused_deletion_waives_nothing(cluster):
         await remove(cluster, "private")
     await free(cluster)
     assert len(cluster.replicas(blob)) == 3
+
+
+@pytest.mark.parametrize("writer", range(3))
+@in_cluster(3, config=PATIENT)
+async def test_a_write_that_only_a_minority_accepted_keeps_its_blob(cluster, writer):
+    tags = cluster[writer].storage.tags
+    await tags.append("copy", [["raw://first"]])
+    await tags.append("copy", [["raw://second"]])
+    blob = await push(cluster[writer], "mistake")
+    cluster.network.island[cluster[writer].id] = 1
+    with pytest.raises(Unavailable):
+        await tags.append("copy", [[f"blob:{blob}"]])
+    await asyncio.sleep(2 * PATIENT.operation_timeout_s)
+    cluster.network.island.clear()
+    await remove(cluster, "mistake")
+    await free(cluster)
+    await cluster.crash(f"n{(writer + 1) % 3}")
+    assert cluster.replicas(blob) or (f"blob:{blob}",) not in (await tags.get("copy")).urls
 
 
 def storm(world, monkeypatch, seed):

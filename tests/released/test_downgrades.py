@@ -3,11 +3,13 @@
 Extend this test whenever a release stores something new.
 """
 
+import io
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 
 import pytest
 
+from peerdisco import DDFS
 from peerdisco.client.errors import PeerdiscoError
 from tests.peerdisco.end_to_end.conftest import client
 from tests.released.nodes import RELEASES, ROOT, Node
@@ -58,8 +60,13 @@ def test_no_interval_is_loaded_twice_after_a_downgrade(source_of, tmp_path, rele
             held = schedules.show("held")
             assert (held.state, held.paused) == ("held", "")
             outage.unlink()
+            files = DDFS(cluster)
+            for tag in ("deleted", "twin"):
+                files.push(tag, [(io.BytesIO(b"a waived blob"), "file")])
+            files.delete("deleted", now=True)
 
             switch_to(source_of(release))
+            assert [file.read() for file in files.pull("twin")] == [b"a waived blob"]
             assert "a newer release had held it" in schedules.show("held").paused
             for name in ("backfilled", "accepted"):
                 schedules.trigger(name, wait=True)

@@ -540,7 +540,7 @@ def _require_all(nodes: Sequence[NodeId], available: Sequence[NodeId]) -> None:
         raise Aborted(
             f"`gc --now` needs every storage node, but {absent} does not respond or runs a release "
             "before 0.8.0. Start or upgrade that node. If it is lost for good, run "
-            f"`peerdisco layout remove {absent}`"
+            f"`peerdisco layout remove {absent} --force`"
         )
 
 

@@ -39,11 +39,18 @@ def save(target: Target, addresses: Sequence[Address]) -> None:
             _write(path, kept)
 
 
-def _list_paths(target: Target) -> list[Path]:
+def find_folder(target: Target) -> Path | None:
+    """Return the cache folder for a client string's cluster, or None if there can be none."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))
     if not target.fingerprint or not cache.is_absolute():  # A user may have no home directory.
+        return None
+    return cache / "peerdisco" / "clusters" / target.fingerprint
+
+
+def _list_paths(target: Target) -> list[Path]:
+    folder = find_folder(target)
+    if folder is None:
         return []
-    folder = cache / "peerdisco" / "clusters" / target.fingerprint
     return [folder / quote(format_address(address), safe="") for address in target.addresses]
 
 

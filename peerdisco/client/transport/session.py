@@ -18,6 +18,7 @@ import sys
 import threading
 import time
 import weakref
+from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
@@ -49,7 +50,13 @@ from peerdisco.client.transport.connection import (
     pinned_context,
     preload_body,
 )
-from peerdisco.client.transport.expiry import ClockAhead, explain_expiry, warn_of_expiry
+from peerdisco.client.transport.expiry import (
+    ClockAhead,
+    describe_slow_clock,
+    explain_early_certificate,
+    explain_expiry,
+    warn_of_expiry,
+)
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.liveness import NodeUnresponsive
 from peerdisco.spec.running_task import RUNNING
@@ -127,6 +134,8 @@ class Session:
         self._has_warned = False
         self._discovered_at = float("-inf")
         self._live_count = 0
+        self._behind: deque[Address] = deque(maxlen=PEERS_MAX)
+        """The nodes that were passed over once because of their clocks."""
         self.renew()
         weakref.finalize(self, _close_all, self._idle)
         renew_in_children(self)
@@ -320,10 +329,7 @@ class Session:
                     raise Unavailable(
                         f"no response within {request.total_timeout_s:.3g} s ({reason})"
                     )
-                raise wrong_cluster or NoCluster(
-                    f"no node responds ({reason}). Start one with `peerdisco`, or set "
-                    "PEERDISCO to the address of one. `peerdisco config` shows the `peer` in use."
-                )
+                raise wrong_cluster or _make_no_cluster(reason, failures)
             if _StaleConnection in kinds:
                 # Other threads may return more dead connections to the pool.
                 request = replace(request, fresh=True)
@@ -395,6 +401,7 @@ class Session:
                 check=check,
             )
             self._check_cluster(response)
+            self._check_clock(connection.address, response)
             if not request.streamed or response.status >= 400:
                 preload_body(response)
         except BaseException:
@@ -428,6 +435,15 @@ class Session:
             response.close()
             raise _OtherCluster("belongs to another cluster")
         self._cluster = self._cluster or cluster
+
+    def _check_clock(self, address: Address, response: HTTPResponse) -> None:
+        """Use a node that its clock cuts off from the cluster only as the last resort."""
+        clock = describe_slow_clock(response)
+        if clock and address not in self._behind and len(self.addresses) > 1:
+            self._behind.append(address)
+            response.close()
+            self._demote(address)
+            raise ConnectionError(clock)
 
     def _context_for(self, address: Address) -> ssl.SSLContext | None:
         if self.target.fingerprint and self._context is None:
@@ -469,7 +485,7 @@ class Session:
             if not moved and now < self._discovered_at + interval_s:
                 return
             self._discovered_at = now
-        warn_of_expiry(self.target.token)
+        warn_of_expiry(self.target.token, known_nodes.find_folder(self.target))
         self._discover(address)
 
     def _discover(self, address: Address) -> None:
@@ -540,6 +556,15 @@ class Session:
         return {"Authorization": f"Bearer {token}"} if token else {}
 
 
+def _make_no_cluster(reason: str, failures: Mapping[Address, Exception]) -> NoCluster:
+    wrong_clock = next(filter(None, map(explain_early_certificate, failures.values())), "")
+    return NoCluster(
+        wrong_clock
+        or f"no node responds ({reason}). Start one with `peerdisco`, or set "
+        "PEERDISCO to the address of one. `peerdisco config` shows the `peer` in use."
+    )
+
+
 def _close_all(connections: list[Connection]) -> None:
     """Close and remove all connections in a list. This also runs when a session is finalized."""
     while connections:
@@ -557,4 +582,6 @@ def _parse_refusal(response: HTTPResponse) -> Refused:
         is_text = response.headers.get("Content-Type", "").startswith("text/plain")
         text = data[:TEXT_BYTES_MAX].decode(errors="replace").strip() if is_text else ""
         message = text or f"HTTP {response.status} {response.reason}"
+    if response.status == STATUS_BUSY and (clock := describe_slow_clock(response)):
+        message = f"{clock} ({message})"
     return kind(response.status, message)

@@ -75,13 +75,15 @@ class ClientAccess:
         interface.
         """
         if not is_loopback(self._config.http_host):
-            return Policy(self._verify, lambda _: False, self.confirm, self._name_of)
+            return Policy(
+                self._verify, lambda _: False, self.confirm, self._name_of, self._has_expired
+            )
         trusts = any_client if self.is_open else OwnUser(self._machine.from_own_user)
-        return Policy(self._verify, trusts, self.confirm, self._name_of)
+        return Policy(self._verify, trusts, self.confirm, self._name_of, self._has_expired)
 
     def public_policy(self) -> Policy:
         """Return the access policy for a port on a trusted network, where no token is needed."""
-        return Policy(self._verify, any_client, self.confirm, self._name_of)
+        return Policy(self._verify, any_client, self.confirm, self._name_of, self._has_expired)
 
     @property
     def wall_time(self) -> Callable[[], float]:
@@ -183,6 +185,10 @@ class ClientAccess:
         grant, access = self._read(token)
         is_valid = grant and self.wall_time() <= grant.expires_at and self.tokens.admits(grant)
         return access if is_valid else Access.PUBLIC
+
+    def _has_expired(self, token: str) -> bool:
+        grant, _ = self._read(token)
+        return grant is not None and self.wall_time() > grant.expires_at
 
     def _name_of(self, token: str) -> str:
         """Return the name under which a token was issued, or "" if it has none or is invalid."""

@@ -94,7 +94,7 @@ async def name_full_disks(
         message = (
             f"the disk is too full for this upload on {few(disks)}. To free space, run "
             "`peerdisco ddfs rm --now TAG` and then `peerdisco ddfs gc --now`. "
-            "`peerdisco ddfs du` shows the sizes of tags"
+            "`peerdisco ddfs du -p` shows the sizes of tags"
         )
         if tag:
             message += f". If you need nothing in {tag}, deleting it also frees the partial upload"

@@ -10,6 +10,7 @@ from peerdisco.node.notifications.wording import build_notification, describe_re
 from peerdisco_common.rest.webhook import Event, Format
 
 _DISCORD_SUPPRESS_EMBEDS = 1 << 2
+_CARD_SCHEMA = "http://adaptivecards.io/schemas/adaptive-card.json"
 _GOOD_NEWS = (Event.SUCCEEDED, Event.RECOVERED, Event.TOLERANCE_RESTORED, Event.TEST)
 _ANGLE_QUOTES = str.maketrans("<>", "\u2039\u203a")
 """Google Chat has no escape for the brackets of a mention such as `<users/all>`."""
@@ -40,8 +41,12 @@ def build_request(url: URL, state: State, report: Report, cluster: str) -> tuple
 def _build_card(text: str) -> object:
     """Return a message with an Adaptive Card. Unlike a TextBlock, a TextRun has no Markdown."""
     block = {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": text}]}
-    card = {"type": "AdaptiveCard", "version": "1.2", "body": [block]}
-    attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "content": card}
+    card = {"$schema": _CARD_SCHEMA, "type": "AdaptiveCard", "version": "1.2", "body": [block]}
+    attachment = {
+        "contentType": "application/vnd.microsoft.card.adaptive",
+        "contentUrl": None,
+        "content": card,
+    }
     return {"type": "message", "attachments": [attachment]}
 
 

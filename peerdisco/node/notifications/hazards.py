@@ -52,7 +52,7 @@ class HazardCheck:
     """Checks the secrets and the schedules' programs, and announces the result.
 
     Args:
-        pythons: Returns the Python versions of the live nodes.
+        pythons: Returns the Python versions of the live nodes that have slots.
         announce: Publishes a value by gossip.
     """
 
@@ -110,10 +110,12 @@ class HazardCheck:
         ports = self._scheduler.ports
         data = await ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
         try:
-            await ports.read_spec(data)
-        except ValueError:  # The pack has passed all other checks when it was stored.
-            return False
-        return True
+            spec = await ports.read_spec(data)
+        except jobpack.BadPack as error:
+            # Any other defect is reported with its own message when the run fails to start.
+            return not isinstance(error, jobpack.PythonMismatch)
+        # If no node has slots, the workers may be started only for the night.
+        return spec.environment is not None or not self._pythons or spec.python in self._pythons
 
     def _publish(self, hazards: Hazards) -> None:
         if hazards != self._announced:

@@ -33,7 +33,13 @@ _SENTENCES: dict[str, tuple[str, str]] = {
         "Stop no other node, and see `peerdisco status`.",
     ),
     Event.TOLERANCE_RESTORED: ("The cluster has regained its fault tolerance", ""),
-    Event.DISK_LOW: ("Disks are nearly full", "Free some space, and see `peerdisco nodes`."),
+    Event.DISK_LOW: (
+        "Disks are nearly full",
+        (
+            "To free space, find large tags with `peerdisco ddfs du -p`, delete some with "
+            "`peerdisco ddfs rm --now TAG`, and run `peerdisco ddfs gc --now`."
+        ),
+    ),
     Event.SECRET_UNREADABLE: (
         "Secrets cannot be decrypted, because the cluster secret has changed",
         "Store them again with `peerdisco secret set` or `peerdisco webhook set`.",

@@ -86,12 +86,14 @@ class Policy:
         trusts: Returns True if a request's connection has full access without a token.
         confirm: Awaited before `verify`; raises for a token that was, or may have been, revoked.
         name_of: Returns the name of a valid, confirmed token, and "" for any other token.
+        has_expired: Returns True for a token that this cluster has signed, and that has expired.
     """
 
     verify: Callable[[str], Access]
     trusts: Callable[[web.Request], bool]
     confirm: Callable[[str], Awaitable[object]] | None = None
     name_of: Callable[[str], str] | None = None
+    has_expired: Callable[[str], bool] = lambda _: False
 
     def __call__(self, request: web.Request) -> Access:
         token = token_of(request)
@@ -222,6 +224,8 @@ class Guard:
         if granted < needed:
             if token_of(request) and granted is not Access.PUBLIC:
                 raise _build_access_error(granted, needed)
+            if self.authorize.has_expired(token_of(request)):
+                raise Unauthorized(f"the token has expired; {LOG_IN}")
             raise Unauthorized(LOG_IN if request.secure else f"{LOCAL_USERS}; {LOG_IN}")
         if self.authorize.name_of is not None and (token := token_of(request)):
             request[TOKEN_NAME] = self.authorize.name_of(token)

@@ -15,6 +15,7 @@ import peerdisco
 from peerdisco import jobpack
 from peerdisco.cli.start import peerdisco as command_line
 from peerdisco.client.errors import NotFound, PeerdiscoError, Refused
+from peerdisco.node.notifications.hazards import HazardCheck
 from peerdisco_common.urls import SCHEDULE_TAG
 from tests.peerdisco.end_to_end.conftest import wait_until
 
@@ -187,3 +188,27 @@ def test_status_names_secrets_and_programs_that_will_fail(cluster, nodes, run, t
         assert (checked.exit_code, "has changed: SHOP" in checked.output) == (1, True)
     wait_until(lambda: not run("status", "--check").exit_code, "a healthy status")
     cluster.secrets.remove("SHOP")
+
+
+@pytest.mark.ci
+def test_only_the_pythons_of_workers_make_a_program_unrunnable(
+    cluster, nodes, tmp_path, monkeypatch
+):
+    def is_reported(*pythons):
+        announced = []
+        node = nodes[0].node
+        nodes[0].do(
+            HazardCheck(node._secrets, node.scheduler, lambda: pythons, announced.append).refresh
+        )
+        return bool(announced)
+
+    def refuse(_spec):
+        raise jobpack.BadPack("another defect")
+
+    (tmp_path / "empty.py").touch()
+    cluster.schedules.add("load", tmp_path / "empty.py", cron="0 0 29 2 *")
+    assert is_reported("3.99")
+    assert not is_reported("3.99", jobpack.PYTHON)
+    assert not is_reported()
+    monkeypatch.setattr(jobpack, "check_new", refuse)
+    assert not is_reported(jobpack.PYTHON)
