@@ -65,12 +65,12 @@ def explain_expiry(token: str, response: HTTPResponse) -> Refused | None:
     node_time = _read_node_time(response)
     if node_time < expires_at:
         return None
-    message = f"the token expired at {_format(expires_at)}"
+    message = f"the token has expired: it was valid until {_format(expires_at)}"
     if own_time < expires_at:
         advice = "Correct the clock of that node or of this machine"
         return ClockAhead(
             response.status,
-            f"{message}, according to a node whose clock shows {_format(node_time)}. {advice}",
+            f"{message}, and the node's clock shows {_format(node_time)}. {advice}",
         )
     return Refused(response.status, f"{message}. {_RENEWAL} on a node")
 

@@ -92,13 +92,19 @@ async def name_full_disks(
             for node, space in full.items()
         ]
         message = (
-            f"the disk is too full for this upload on {few(disks)}. To free space, run "
+            f"Space is short on {few(disks)}. To free space, run "
             "`peerdisco ddfs rm --now TAG` and then `peerdisco ddfs gc --now`. "
             "`peerdisco ddfs du -p` shows the sizes of tags"
         )
         if tag:
-            message += f". If you need nothing in {tag}, deleting it also frees the partial upload"
+            message += (
+                f". If you need nothing in {tag}, deleting it also frees its unfinished uploads"
+            )
         nodes = len(storage.layout.placement.candidates())
-        if is_local or nodes - len(full) < min(QUORUM_COPIES, nodes):
-            raise errors.StorageFull(message) from error
-        raise errors.Unavailable(f"too few nodes have stored a copy, and {message}") from error
+        if is_local:
+            raise errors.StorageFull(
+                f"the disk of this node is full; nothing was stored. {message}"
+            ) from error
+        if nodes - len(full) < min(QUORUM_COPIES, nodes):
+            raise errors.StorageFull(f"too many disks are full. {message}") from error
+        raise errors.Unavailable(f"too few nodes have stored a copy. {message}") from error

@@ -62,9 +62,9 @@ def test_a_client_warns_once_during_the_last_week(whole_node, capsys, days, warn
 def test_only_a_valid_token_is_offered_to_another_node(whole_node, skewed):
     both = f"{skewed},{whole_node.address}"
     assert client(whole_node, 30, both).members()
-    with pytest.raises(Refused, match="to a node whose clock shows"):
+    with pytest.raises(Refused, match="and the node's clock shows"):
         client(whole_node, 30, skewed).members()
-    with pytest.raises(Refused, match=r"token expired at .* Create a new"):
+    with pytest.raises(Refused, match=r"has expired: .* Create a new"):
         client(whole_node, -1, both).members()
 
 

@@ -332,7 +332,9 @@ async def test_every_error_is_one_line(disco, whole_node, monkeypatch, error, st
 
     monkeypatch.setattr(whole_node.node.storage, "put", fail)  # no space, and the like
     for path in ("/ddfs/x$1", "/proxy/node-b/PUT/ddfs/x$1"):
-        assert await ask(disco, "PUT", path, b"x") == (status, text)
+        code, line = await ask(disco, "PUT", path, b"x")
+        assert (code, line.partition(". Space is short on node-a")[0]) == (status, text)
+        assert "\n" not in line
 
 
 @pytest.mark.quick
