@@ -605,9 +605,18 @@ class Cluster:
         return self.session.call("GET", "/api/v1/gc", CollectionView)
 
     def collect(self, action: CollectionAction) -> CollectionView:
-        """Start a garbage collection or a dry run, or pause or resume garbage collection."""
+        """Start a garbage collection or a dry run, or pause or resume garbage collection.
+
+        The action `now` frees the space of permanently deleted tags without the usual waits. Call
+        `collection` to follow the progress.
+        """
         request = CollectionRequest(action=action)
-        return self.session.call("POST", "/api/v1/gc", CollectionView, value=request)
+        try:
+            return self.session.call("POST", "/api/v1/gc", CollectionView, value=request)
+        except Refused as error:
+            if action != "now" or error.status != 400:
+                raise
+            raise Refused(400, "`gc --now` needs release 0.8.0 on every node") from None
 
     def layout(self) -> LayoutView:
         """Return the storage layout: which nodes store data, and how much each node holds."""
