@@ -159,6 +159,9 @@ class MetadataStore(Protocol):
         withdraw the batch.
         """
 
+    async def shrink(self) -> None:
+        """Return the space of deleted values to the file system, as far as that is possible."""
+
     async def close(self) -> None:
         """Finish all accepted commits and close the files. Calling this again has no effect."""
 

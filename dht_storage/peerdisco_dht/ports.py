@@ -208,3 +208,6 @@ class Store(Protocol):
 
         Batches take effect in the order in which `commit` was called.
         """
+
+    async def shrink(self) -> None:
+        """Return the space of deleted values to the file system, as far as that is possible."""

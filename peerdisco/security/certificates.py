@@ -27,10 +27,10 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from peerdisco.security.names import ANY_NODE
+from peerdisco.security.names import ANY_NODE, CERTIFICATES_BEGIN
 from peerdisco.security.secrets import ClusterSecret, browser_key, node_id
 
-_EPOCH = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
+_EPOCH = dt.datetime.fromtimestamp(CERTIFICATES_BEGIN, dt.UTC)
 _EPOCH_OF_BROWSERS = dt.datetime(2019, 1, 1, tzinfo=dt.UTC)
 """Apple's browsers reject certificates issued after June 2019 and valid for over 825 days."""
 _FOR_EVER = dt.datetime(9999, 12, 31, tzinfo=dt.UTC)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import base64
 import hashlib
 
+CERTIFICATES_BEGIN = 1_577_836_800
+"""The start of 2020. A machine with an earlier clock rejects the certificates of all nodes."""
 ANY_NODE = "node.peerdisco"
 """A host name in every node's certificate."""
 

@@ -82,6 +82,9 @@ class MemoryStore:
         self.rows.update(rows)
         self._sorted = None
 
+    async def shrink(self):
+        pass
+
     async def commit(self, writes):
         if self.refuses:
             raise OSError("too many batches already wait")

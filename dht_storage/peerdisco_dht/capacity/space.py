@@ -26,6 +26,9 @@ logger = logging.getLogger(__name__)
 
 AGE_S = 1.0
 """The free space is measured again when the last measurement is older than this."""
+FREE_BYTES_PER_REQUEST = 1 << 20
+"""A measurement serves one request for each MiB that was free. Small blobs are stored in the index,
+and could otherwise fill a disk between two measurements, which would stop the node."""
 EVICTION_INTERVAL_S = 30.0
 EVICTION_PAUSE = 4
 """The pause between two scans for caches, as a multiple of a scan's duration."""
@@ -79,6 +82,7 @@ class DiskSpace:
         self._disk = disk
         self._config = config
         self._asked_at = -AGE_S
+        self._requests = 0
         self._where = ""
         self.space = Space()
 
@@ -90,9 +94,12 @@ class DiskSpace:
         return max(0, free - _low_mark(total, self._config)) if total else -1
 
     async def measure(self) -> Space:
-        """Return the disk's space, measuring it again if the last result is older than AGE_S."""
+        """Return the disk's space, measuring it again if the last result may be outdated."""
         now = asyncio.get_running_loop().time()
-        if now - self._asked_at >= AGE_S:
+        self._requests += 1
+        is_used_up = self.space.free < self._requests * FREE_BYTES_PER_REQUEST
+        if is_used_up or now - self._asked_at >= AGE_S:
+            self._requests = 0
             self._asked_at = now
             try:
                 found = await self._disk.space()

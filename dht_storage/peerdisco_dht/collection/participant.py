@@ -219,6 +219,7 @@ class Participant:
         after = last_blob if has_more else ""
         if not after and not request.dry_run:
             await self._remove_orphans()
+            await self._context.index.shrink()  # The index contains the small blobs.
             await self._disk_space.measure_again()
         return Swept(
             counts=counts, after=after, sample=tuple(sample[:SAMPLE_MAX]), kept=merge_kept(kept)

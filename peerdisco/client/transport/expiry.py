@@ -12,14 +12,13 @@ from http.client import HTTPResponse
 from pathlib import Path
 
 from peerdisco.client.errors import Refused
+from peerdisco.security.names import CERTIFICATES_BEGIN
 from peerdisco.security.tokens import read_expiry
 
 WARNING_S = 7 * 86400
 REMINDER_S = 3600
 """The warning is not repeated sooner, or a short-lived token would warn in every command."""
 WARNED_TOKENS_MAX = 16
-CERTIFICATES_BEGIN = datetime(2020, 1, 1, tzinfo=UTC).timestamp()
-"""A machine whose clock shows an earlier time rejects the certificates of all nodes."""
 _NOT_YET_VALID = 9
 """OpenSSL's verification code for a certificate whose validity begins in the future."""
 

@@ -17,6 +17,7 @@ import itertools
 import logging
 import math
 import os
+import shutil
 import sqlite3
 import sys
 from collections.abc import Callable, Sequence
@@ -26,6 +27,7 @@ from typing import TypeVar
 
 from peerdisco.host.storage.reserve import Reserve
 from peerdisco.machine import CorruptStore, Write
+from peerdisco.spec.disk_space import margin_of
 
 T = TypeVar("T")
 
@@ -75,6 +77,14 @@ whole value whenever a search passes its key. An existing table without row IDs 
 and every release reads both kinds.
 """
 
+SHRINK_PAGES = 256
+"""How many free pages one transaction returns to the file system. Fewer pages are left alone."""
+INCREMENTAL_VACUUM = 2
+"""The value of SQLite's `auto_vacuum` that allows a file to shrink in small steps."""
+REBUILD_BYTES_MAX = 256 << 20
+"""A file from before 0.8.0 must be rebuilt once before it can shrink, which blocks all commits. It
+is therefore rebuilt only if it has at most this much data."""
+
 ROWS_PER_STATEMENT = (64, 8, 1)
 """The possible numbers of rows in one SQL statement. The largest number that fits is used."""
 
@@ -109,6 +119,9 @@ class SqliteStore:
         self._running: list[tuple[Sequence[Write], asyncio.Future[None]]] = []
         self._in_flight = False
         self._writes_since_checkpoint = 0
+        # On a small disk, a checkpoint must fit into the space that is kept free for metadata.
+        margin_pages = margin_of(shutil.disk_usage(path.parent).total) // PAGE_BYTES
+        self._checkpoint_writes_max = margin_pages // 2 or math.inf
         self._checkpointing: Future[None] | None = None
         self._writes_since_quiet_check = 0
         self._quiet_check: asyncio.TimerHandle | None = None
@@ -149,6 +162,20 @@ class SqliteStore:
         self._start_commit()
         # Cancellation affects only `done`: the batch is still committed.
         await done
+
+    async def shrink(self) -> None:
+        def shrink_step() -> bool:
+            return self._with_reserve(_shrink_step, self._writer, self._path, recipient=self._log)
+
+        try:
+            # Each step is a separate job of the writer thread, so that commits run in between.
+            while not self._closed and self._failure is None:
+                if not await asyncio.wrap_future(self._threads.submit(shrink_step)):
+                    return
+        except sqlite3.Error as error:
+            if error.sqlite_errorcode not in (*NO_SPACE, sqlite3.SQLITE_BUSY):
+                raise self._poison(error, "shrinking failed") from error
+            logger.warning("store_not_shrunk path=%s error=%s", self._path, error)
 
     async def close(self) -> None:
         if self._closed:
@@ -248,7 +275,8 @@ class SqliteStore:
         This also schedules a check that truncates the write-ahead log if the store becomes idle.
         """
         self._writes_since_checkpoint += count
-        is_due = self._writes_since_checkpoint >= CHECKPOINT_WRITES
+        limit = min(CHECKPOINT_WRITES, self._checkpoint_writes_max)
+        is_due = self._writes_since_checkpoint >= limit
         if is_due and not self._is_checkpointing() and not self._closed:
             self._writes_since_checkpoint = 0
             self._checkpointing = self._checkpoints.submit(self._checkpoint)
@@ -338,6 +366,8 @@ def _connect(path: Path) -> sqlite3.Connection:
 
 
 def _prepare(connection: sqlite3.Connection, *, has_row_ids: bool) -> None:
+    if not has_row_ids and not _read_pragma(connection, "page_count"):
+        connection.execute(f"PRAGMA auto_vacuum={INCREMENTAL_VACUUM}")
     [(mode,)] = connection.execute("PRAGMA journal_mode=WAL").fetchall()
     if mode != "wal":
         raise sqlite3.OperationalError(
@@ -398,6 +428,30 @@ def _execute(
             values = itertools.chain.from_iterable(rows[start : start + count])
             connection.execute(statement, tuple(values))
             start += count
+
+
+def _shrink_step(connection: sqlite3.Connection, path: Path) -> bool:
+    """Return some free pages to the file system, and return True if there may be more."""
+    free_pages = _read_pragma(connection, "freelist_count")
+    if free_pages < SHRINK_PAGES:
+        return False
+    if _read_pragma(connection, "auto_vacuum") == INCREMENTAL_VACUUM:
+        connection.executescript(f"PRAGMA incremental_vacuum({SHRINK_PAGES})")
+        with contextlib.suppress(sqlite3.OperationalError):
+            _copy_log(connection)  # On a full disk, this fails until enough pages are gone.
+        return True
+    used_bytes = (_read_pragma(connection, "page_count") - free_pages) * PAGE_BYTES
+    if used_bytes <= min(REBUILD_BYTES_MAX, shutil.disk_usage(path).free // 2):
+        connection.executescript(
+            f"PRAGMA temp_store=MEMORY; PRAGMA auto_vacuum={INCREMENTAL_VACUUM}; VACUUM"
+        )
+        _empty_log(connection)
+    return False
+
+
+def _read_pragma(connection: sqlite3.Connection, name: str) -> int:
+    [(value,)] = connection.execute(f"PRAGMA {name}").fetchall()
+    return int(value)
 
 
 def _copy_log(connection: sqlite3.Connection) -> None:

@@ -106,5 +106,5 @@ async def name_full_disks(
                 f"the disk of this node is full; nothing was stored. {message}"
             ) from error
         if nodes - len(full) < min(QUORUM_COPIES, nodes):
-            raise errors.StorageFull(f"too many disks are full. {message}") from error
+            raise errors.Unavailable(f"too many disks are full. {message}") from error
         raise errors.Unavailable(f"too few nodes have stored a copy. {message}") from error

@@ -17,6 +17,7 @@ from peerdisco.node.joining.joining import CLOCKS_DIFFER_S
 from peerdisco.node.joining.members import list_successors
 from peerdisco.node.peers import Peers
 from peerdisco.node.status.facts import CLOCK_KEY, NodeClock, clock_of, name_of
+from peerdisco.security.names import CERTIFICATES_BEGIN
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.display import few
 from peerdisco_common.units import span
@@ -61,6 +62,9 @@ class ClockCheck:
             nodes = list_successors(self._membership, self._me, PEERS_MAX)
             differences = [await self._measure_lead(node) for node in nodes]
             ahead_s = round(median_difference(differences))
+            if not any(differences):
+                # A clock that rejects all certificates prevents the comparison, but is surely slow.
+                ahead_s = min(0, round(self._wall_time()) - CERTIFICATES_BEGIN)
             if abs(ahead_s) < CLOCKS_DIFFER_S:
                 ahead_s = 0
             if abs(ahead_s - announced) >= STEP_S:

@@ -163,6 +163,9 @@ class SimStore:
         self._start()
         await done  # a cancelled caller stops waiting; the writes continue
 
+    async def shrink(self) -> None:
+        """Do nothing, because a simulated deletion frees its space at once."""
+
     async def close(self) -> None:
         if self.is_closed:
             return

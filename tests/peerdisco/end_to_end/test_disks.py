@@ -10,6 +10,7 @@ import subprocess
 import time
 import zlib
 from collections.abc import Callable
+from io import BytesIO
 
 import pytest
 
@@ -126,6 +127,24 @@ def test_a_full_disk_loses_no_acknowledged_data(
     urls = [["raw://on its reserve"], ["raw://well"], ["raw://works"]]
     assert urls == DDFS(connect_to(node)).urls("still")
     assert [kept] == [file.read() for file in DDFS(connect_to(node)).pull("kept")]
+
+
+@pytest.mark.slow
+def test_a_disk_that_small_files_have_filled_can_be_emptied(
+    small_disk, nodes, connect_to, peerdisco
+):
+    node = nodes("full")
+    ddfs = DDFS(connect_to(node))
+
+    def push(count):
+        ddfs.push("small", [(BytesIO(os.urandom(50_000)), f"f{n}") for n in range(count)])
+
+    with pytest.raises(PeerdiscoError, match="gc --now"):
+        push(SIZE_MB * 25)
+    peerdisco("ddfs", "rm", "--now", "small", peer=node.http)
+    peerdisco("ddfs", "gc", "--now", peer=node.http)
+    push(SIZE_MB * 10)
+    peerdisco("status", "--check", peer=node.http)
 
 
 def test_damaged_metadata_is_reported_and_not_replaced(nodes, peerdisco):

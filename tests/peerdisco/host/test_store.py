@@ -318,3 +318,23 @@ async def test_a_quiet_store_gives_the_space_of_its_log_back(tmp_path, monkeypat
         assert bytes(1 << 16) == store.get(b"39")
     finally:
         await store.close()
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("is_old", [False, True])
+async def test_shrinking_returns_the_space_of_deleted_values(tmp_path, checkpoints, is_old):
+    path = tmp_path / "index.sqlite"
+    if is_old:
+        with contextlib.closing(sqlite3.connect(path)) as old:
+            old.execute("CREATE TABLE map (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID")
+    rows = [(b"%03d" % number, os.urandom(50_000)) for number in range(200)]
+    store = SqliteStore(path)
+    await store.commit(rows)
+    await store.close()
+    assert path.stat().st_size > 10e6
+    store = SqliteStore(path)
+    await store.commit([(key, None) for key, _ in rows[:180]])
+    await asyncio.gather(store.shrink(), store.commit([(b"new", b"1")]))
+    assert path.stat().st_size < 2.5e6
+    assert store.scan(b"", b"~") == [*rows[180:], (b"new", b"1")]
+    await store.close()

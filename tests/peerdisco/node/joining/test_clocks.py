@@ -37,6 +37,15 @@ def test_a_wrong_clock_is_reported_until_it_is_set():
         assert {()} == told()
 
 
+def test_a_clock_that_rejects_all_certificates_is_reported_without_a_comparison():
+    with World(5, epoch=1.5e9) as world:
+        ready = ReadyNodes()
+        Cluster(world, daemon).start("n1", (), ready)
+        world.run_for(5.0)
+        [notice] = ready.nodes["n1"].api.cluster.status().notices
+        assert re.match("Clocks are out of sync: n1 is .* behind", notice)
+
+
 @pytest.mark.parametrize(
     ("differences", "off"),
     [([], 0), ([H], H), ([0, H], 0), ([H, H], H), ([None, None, H, 1], 1), ([0, H, -H, 1], 1)],
