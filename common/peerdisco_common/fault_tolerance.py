@@ -12,6 +12,7 @@ still has to be copied.
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
@@ -128,8 +129,10 @@ def _base_verdict(
     usual = (min(max(facts.replicas, facts.register_replicas), len(stores)) - 1) // 2 - len(silent)
     margin = min([usual, *(lack.can_lose for lack in facts.lacking)])
     count = plural(len(alive), "node") + " alive"
+    uses = Counter(_list_names([*alive, *silent]))
+    down = [member.name if uses[member.name] == 1 else member.id for member in silent]
     if facts.stuck:
-        return _stuck(count, facts.stuck, _list_names(silent) or facts.awaited)
+        return _stuck(count, facts.stuck, down or facts.awaited)
     if facts.awaited:
         return _incomplete(count, facts.awaited)
     if silent:
@@ -140,7 +143,7 @@ def _base_verdict(
         # A suspected node may only be slow. Do not report an outage that depends on suspects.
         if margin < 0 and suspects and (survives_deaths or usual + len(suspects) >= 0):
             return _in_doubt(count, silent, suspects)
-        return _report_silent_nodes(count, silent, margin, facts.lacking)
+        return _report_silent_nodes(count, silent, down, margin, facts.lacking)
     if len(stores) + len(facts.joining) < NODES_FOR_SAFETY:
         return _small(count, stores, facts)
     if len(stores) < NODES_FOR_SAFETY:
@@ -307,14 +310,18 @@ def _in_doubt(count: str, silent: Sequence[MemberView], suspects: Sequence[Membe
 
 
 def _report_silent_nodes(
-    count: str, silent: Sequence[MemberView], margin: int, lacks: Sequence[Lack]
+    count: str,
+    silent: Sequence[MemberView],
+    down: Sequence[str],
+    margin: int,
+    lacks: Sequence[Lack],
 ) -> Verdict:
     """Return the fault tolerance verdict when some nodes do not respond.
 
-    `margin` is the number of further nodes that the cluster can afford to lose.
+    `margin` is the number of further nodes that the cluster can afford to lose. `down` identifies
+    the silent nodes in a command.
     """
-    silent_names = _list_names(silent)
-    headline = f"{count}, {len(silent)} not responding ({few(silent_names)})"
+    headline = f"{count}, {len(silent)} not responding ({few(_list_names(silent))})"
     if margin > 0:
         return Verdict(
             level=Level.WARNING,
@@ -326,14 +333,14 @@ def _report_silent_nodes(
             level=Level.WARNING,
             headline=f"{headline}; everything works, but no other node may fail",
             detail="If another node fails now, some jobs and tags become unavailable. If a "
-            f"machine is permanently lost, remove it: `{_build_recover_command(silent_names)}`."
+            f"machine is permanently lost, remove it: `{_build_recover_command(down)}`."
             + (f" Also pending: {_describe(lacks)}." if lacks else ""),
         )
     return Verdict(
         level=Level.DANGER,
         headline=f"{headline}; some jobs and tags are unavailable",
         detail="Acknowledged data is still on the disks of these nodes: restart one of them. "
-        + _advise_recovery(silent_names),
+        + _advise_recovery(down),
     )
 
 

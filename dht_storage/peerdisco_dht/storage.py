@@ -61,6 +61,7 @@ from peerdisco_dht.layout.movement import Movement, movement, shares_of
 from peerdisco_dht.pacing import Throttle, Traffic
 from peerdisco_dht.ports import Datagrams, NodeId
 from peerdisco_dht.registers.acceptors import Acceptors
+from peerdisco_dht.registers.catch_up import CatchUp
 from peerdisco_dht.registers.handover import Handover
 from peerdisco_dht.registers.messages import RegisterValue
 from peerdisco_dht.registers.plain import PlainKind
@@ -179,6 +180,7 @@ class Storage:
         proposer = Proposer(context, acceptors, self._rows, self._kind_of, self._on_commit)
         serve_registers(context, self._rows, proposer)
         self._handover = Handover(context, proposer)
+        self.catch_up = CatchUp(context, proposer)
         self.on_forgetting(proposer.drop_promises)
         return Router(context, proposer, acceptors)
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from peerdisco.cli.output import peer_command
-from peerdisco.client.errors import BadInput, Unavailable
+from peerdisco.client.errors import BadInput, NotFound, Unavailable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -49,6 +49,7 @@ def recover(
     interrupted, run it again.
     """
     from peerdisco.client.resolve import find
+    from peerdisco_common.rest.recovery import PAUSE_REASON
 
     if directory is not None:
         if nodes or dry_run:
@@ -68,7 +69,8 @@ def recover(
         _tell("A network split looks the same as lost machines, so check the machines themselves.")
         click.confirm("Are the lost nodes switched off for good?", abort=True, err=True)
     result = _perform(cluster, plan)
-    output.value(result, "\n".join(_describe_result(result)))
+    paused = [view.name for view in cluster.schedules.list() if view.paused == PAUSE_REASON]
+    output.value(result, "\n".join(_describe_result(result, paused)))
 
 
 def _perform(cluster: Cluster, plan: RecoveryPlan) -> RecoveryPlan:
@@ -94,7 +96,22 @@ def _perform(cluster: Cluster, plan: RecoveryPlan) -> RecoveryPlan:
                 "command again"
             )
         time.sleep(POLL_S)  # noqa: TID251 - the command has no event loop
-    return replace(plan, done=True)
+    # A survivor can have a job's log without the job's record, and then discards the log.
+    forgotten = [job for job in plan.continued_jobs if not _exists(cluster, job)]
+    return replace(
+        plan,
+        continued_jobs=tuple(job for job in plan.continued_jobs if job not in forgotten),
+        killed_jobs=(*plan.killed_jobs, *forgotten),
+        done=True,
+    )
+
+
+def _exists(cluster: Cluster, job: str) -> bool:
+    try:
+        cluster.job(job)
+    except NotFound:
+        return False
+    return True
 
 
 def _describe_plan(plan: RecoveryPlan) -> Iterator[str]:
@@ -118,22 +135,26 @@ def _describe_plan(plan: RecoveryPlan) -> Iterator[str]:
 
 def _describe_jobs(plan: RecoveryPlan) -> Iterator[str]:
     if plan.continued_jobs:
-        yield f"These jobs continue, and may repeat work: {', '.join(plan.continued_jobs)}"
+        jobs = ", ".join(plan.continued_jobs)
+        yield f"These jobs continue, and may repeat work, even appends: {jobs}"
     if plan.killed_jobs:
         yield f"These jobs end, because their state is lost: {', '.join(plan.killed_jobs)}"
 
 
-def _describe_result(result: RecoveryPlan) -> Iterator[str]:
+def _describe_result(result: RecoveryPlan, paused: list[str]) -> Iterator[str]:
     yield f"The cluster now works without {', '.join(result.lost_nodes.values())}."
     yield from _describe_jobs(result)
     yield "Next steps:"
     if result.lost_tags:
         yield "  - Load the lost tags from a backup with `peerdisco restore`."
-    yield "  - Add new nodes with `peerdisco token join`, and check `peerdisco status`."
-    yield (
-        "  - If `peerdisco schedule list` shows a paused schedule, check which nights its tables "
-        "contain, and then run `peerdisco schedule resume NAME`."
-    )
+    yield "  - Make sure that the lost nodes never start again with their old data directories."
+    yield "  - Add new nodes with `peerdisco token join`."
+    yield "  - Run `peerdisco status` in a minute. It names any files that have no copy left."
+    for name in paused:
+        yield (
+            f"  - Compare the last run in `peerdisco schedule show {name}` with the rows in its "
+            f"tables, and then run `peerdisco schedule resume {name}`."
+        )
 
 
 def _accept_outdated(directory: Path, output: Printer, *, is_confirmed: bool) -> None:

@@ -340,6 +340,10 @@ def _explain_kept(view: CollectionView) -> list[str]:
             f"{subject} {plural(tag.blobs, 'blob')} until {moment(tag.until)}, unless you run "
             f"`peerdisco ddfs {command} {tag.name}`"
         )
+    if not all(tag.deleted for tag in view.restorable):
+        lines.append(
+            "Dropped versions are freed only by the ordinary collections of the next days."
+        )
     return lines
 
 

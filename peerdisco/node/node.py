@@ -260,7 +260,7 @@ class Node:
         ports = self._coordination_ports()
         self.coordination = Coordination(ports, coordination)
         self.retention = self._make_retention(ports)
-        self._make_recovery(log)
+        self._make_recovery(log, index)
         self.scheduler = self._make_scheduler(ports)
         self.notifier = self._make_notifier()
         self._make_observers(datagrams)
@@ -278,11 +278,11 @@ class Node:
         )
         self._variables = JobVariables(self._secrets.values, machine.program_environment)
 
-    def _make_recovery(self, log: MetadataStore) -> None:
+    def _make_recovery(self, log: MetadataStore, index: MetadataStore) -> None:
         """Create the components that detect a restored disk, and continue without lost nodes."""
         machine = self._machine
         self.rollback_guard = rollback.RollbackGuard(
-            machine, log, self.peers, self.membership, lambda: self.storage.layout
+            machine, log, index, self.peers, self.membership, lambda: self.storage.layout
         )
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         damaged = partial(is_damaged, log)
@@ -655,6 +655,7 @@ class Node:
                 self.scheduler.run(),
                 self._survivors.run(self.scheduler.store),
                 self.notifier.run(),
+                self.storage.catch_up.run(),
                 self.storage.tombstone_collector.run(
                     self.layout_group.change, self.layout_group.can_forget
                 ),

@@ -43,7 +43,7 @@ def test_the_verdict_describes_each_state_of_the_cluster(
 
 
 def test_the_verdict_says_how_to_give_up_a_lost_machine():
-    assert "`peerdisco layout remove NODE --force`" in judge(FACTS, members(2, dead=1)).detail
+    assert "`peerdisco recover n2`" in judge(FACTS, members(2, dead=1)).detail
 
 
 def test_more_replicas_survive_more_losses():
@@ -66,7 +66,7 @@ def test_tags_that_wait_for_removed_machines_are_reported():
     verdict = judge(msgspec.structs.replace(FACTS, awaited=("eve", "joe")), members(3))
     assert verdict.level is Level.DANGER
     assert "some tags are unavailable without eve, joe" in verdict.headline
-    assert "layout give-up" in verdict.detail
+    assert "`peerdisco recover eve joe`" in verdict.detail
 
 
 def test_groups_without_a_majority_come_first():
@@ -76,7 +76,7 @@ def test_groups_without_a_majority_come_first():
     assert verdict.level is Level.DANGER
     assert "unavailable: job/a, job/b, job/c and 1 more" in verdict.headline
     assert "no node can be added or replaced" in verdict.detail
-    assert "raft recover" in verdict.detail
+    assert "peerdisco recover" in verdict.detail
 
 
 MOVING = Lack(what="tags are being handed over", seconds=12)
@@ -142,3 +142,8 @@ def test_a_lost_zone_is_a_warning_even_after_the_layout_has_dropped_it():
     verdict = judge(msgspec.structs.replace(FACTS, lost_zones={"west": ("x", "y")}), members(4))
     assert verdict.level is Level.WARNING
     assert verdict.headline.endswith("zone west (x, y) is down")
+
+
+def test_the_advised_command_uses_ids_for_nodes_with_equal_names():
+    nodes = [msgspec.structs.replace(node, name="vm") for node in members(1, dead=2)]
+    assert f"`peerdisco recover {nodes[1].id} {nodes[2].id}`" in judge(FACTS, nodes).detail

@@ -366,6 +366,17 @@ async def test_expired_caches_and_orphan_files_are_deleted(cluster):
 
 @pytest.mark.ci
 @in_cluster(1, config=COLLECTED)
+async def test_a_tagged_file_is_kept_although_the_index_has_lost_it(cluster):
+    storage = cluster[0].storage
+    blob = (await storage.blobs.put_bytes(bytes(100_000))).id
+    await storage.tags.append("kept", [[f"blob:{blob}"]])
+    await storage._blob_store._commit(blob, storage._blob_store.row(blob), None)
+    await collect(cluster)
+    assert file_path(blob) in cluster[0].disk.files
+
+
+@pytest.mark.ci
+@in_cluster(1, config=COLLECTED)
 async def test_orphan_scan_yields_to_the_event_loop(cluster):
     disk, loop = cluster[0].disk, asyncio.get_running_loop()
     for number in range(5000):

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from peerdisco_common.rest.messages import View
 
+PAUSE_REASON = "by `peerdisco recover`, because the last runs may have been forgotten"
+
 
 class RecoveryRequest(View, frozen=True, kw_only=True):
     """Body of `POST /api/v1/recovery`.

@@ -15,13 +15,14 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 import msgspec
 
 from peerdisco_dht.blobs.blob_store import BLOBS, BlobStore
 from peerdisco_dht.blobs.bloom_filter import BloomFilter
-from peerdisco_dht.blobs.identity import digest_of, partition_of_blob
+from peerdisco_dht.blobs.identity import check_id, digest_of, partition_of_blob
 from peerdisco_dht.blobs.leases import Leases
 from peerdisco_dht.blobs.messages import BATCH_MAX, BlobRow, Role, Verdict, Where
 from peerdisco_dht.blobs.pinning import Pinner
@@ -35,6 +36,7 @@ from peerdisco_dht.collection.messages import Ack, Begin, Kept, Marks, Sweep, Sw
 from peerdisco_dht.collection.rules import TRASH_S_LOW, Decision, Generation
 from peerdisco_dht.collection.waivers import Waivers
 from peerdisco_dht.context import StorageContext
+from peerdisco_dht.errors import BadName
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.repair import Repair
@@ -218,7 +220,7 @@ class Participant:
         has_more = rows and self._blob_store.count(last_blob, 1)[0]
         after = last_blob if has_more else ""
         if not after and not request.dry_run:
-            await self._remove_orphans()
+            await self._remove_orphans(current)
             await self._context.index.shrink()  # The index contains the small blobs.
             await self._disk_space.measure_again()
         return Swept(
@@ -340,8 +342,11 @@ class Participant:
             count += more
         return count
 
-    async def _remove_orphans(self) -> None:
-        """Delete blob files that have no row in the index, which a crash can leave behind."""
+    async def _remove_orphans(self, current: _OpenGeneration) -> None:
+        """Delete blob files that have no row in the index, which a crash can leave behind.
+
+        A file that a tag needs is kept, because it may be the last copy after damage to the index.
+        """
         for prefix in await self._context.disk.list(BLOBS):
             directory = f"{BLOBS}/{prefix}"
             for number, name in enumerate(await self._context.disk.list(directory), 1):
@@ -349,5 +354,8 @@ class Participant:
                     await asyncio.sleep(0)
                 if self._blob_store.holds(name):
                     continue
+                with suppress(BadName):
+                    if digest_of(check_id(name)) in current.marks:
+                        continue
                 if await self._blob_store.remove_orphan(directory, name):
                     logger.info(f"event=orphan_removed file={directory}/{name}")

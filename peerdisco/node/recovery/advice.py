@@ -22,7 +22,8 @@ def advise_rejoining(error: Exception, root: Path, name: str) -> str:
         "  2. On another node's machine, remove the old node and create a join token:\n"
         f"       peerdisco recover {shlex.quote(name)}\n"
         "       peerdisco token join\n"
-        "  3. Start this node with its usual options and the printed --join option.\n"
+        "  3. Start this node with its usual options and the printed --join option. A node that "
+        "uses --secret-file needs no token.\n"
         "If the cluster has no other node, skip step 2, start without --join, and load a backup "
         "with `peerdisco restore`."
     )

@@ -100,8 +100,8 @@ class ClusterRecovery:
         silent = [node for node in matches if node not in running]
         if not silent:
             raise Conflict(
-                f"{name} responds, so it is not lost. To retire a running node, use "
-                "`peerdisco layout drain`"
+                f"{name} responds, so it is not lost. If a lost node had the same name, use its ID "
+                "from `peerdisco nodes`. To retire a running node, use `peerdisco layout drain`"
             )
         remaining = [node for node in silent if node not in self.storage.layout.lost]
         if len(remaining) > 1:

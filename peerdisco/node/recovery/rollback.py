@@ -37,6 +37,8 @@ logger = logging.getLogger(__name__)
 METHOD = "recovery/counter"
 STATE_ROW = b"recovery/state"
 HISTORY_ROW = b"recovery/history"
+INDEX_STEPS_ROW = b"recovery/index-steps"
+"""This row is in the index of blobs, and all other rows are in the log."""
 WITNESSED_ROWS = b"recovery/witnessed/"
 HAS_METADATA_PATH = "identity/has-metadata"
 """This file contains the node's ID. It is written after `STATE_ROW`, to reveal that row's loss."""
@@ -51,11 +53,14 @@ WITNESSED_MAX = 4096
 START_ID_BYTES = 8
 TIMEOUT_S = 2.0
 ROUND_S = 1.0
+INDEX_ROUNDS = 10
+"""The index is counted less often, because repair restores the copies that a node has forgotten."""
 IDLE_ROUNDS_MAX = 30
 """Even an idle node asks this often, because a virtual machine can be restored with its memory."""
 
 GIVEN_UP = "the cluster has given this node up as lost, and continues without it"
 MISSING = "this node's database metadata/log.sqlite is missing or empty"
+INDEX_BEHIND = "this node's database metadata/index.sqlite is missing or outdated"
 BEHIND = (
     "this node's data directory is an outdated copy, such as a restored snapshot: another node "
     "remembers a later state"
@@ -69,12 +74,14 @@ class State(Message, frozen=True, array_like=True):
         address: The node's own address when it last reached a witness.
         witnesses: The addresses of the witnesses that the node has reached most recently.
         refusal: Why the node must not start, or "". The witness may be down at the next start.
+        index_steps: The least value of `INDEX_STEPS_ROW`. The log thus is a witness for the index.
     """
 
     counter: Counter = Counter()
     address: Address | None = None
     witnesses: tuple[Address, ...] = ()
     refusal: str = ""
+    index_steps: int = 0
 
 
 class Request(Message, frozen=True, array_like=True):
@@ -106,12 +113,15 @@ class RollbackGuard:
         self,
         machine: Machine,
         log: MetadataStore,
+        index: MetadataStore,
         peers: Peers,
         membership: Membership,
         layout: Callable[[], Layout],
     ) -> None:
         self._machine = machine
         self._log = log
+        self._index = index
+        self._counted_index_batches = 0
         self._peers = peers
         self._membership = membership
         self._layout = layout
@@ -141,13 +151,16 @@ class RollbackGuard:
             raise _build_error(self._state.refusal)
         elif row is None and await self._has_lost_metadata():
             raise _build_error(MISSING)
+        elif int(self._index.get(INDEX_STEPS_ROW) or 0) < self._state.index_steps:
+            raise _build_error(INDEX_BEHIND)
 
         last = self._state.counter
         history = decode(self._log.get(HISTORY_ROW) or encode(()), tuple[Counter, ...])
         self._history = (*history, last)[-STARTS_MAX:]
         start_id = self._machine.entropy(START_ID_BYTES)
         counter = Counter(last.overrides + is_overridden, last.start + 1, start_id)
-        state = replace(self._state, counter=counter, refusal="")
+        index_steps = await self._advance_index()
+        state = replace(self._state, counter=counter, refusal="", index_steps=index_steps)
         await self._save(state, (HISTORY_ROW, encode(self._history)))
         if is_overridden:
             await disk.remove(OVERRIDE_PATH)
@@ -185,6 +198,8 @@ class RollbackGuard:
         for number in itertools.count(1):
             if self._peers.me in self._layout().lost:
                 await self._refuse(GIVEN_UP)
+            if number % INDEX_ROUNDS == 0 and self._counted_index_batches != self._index.batches:
+                await self._save(replace(self._state, index_steps=await self._advance_index()))
             witnesses = list_successors(self._membership, self._peers.me, WITNESSES_MAX)
             if witnesses:
                 await self._advance(witnesses)
@@ -206,9 +221,17 @@ class RollbackGuard:
         # Witnesses that are down stay in the list, because they may be back at the next start.
         current = filter(None, map(self._membership.address_of, witnesses))
         addresses = tuple(dict.fromkeys((*current, *self._state.witnesses)))[: 2 * WITNESSES_MAX]
-        state = State(counter, self._membership.address_of(self._peers.me), addresses)
+        own = self._membership.address_of(self._peers.me)
+        state = replace(self._state, counter=counter, address=own, witnesses=addresses)
         if state != self._state:
             await self._save(state)
+
+    async def _advance_index(self) -> int:
+        """Save the next step in the index, and return the step for the log to remember."""
+        steps = self._state.index_steps + 1
+        self._counted_index_batches = self._index.batches + 1
+        await self._index.commit([(INDEX_STEPS_ROW, b"%d" % steps)])
+        return steps
 
     async def _report(self, witness: str) -> Response | None:
         request = encode(Request(self._state.counter, self._remembered[witness]))

@@ -23,6 +23,7 @@ from peerdisco.node.schedules.store import ScheduleStore
 from peerdisco_common.addresses import Address
 from peerdisco_common.background import each
 from peerdisco_common.codec import Message, decode, encode
+from peerdisco_common.rest.recovery import PAUSE_REASON
 from peerdisco_election import Groups, MemberReport, report_of
 
 logger = logging.getLogger(__name__)
@@ -30,7 +31,6 @@ logger = logging.getLogger(__name__)
 REPORT = "recovery/report"
 PAUSE = "recovery/pause-schedules"
 PAUSE_ROW = b"recovery/pause-schedules"
-PAUSE_REASON = "by `peerdisco recover`, because the last runs may have been forgotten"
 TIMEOUT_S = 3.0
 RETRY_S = 1.0
 

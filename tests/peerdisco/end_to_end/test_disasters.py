@@ -109,7 +109,7 @@ def test_one_command_continues_a_job_and_repeats_no_forgotten_run(
     status = peerdisco("status", peer=survivor.http).stdout
     command = shlex.split(re.search(r"`peerdisco (recover .*?)`", status)[1])
     declined = peerdisco(*command, peer=survivor.http, stdin="n\n", code=1).stderr
-    assert f"may repeat work: {job.name}" in declined
+    assert f"may repeat work, even appends: {job.name}" in declined
     assert "All schedules will be paused" in declined
     assert job.name in peerdisco.json(*command, "--yes", peer=survivor.http)["continued_jobs"]
     assert "majority" not in peerdisco("status", "--check", peer=survivor.http).stdout

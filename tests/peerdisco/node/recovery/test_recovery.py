@@ -109,3 +109,20 @@ def test_a_survivor_from_a_snapshot_prevails_when_the_lost_nodes_were_only_cut_o
     assert sorted(site.exits) == ["a", "b"]
     assert site.read("c") == "tuesday"
     assert_healthy(site, "c")
+
+
+@pytest.mark.parametrize("outage", ["reboot", "partition"])
+def test_a_survivor_has_the_tags_from_its_earlier_outage(site, outage):
+    site.write("a", "monday")
+    site.stop("c") if outage == "reboot" else site.cluster.isolate("c")
+    site.write("a", "tuesday")
+    site.write("a", "new", "late")
+    if outage == "reboot":
+        site.start("c")
+    else:
+        site.world.run_for(60.0)
+        site.cluster.heal()
+        site.world.run_for(45.0)
+    site.stop("ab")
+    site.recover("c", "ab")
+    assert (site.read("c"), site.read("c", "late")) == ("tuesday", "new")

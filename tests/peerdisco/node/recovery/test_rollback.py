@@ -91,6 +91,22 @@ def test_missing_metadata_is_refused_without_a_witness(site):
     assert not site.exits
 
 
+@pytest.mark.parametrize("site", ["a"], indirect=True)
+def test_an_outdated_or_missing_index_is_refused(site):
+    devices = site.cluster.node("a").devices
+    outdated = devices["store index"].snapshot()
+    site.do("a", site.node("a").storage.blobs.put_bytes(b"monday"))
+    site.world.run_for(11.0)
+    site.restore("a", site.snapshot("a"))  # The log is current.
+    current = devices.pop("store index")
+    for index in (outdated, current):
+        site.start("a")
+        assert "index.sqlite is missing or outdated" in site.exits["a"]
+        devices["store index"] = index
+    site.start("a")
+    assert not site.exits
+
+
 def test_archives_of_a_stopped_cluster_start_in_any_order(site):
     site.write("a", "monday")
     archives = {}
@@ -119,7 +135,7 @@ def test_a_power_cut_at_any_moment_of_a_start_is_no_rollback(site):
 
 
 def test_an_idle_cluster_does_not_write_counters(site):
-    site.world.run_for(20.0)
+    site.world.run_for(90.0)
     before = site.snapshot("a").scan(b"recovery/", b"recovery0", 100, reverse=False)
     site.world.run_for(65.0)
     assert len(before) == 4
