@@ -102,9 +102,10 @@ async def name_full_disks(
             )
         nodes = len(storage.layout.placement.candidates())
         if is_local:
-            raise errors.StorageFull(
-                f"the disk of this node is full; nothing was stored. {message}"
-            ) from error
+            cause = "the disk of this node is full; nothing was stored"
+            if isinstance(error, StorageFull):
+                cause = str(error).rstrip(".")
+            raise errors.StorageFull(f"{cause}. {message}") from error
         if nodes - len(full) < min(QUORUM_COPIES, nodes):
             raise errors.Unavailable(f"too many disks are full. {message}") from error
         raise errors.Unavailable(f"too few nodes have stored a copy. {message}") from error

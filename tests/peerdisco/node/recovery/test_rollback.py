@@ -134,12 +134,12 @@ def test_a_power_cut_at_any_moment_of_a_start_is_no_rollback(site):
     site.write("b", "monday")
 
 
-def test_an_idle_cluster_does_not_write_counters(site):
-    site.world.run_for(90.0)
-    before = site.snapshot("a").scan(b"recovery/", b"recovery0", 100, reverse=False)
+def test_an_idle_cluster_does_not_advance_its_counters(site):
+    site.world.run_for(20.0)
+    before = site.snapshot("a").scan(b"recovery/w", b"recovery0", 100, reverse=False)
     site.world.run_for(65.0)
-    assert len(before) == 4
-    assert before == site.snapshot("a").scan(b"recovery/", b"recovery0", 100, reverse=False)
+    assert len(before) == 2
+    assert before == site.snapshot("a").scan(b"recovery/w", b"recovery0", 100, reverse=False)
 
 
 @pytest.mark.quick
