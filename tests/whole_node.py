@@ -49,9 +49,11 @@ class WholeNode:
     Attributes:
         node: Its parts; use them on its loop, through `do`.
         address: The address for clients.
+        directory: Its data directory.
     """
 
     node: Node
+    directory: Path
     _thread: _LoopThread
     _task: Any
 
@@ -167,6 +169,7 @@ class WholeNode:
             host_machine(Path(directory), setting, durable=False) as machine,
             suppress(asyncio.CancelledError),
         ):
+            self.directory = Path(directory)
             if self._secret is not None:
                 await save_secret(machine.disk, self._secret)
             await run_node(machine, self._config, ready)

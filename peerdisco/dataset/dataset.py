@@ -19,7 +19,7 @@ import pyarrow as pa
 from peerdisco.client.call_limits import limits_of
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.first_rows import Preview
-from peerdisco.client.resolve import Peer
+from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.submitting.stages import accepts, check_resources
 from peerdisco.client.tracebacks import with_short_tracebacks
 from peerdisco.dataflow.columns import is_table
@@ -661,7 +661,8 @@ class Dataset(DatasetActions):
             options: The job options that all actions accept. See `Dataset`.
 
         Returns:
-            A dataset that reads the stored rows. It remains valid until their job is purged.
+            A dataset that reads the stored rows. It remains valid until you call `unpersist`, or
+            until their job is purged.
         """
         warn_if_random_step_repeats(self._table)
         run = Run(self._peer, options)
@@ -672,6 +673,34 @@ class Dataset(DatasetActions):
             is_from_csv=is_from_csv(query),
         )
         return dataset_from_source(source, options.get("peer") or self._peer)
+
+    def unpersist(self) -> None:
+        """Permanently delete the rows that `persist` or `read_sql` has stored for this dataset.
+
+        This purges the job that holds the rows. Afterwards, an action on this dataset, or on a
+        dataset that is built on it, raises BadQuery. The results of earlier actions remain. In a
+        program that runs on the cluster, the space is freed only when the program ends, because a
+        restart would need the rows again.
+
+        Raises:
+            BadQuery: If this dataset was not returned by `persist` or `read_sql`.
+
+        Example:
+            >>> import peerdisco
+            >>> numbers = peerdisco.from_items([1, 2, 3]).persist()
+            >>> numbers.count()
+            3
+            >>> numbers.unpersist()
+        """
+        source = self._node.source
+        if source is None or source.stored_rows is None or self._node.step is not source.read:
+            raise BadQuery(
+                "this dataset has no stored rows of its own: call unpersist() on the dataset that "
+                "persist() or read_sql() has returned"
+            )
+        source.stored_rows.is_deleted = True  # A purge that fails may have deleted some rows.
+        if not source.stored_rows.is_inline:
+            connect(self._peer).purge(source.stored_rows.job)
 
     def describe(self, **options: Any) -> Summary:
         """Count the values of every column and find their range. `summary` adds more statistics.

@@ -16,7 +16,7 @@ from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.plan.stages import PhysicalPlan
 from peerdisco.dataset.results import KEPT_BYTES_MAX, Rows, StoredTables
 from peerdisco.dataset.sources import decoding
-from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.sources.source import Source, StoredRows
 from peerdisco.dataset.sources.statistics import statistics_from_size
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.functions.readers import arrow_reader
@@ -46,6 +46,7 @@ class Result(NamedTuple):
     def source(self) -> Source:
         """Return a source from which another query can read the stored rows."""
         last = self.status.stages[-1]
+        is_inline = self.job._inline_job is not None  # noqa: SLF001 - Only datasets need this.
         return Source(
             f"the result of {self.job.name}",
             self.urls,
@@ -54,6 +55,7 @@ class Result(NamedTuple):
             self.schema,
             is_files=False,
             statistics=statistics_from_size(last.bytes_out, last.records_out),
+            stored_rows=StoredRows(self.job.name, is_inline),
         )
 
 

@@ -30,9 +30,19 @@ from peerdisco.dataset.sources.statistics import (
     statistics_from_footers,
 )
 from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted, visible_names
+from peerdisco.errors import BadQuery
 
 LISTED_MAX = 4096
 """A source with more files than this is assumed to be large, and is not inspected."""
+
+
+@dataclass(eq=False)
+class StoredRows:
+    """The job whose results `persist` or `read_sql` has kept. All copies of a source share it."""
+
+    job: str
+    is_inline: bool
+    is_deleted: bool = False
 
 
 @dataclass(frozen=True)
@@ -64,6 +74,7 @@ class Source:
         sample_rows: For JSON without a schema, a function that returns the first few rows.
         has_chosen_tasks: Whether the user has limited the number of tasks that process the rows.
         anchor: The folder to which the relative paths in `inputs` refer.
+        stored_rows: The job that holds the rows, if they are the result of an earlier query.
     """
 
     name: str
@@ -92,6 +103,7 @@ class Source:
     sample_rows: Callable[[], Sequence[Any]] | None = None
     has_chosen_tasks: bool = False
     anchor: Anchor = field(default_factory=Anchor)
+    stored_rows: StoredRows | None = None
 
     @property
     def anchored_inputs(self) -> Sequence[Input]:
@@ -120,8 +132,13 @@ class Source:
         """Return the source with a fixed file list, so that a whole action sees the same files.
 
         With a `lister`, the versions of the tables are recorded too. This warns if the columns have
-        changed since `read` was called.
+        changed since `read` was called, and raises BadQuery if `unpersist` has deleted the rows.
         """
+        if self.stored_rows and self.stored_rows.is_deleted:
+            raise BadQuery(
+                f"this query reads {self.name}, which unpersist() has deleted. Call unpersist() "
+                "only after the last action on every dataset that is built on those rows"
+            )
         if not self.is_files:
             return self
         anchored = self.anchored_inputs
