@@ -100,6 +100,7 @@ from peerdisco.dataset.tables.schemas import (
     visible_schema,
 )
 from peerdisco.dataset.writes.repeating import note_filters
+from peerdisco.dataset.writes.rewriting import may_compute_values
 from peerdisco.errors import BadQuery
 from peerdisco.spec.asynchrony import unwrap_callable
 from peerdisco.spec.call_options import CALL_OPTIONS
@@ -671,6 +672,7 @@ class Dataset(DatasetActions):
             run.result(query, is_reused=True).source(),
             listings=[listing.tracking_own_writes() for listing in note_filters(query, listings)],
             is_from_csv=is_from_csv(query),
+            may_hide_totals=may_compute_values(query),
         )
         return dataset_from_source(source, options.get("peer") or self._peer)
 

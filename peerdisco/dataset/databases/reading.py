@@ -85,7 +85,15 @@ def database_source(
         source,
         read=replace(source.read, decode=partial(decode_tables, schema)),
         listings=() if callable(database) else list_read_tables(database, query),
+        may_hide_totals=not _only_selects(query),
     )
+
+
+def _only_selects(query: str) -> bool:
+    """Return True for a statement that plainly lists columns of one table, perhaps filtered."""
+    plain = r'\s*select\s+(\*|[\w\s,."]+)\s+from\s+[\w."]+(\s+(where|order)\s.*)?[\s;]*'
+    is_plain = re.fullmatch(plain, query, re.IGNORECASE | re.DOTALL) is not None
+    return is_plain and query.lower().count("select") == 1
 
 
 def _check_connection(connection: object) -> Address | Callable[[], Any]:

@@ -75,6 +75,7 @@ class Source:
         has_chosen_tasks: Whether the user has limited the number of tasks that process the rows.
         anchor: The folder to which the relative paths in `inputs` refer.
         stored_rows: The job that holds the rows, if they are the result of an earlier query.
+        may_hide_totals: Whether that query may have aggregated or changed the values that it read.
     """
 
     name: str
@@ -104,6 +105,7 @@ class Source:
     has_chosen_tasks: bool = False
     anchor: Anchor = field(default_factory=Anchor)
     stored_rows: StoredRows | None = None
+    may_hide_totals: bool = False
 
     @property
     def anchored_inputs(self) -> Sequence[Input]:

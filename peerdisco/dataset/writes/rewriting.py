@@ -49,12 +49,21 @@ def is_distinct(rows: Node, table: str) -> bool:
         rows = rows.inputs[0]
     if not (isinstance(rows.step, Distinct) and rows.step.keys == EVERY):
         return False
-    if any(isinstance(node.step, Aggregate) for node in walk(rows)):
+    if any(isinstance(node.step, Aggregate) or _hides_totals(node) for node in walk(rows)):
         return False  # The next run covers a longer interval, so its totals are no duplicates.
     copies = _find_copies(rows, table)
     if not copies:  # The program may have computed its items from the table.
         return all(node.source.is_files for node in walk(rows) if node.source)
     return all(node in copies for node in walk(rows) if copies.intersection(node.inputs))
+
+
+def may_compute_values(rows: Node) -> bool:
+    """Return True unless a query only selects from the stored rows and columns of its inputs."""
+    return any(_hides_totals(node) or not _keeps_values(node.step) for node in walk(rows))
+
+
+def _hides_totals(node: Node) -> bool:
+    return node.source is not None and node.source.may_hide_totals
 
 
 def _is_compaction(rows: Node, table: str, mode: str) -> bool:

@@ -1,6 +1,8 @@
 """Few writes are safe to repeat after their target was read, and a reload must not lose rows."""
 
+import sqlite3
 from datetime import UTC, datetime
+from functools import partial
 
 import pytest
 
@@ -8,7 +10,7 @@ pytest.importorskip("duckdb")
 
 import pyarrow as pa
 
-from peerdisco import BadQuery, from_items, query, read
+from peerdisco import BadQuery, from_items, query, read, read_sql
 from peerdisco.client.runs.interval import Interval
 from peerdisco.dataset import actions
 from peerdisco.dataset.writes import reloading, rewriting
@@ -56,6 +58,12 @@ def test_only_the_listed_writes_are_exempt(monkeypatch):
     assert new.distinct().write(OLD)
     assert old.union(new.agg(created="max(created)", n="sum(n)")).distinct().write(OLD)
     assert totals.persist().write(OLD)
+    assert totals.persist().persist().distinct().write(OLD)
+    assert not old.union(new).persist().distinct().write(OLD)
+    for columns, is_rewrite in (("sum(rootpage)", True), ("rootpage", False)):
+        statement = f"select {columns} as n from sqlite_master where rootpage > 0"
+        fetched = read_sql(statement, partial(sqlite3.connect, ":memory:"), schema={"n": int})
+        assert old.union(fetched).distinct().write(OLD) == is_rewrite
     assert old.union(new).distinct("created").write(OLD)
     assert old.union(new).write(OLD, replace_where=JANUARY)
     assert old.with_columns(n="n + 1").write(OLD)
