@@ -18,7 +18,7 @@ def _cluster(nodes, monkeypatch):
 
 def test_a_loop_keeps_only_its_last_round_on_the_disks(nodes):
     def count_large_blobs():
-        files = (path for node in nodes for path in node.directory.glob("blobs/**/*"))
+        files = (path for node in nodes for path in node.directory.glob("dht/blobs/**/*"))
         return len({path.name for path in files if path.stat().st_size > 10 * ROWS})
 
     before = count_large_blobs()
