@@ -239,6 +239,8 @@ def _required_wire(spec: JobSpec, functions: Mapping[str, Any], pickles: tuple[b
         Feature.CONNECTORS: code_mentions("databases", "sources.delta", prefix=dataset),
         Feature.SUMMARIES: code_mentions("NumericCells"),
         Feature.REPARTITION: code_mentions("plan.repartitioning", prefix=dataset),
+        Feature.PARALLEL_STEPS: code_mentions("plan.dividing", prefix=dataset),
+        Feature.EXACT_FILES: code_mentions("exact_file_reader"),
         Feature.PARTIAL_VARIANCES: code_mentions("VarianceDivision"),
         Feature.MORE_FORMATS: code_mentions(
             "sources.arrow", "sources.csv.nulls", "sources.excel", prefix=dataset

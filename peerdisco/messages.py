@@ -283,6 +283,7 @@ class FileGroups(Message, frozen=True, array_like=True):
         large: The URLs of the files that are not grouped.
         files: The number of small files that the client found.
         team: See `StageInput`.
+        by_folder: Whether a group also ends with its folder.
     """
 
     name: str
@@ -290,6 +291,7 @@ class FileGroups(Message, frozen=True, array_like=True):
     large: tuple[str, ...] = ()
     files: int = 0
     team: int = 0
+    by_folder: bool = False
 
 
 class TableSnapshot(Message, frozen=True, array_like=True):

@@ -24,8 +24,8 @@ PACKAGES = {
     "joblib": "joblib",
 }
 """The module to import in order to check that each system is installed."""
-ISOLATED = ("sail",)
-"""Systems whose packages conflict with the others. Each gets its own virtual environment."""
+ISOLATED = ("sail", "inference")
+"""The systems and benchmarks that have a virtual environment of their own."""
 
 
 def python(system: str) -> Path:
@@ -42,6 +42,8 @@ def python(system: str) -> Path:
         venv.create(folder, with_pip=True)
         with (REPOSITORY / "pyproject.toml").open("rb") as file:
             requirements = tomllib.load(file)["dependency-groups"][GROUP + suffix]
+        if system == "inference":  # peerdisco's workers need the model's libraries too.
+            requirements.append(f"--editable={REPOSITORY}[data]")
         for requirement in requirements:
             # pip compiles the modules now, because Ray gives its processes a fixed time to start.
             command = [program, "-m", "pip", "install", "-q", requirement]

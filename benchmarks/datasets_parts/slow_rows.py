@@ -48,7 +48,7 @@ def measure_slow_rows(options: Any) -> dict[str, float]:
         table.map(dict).collect()
         list(peerdisco.map(dict, rows[:SLOTS], peer=node.http))
         ratios = [
-            measure("slow_rows", lambda: table.map(wait).collect())
+            measure("slow_rows", lambda: table.map(wait, parallel=True).collect())
             / measure("slow_map", lambda: peerdisco.map(wait, rows, peer=node.http))
             for _ in range(options.rounds)
         ]

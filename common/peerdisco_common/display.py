@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Iterable, Sequence
 
-from peerdisco_common.rest.jobs import CallsView, JobState, JobSummary, JobView, Outcome
+from peerdisco_common.rest.jobs import CallsView, JobState, JobSummary, JobView, Outcome, StageView
 from peerdisco_common.rest.messages import ClusterFacts, MemberView
 from peerdisco_common.rest.tasks import SlowTaskView, StageTimes
 from peerdisco_common.units import UNKNOWN, brief_span, size, span
@@ -150,6 +150,14 @@ def rate(per_s: float) -> str:
     fallback = units[-1] if per_s else units[0]
     unit, value = next(((unit, value) for unit, value in units if value >= 1), fallback)
     return f"{value:,.{0 if value >= 10 else 1}f}/{unit}"
+
+
+def row_progress(stage: StageView) -> list[str]:
+    """Format the finished rows and the rate of a parallel step. Other stages return no phrases."""
+    if not stage.rows:
+        return []
+    done = f"{stage.rows_done:,} of {stage.rows:,} rows"
+    return [done, rate(stage.rows_per_s)] if stage.rows_per_s else [done]
 
 
 def call_facts(calls: CallsView, job: JobSummary) -> dict[str, str]:

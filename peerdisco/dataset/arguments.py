@@ -16,9 +16,12 @@ from typing import Any, Literal
 import numpy as np
 
 from peerdisco.client.runs.current import Parts, Steps
+from peerdisco.client.submitting.stages import accepts
+from peerdisco.client.warnings import warn
+from peerdisco.dataset.plan.dividing import Parallel
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
-from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw
+from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw, Function
 from peerdisco.dataset.sql.expressions import Expression, Sql, column, expression
 from peerdisco.dataset.tables.batches import FORMATS
 from peerdisco.dataset.tables.schemas import lowercase_names
@@ -37,6 +40,9 @@ _OTHER_JOINS = {
     "outer": "full",
 }
 _CONSTANTS = (Number, bytes, dt.date, dt.time, dt.timedelta)
+
+PARALLEL_OPTIONS = ("parallel", "task_rows", "call_timeout")
+CALL_TIMEOUT_S_MAX = 1_000_000
 
 
 def flatten_arguments(arguments: Iterable[Any]) -> tuple[Any, ...]:
@@ -214,3 +220,51 @@ def reverse_term(term: Expression) -> Expression:
     if direction == "DESC":
         raise TypeError(f"{term.shown!r} is already descending: leave out descending=")
     return replace(term, order=f"DESC {nulls}", shown=f"{term.shown} (descending)")
+
+
+def check_function(step: Function) -> None:
+    """Raise TypeError unless the function of a step takes one argument."""
+    function = step.function
+    bases = function.__mro__ if isinstance(function, type) else ()
+    is_model = any("__call__" in vars(base) for base in bases if base is not type)
+    hint = ""
+    if is_model:
+        hint = (
+            ". To build one instance in each process and call that, pass "
+            f"peerdisco.per_process({function.__name__}, ...) with the arguments of its constructor"
+        )
+    if not callable(function) or not accepts(function, ["row"]):
+        raise TypeError(
+            f"{step.method} takes a function of one argument; got {function!r:.100}{hint}"
+        )
+    if is_model:
+        warn(f"{step.method} will construct a new {function.__name__} in every call{hint}")
+
+
+def declare_parallel(step: Function, options: Mapping[str, Any], *, has_limits: bool) -> Function:
+    """Return a step with the settings from `PARALLEL_OPTIONS`. Raises TypeError or ValueError."""
+    parallel, task_rows, timeout_s = map(options.get, PARALLEL_OPTIONS)
+    if not isinstance(parallel, bool | None):
+        raise TypeError(
+            f"parallel must be True or False; got {parallel!r:.100}. To limit the number of "
+            "processes, pass max_cores= to the action"
+        )
+    if not parallel:
+        if task_rows is not None or timeout_s is not None:
+            raise TypeError(
+                f"{step.method} takes task_rows and call_timeout only with parallel=True"
+            )
+        return replace(step, is_serial=parallel is False)
+    if timeout_s is not None:
+        if not (isinstance(timeout_s, Real) and 0 < float(timeout_s) <= CALL_TIMEOUT_S_MAX):
+            raise ValueError(
+                f"call_timeout must be a number of seconds above 0 and up to "
+                f"{CALL_TIMEOUT_S_MAX:,}; got {timeout_s!r:.100}"
+            )
+        if has_limits:
+            raise TypeError(
+                "call_timeout ends the whole process, so it cannot be used with an async function "
+                "or with call limits such as rate or remember. Set a timeout within the function"
+            )
+    rows = 0 if task_rows is None else check_integer("task_rows", task_rows, 1)
+    return replace(step, parallel=Parallel(int(rows), float(timeout_s or 0)))

@@ -42,6 +42,7 @@ def read(
     null_values: str | Sequence[str] | None = None,
     sheet: str | int | None = None,
     filename: bool | str = False,
+    decompress: bool | None = None,
     version: int | None = None,
     peer: Peer = None,
 ) -> Dataset:
@@ -76,6 +77,8 @@ def read(
             has data in several sheets.
         filename: Pass True to add the column `filename`, which contains the path, URL or stored
             name of each row's file. Pass a string to give that column another name.
+        decompress: For the format `files`, pass False to receive the exact bytes of each file. By
+            default, compressed files and zip archives with one text member are unpacked.
         version: The version of a Delta table, or of a tag as listed by `peerdisco ddfs history`.
         peer: The cluster to use. See `connect`.
 
@@ -95,7 +98,9 @@ def read(
         [{'shop': 'north', 'amount': 3}, {'shop': 'south', 'amount': 5}]
     """
     dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
-    options = collect_options(**dialect, thousands=thousands, null_values=null_values, sheet=sheet)
+    options = collect_options(
+        **dialect, thousands=thousands, null_values=null_values, sheet=sheet, decompress=decompress
+    )
     resolved = None if format or version is not None else remembered_source(source, peer)
     if resolved and filename:
         raise BadQuery(f"{resolved.name} holds remembered results, not files: leave out filename=")
@@ -181,7 +186,7 @@ def from_items(
         schema: Column names and types. By default, they are inferred from the items, which is not
             possible for an empty list.
         tasks: The maximum number of tasks among which the items are divided. By default there are
-            up to eight, and a slow row function uses further slots.
+            up to eight. A step with `parallel=True` divides them further.
         peer: The cluster to use. See `connect`.
 
     Returns:
@@ -197,5 +202,4 @@ def from_items(
         <Dataset: shop string, amount int64>
     """
     count = ITEM_TASKS if tasks is None else check_integer("tasks", tasks, 1)
-    source = replace(items_source(items, schema, count), has_chosen_tasks=tasks is not None)
-    return dataset_from_source(source, peer, schema)
+    return dataset_from_source(items_source(items, schema, count), peer, schema)

@@ -20,7 +20,7 @@ from peerdisco.client.call_limits import limits_of
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.first_rows import Preview
 from peerdisco.client.resolve import Peer, connect
-from peerdisco.client.submitting.stages import accepts, check_resources
+from peerdisco.client.submitting.stages import check_resources
 from peerdisco.client.tracebacks import with_short_tracebacks
 from peerdisco.dataflow.columns import is_table
 from peerdisco.dataset.actions import DatasetActions
@@ -31,6 +31,7 @@ from peerdisco.dataset.api_hints import (
     with_argument_hints,
 )
 from peerdisco.dataset.arguments import (
+    PARALLEL_OPTIONS,
     Format,
     Names,
     Result,
@@ -38,8 +39,10 @@ from peerdisco.dataset.arguments import (
     build_samples,
     check_column_names,
     check_format,
+    check_function,
     check_integer,
     constants_to_sql,
+    declare_parallel,
     flatten_arguments,
     list_directions,
     pair_keys,
@@ -64,7 +67,7 @@ from peerdisco.dataset.plan.python_steps import (
     Tabulate,
     Union,
 )
-from peerdisco.dataset.plan.repartitioning import TASKS_MAX, Repartition, has_chosen_tasks
+from peerdisco.dataset.plan.repartitioning import TASKS_MAX, Repartition
 from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
 from peerdisco.dataset.plan.sampling import add_sample_to_read, make_independent, plan_sample
 from peerdisco.dataset.plan.sql_steps import (
@@ -161,7 +164,7 @@ class Dataset(DatasetActions):
             condition: A SQL expression, or a function that takes a row and returns a true value to
                 keep it. A SQL window function sees all rows, including those that the rest of the
                 condition drops.
-            resources: Resources and call limits for a function, as in `map`.
+            resources: Resources, call limits and `parallel` for a function, as in `map`.
 
         Returns:
             A dataset with the matching rows.
@@ -365,8 +368,8 @@ class Dataset(DatasetActions):
     def repartition(self, tasks: int) -> Dataset:
         """Divide the rows evenly among a number of tasks, for the steps that follow.
 
-        A slow row function uses the free slots without this call. Use it before a function of
-        batches, a function that needs `gpus` or `memory`, or to choose the number of written parts.
+        Use it to choose the number of written parts, or before expensive SQL. For a slow Python
+        function, pass `parallel=True` to its step instead.
 
         Args:
             tasks: The number of tasks. There are fewer if there are too few rows.
@@ -396,7 +399,9 @@ class Dataset(DatasetActions):
             resources: `cpus`, `gpus`, `memory` and `labels` work as in `Stage`. `concurrency`,
                 `rate`, `remember`, `max_calls` and `accept_remembered` work as in `peerdisco.map`.
                 With `batch_size=N`, the function receives a list of up to N rows, and must return a
-                list of the same length.
+                list of the same length. `parallel=True` divides the rows into many small tasks. It
+                declares that calls may run in any process and any order, and may be repeated. With
+                it, `task_rows` sets the rows per task, and `call_timeout` the seconds per call.
 
         Returns:
             A dataset of the function's results.
@@ -421,7 +426,7 @@ class Dataset(DatasetActions):
         Args:
             function: Takes a row, and returns a list of rows or yields rows.
             schema: The names and types of all output columns. By default, they are inferred.
-            resources: Resources and call limits as in `map`, except for `batch_size`.
+            resources: Resources, call limits and `parallel` as in `map`, except for `batch_size`.
 
         Returns:
             A dataset of all the rows that the function produces.
@@ -451,7 +456,8 @@ class Dataset(DatasetActions):
             format: The type of batch that the function receives. `arrow`, `pandas` and `polars` are
                 tables, `numpy` is a dictionary of arrays, and `rows` is a list of rows.
             schema: The names and types of all output columns. By default, they are inferred.
-            resources: `cpus`, `gpus`, `memory` and `labels`, as in `Stage`.
+            resources: `cpus`, `gpus`, `memory` and `labels`, as in `Stage`. `parallel`, `task_rows`
+                and `call_timeout` work as in `map`.
 
         Returns:
             A dataset with the rows of all returned batches.
@@ -816,18 +822,19 @@ class Dataset(DatasetActions):
     def _add_function(
         self, step: Function, child: Node, schema: Columns | None, resources: Mapping[str, Any]
     ) -> Dataset:
-        if not callable(step.function) or not accepts(step.function, ["row"]):
-            raise TypeError(
-                f"{step.method} takes a function of one argument; got {step.function!r:.100}"
-            )
+        check_function(step)
         is_by_row = isinstance(step, RowFunction)
         allowed = {*RESOURCES, *(CALL_OPTIONS if is_by_row else ())}
+        if step.method != "map_groups":
+            allowed.update(PARALLEL_OPTIONS)
         if step.method == "map":
             allowed.add("batch_size")
         for name in sorted(resources.keys() - allowed):
             hint = ""
             if name in (*CALL_OPTIONS, "batch_size"):
                 hint = ": for batches with limits, use map(function, batch_size=N, ...)"
+                if (step.method, name) == ("map_batches", "batch_size"):
+                    hint += ". For the size of this step's batches, use rows=N"
             elif name == "max_failures":
                 hint = ": a query ends at the first failed row, unless it has max_bad_records"
             raise TypeError(f"{step.method} has no argument {name!r}{hint}")
@@ -838,6 +845,7 @@ class Dataset(DatasetActions):
         ):
             raise BadJob(f"the function of {step.method} cannot yield rows: use flat_map")
         limits = limits_of(step.function, resources) if is_by_row else None
+        step = declare_parallel(step, resources, has_limits=limits is not None)
         resources = {k: v for k, v in resources.items() if k in RESOURCES and v is not None}
         try:
             if not is_by_row:
@@ -845,8 +853,6 @@ class Dataset(DatasetActions):
             check_resources(resources)
         except BadOption as error:
             raise BadJob(str(error)) from None
-        if isinstance(step, RowFunction):
-            step = replace(step, may_spread=not has_chosen_tasks(child))
         node = add_step(step, child, resources=resources, limits=limits)
         if schema is not None:
             node = add_step(Tabulate(declared_schema(schema), is_strict=True), node)

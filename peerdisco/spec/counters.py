@@ -26,8 +26,11 @@ STEP = f"{INTERNAL}step "
 ROWS = "rows"
 BROADCAST, SHUFFLE, ONE_TASK = JOIN_METHODS = "broadcast", "shuffle", "one task"
 """The join methods. An operator counts how many tasks have used each method."""
-SPREAD = f"{INTERNAL}spread"
-"""Counts the tasks of a query that have spread their calls over other slots."""
+ROWS_DIVIDED = f"{INTERNAL}rows divided"
+ROWS_TAKEN = f"{INTERNAL}rows taken"
+"""Count the rows that a stage has sent to a parallel step, and that this step has received."""
+BUSY = f"{INTERNAL}busy "
+"""Precedes the name of a step that could be parallel. A running task reports its seconds there."""
 
 
 def step_counts(counters: Iterable[tuple[str, int]]) -> dict[str, int]:

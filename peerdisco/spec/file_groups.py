@@ -11,6 +11,7 @@ Several small inputs with different names can also share a task, as a *team*.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 
@@ -19,6 +20,8 @@ from peerdisco.spec.stage_messages import StageSpec
 
 LONGEST_FACTOR = 2
 """A group ends at this multiple of the average length, whatever the names of its files are."""
+
+_CHUNK_PREFIX = re.compile(r"^\w+ \d+ to \d+ of ")
 
 
 def group_files(
@@ -30,6 +33,7 @@ def group_files(
     """
     lengths = {rule.name: rule.length for rule in rules}
     teams = {rule.name: rule.team for rule in rules if rule.team}
+    by_folder = {rule.name for rule in rules if rule.by_folder}
     large = {url for rule in rules for url in rule.large}
 
     def average_length(file: Input) -> int:
@@ -45,6 +49,8 @@ def group_files(
             return all(file.urls and file.split is None for file in (last, following))
         length = min(average_length(last), average_length(following))
         if length == 1 or last.name != following.name:
+            return False
+        if last.name in by_folder and _find_folder(last) != _find_folder(following):
             return False
         return len(group) < LONGEST_FACTOR * length and _hash_name(last) % length != 0
 
@@ -69,6 +75,10 @@ def add_teams(rules: Iterable[FileGroups], stages: Sequence[StageSpec]) -> tuple
     for entry in (entry for stage in stages for entry in stage.inputs if entry.team):
         by_name.setdefault(entry.name, FileGroups(entry.name, 1, team=entry.team))
     return tuple(by_name.values())
+
+
+def _find_folder(file: Input) -> str:
+    return _CHUNK_PREFIX.sub("", file.origin or file.urls[0]).rpartition("/")[0]
 
 
 def _hash_name(file: Input) -> int:

@@ -134,8 +134,6 @@ class TaskFacts:
     calls: Mapping[int, CallLimits] = field(default_factory=dict)  # for datasets, like the next two
     retries: int | None = None
     retry_on: tuple[type[Exception], ...] = ()
-    functions: Any = None  # the loaded job, for a dataset's call jobs, like the next
-    stage_number: int = 0
 
 
 Ask = Callable[[str], Mapping[str, bytes]]

@@ -96,6 +96,7 @@ def wire_of_plan(stages: Sequence[StageSpec]) -> int:
         Feature.FEWER_TASKS: any(
             stage.inputs and stage.grouping is Grouping.GROUP_ALL for stage in stages[:1]
         ),
+        Feature.PARALLEL_STEPS: any(stage.gathered_bytes for stage in stages),
         Feature.CALL_LIMITS: any(stage.calls for stage in stages),
         Feature.CALL_BATCHES: any(
             limits.batch_size or limits.max_failures for stage in stages for limits in stage.calls

@@ -30,6 +30,7 @@ class StageInput(Message, frozen=True, array_like=True):
         pool: If set, the allowed fractions of failed inputs and bad records also apply separately
             to the inputs that have this pool name.
         team: If not 0, one task reads the neighbouring inputs that have this number.
+        group_length: If not 0, one task reads about this many small files of the same folder.
     """
 
     name: str
@@ -37,6 +38,7 @@ class StageInput(Message, frozen=True, array_like=True):
     beyond: tuple[str, ...] = ()
     pool: str = ""
     team: int = 0
+    group_length: int = 0
 
 
 class Decision(Message, frozen=True, array_like=True):
@@ -111,6 +113,8 @@ class StageSpec(Message, frozen=True, array_like=True):
         beside: The other stages whose records count towards this stage's fraction of bad records.
         plan: In the first stage of a query, the steps of the whole query.
         prunings: The inputs that later stages may skip, depending on this stage's contributions.
+        gathered_bytes: If not 0, a task of a `split` stage reads consecutive outputs up to this
+            total size.
     """
 
     name: str
@@ -130,3 +134,4 @@ class StageSpec(Message, frozen=True, array_like=True):
     beside: tuple[int, ...] = ()
     plan: tuple[PlanStep, ...] = ()
     prunings: tuple[Pruning, ...] = ()
+    gathered_bytes: int = 0

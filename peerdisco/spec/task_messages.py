@@ -68,6 +68,7 @@ class Assignment(Message, frozen=True, array_like=True):
         wire: The job's wire version, which also determines how keys are partitioned.
         sample_keys: If not 0, the job is still sampling, and a map writes at most this many keys.
         ranges: The URL of the blob with the key ranges by which a map partitions, if any.
+        stage_tasks: The number of tasks in the stage, which limits how finely rows are divided.
     Output:
         final: True if the outputs go to DDFS. Otherwise they stay on the node as segments.
         indexed: True if the segments need an index (`output_index.py`).
@@ -122,6 +123,7 @@ class Assignment(Message, frozen=True, array_like=True):
     env: tuple[tuple[str, str], ...] = ()
     secrets: tuple[tuple[str, str], ...] = ()
     is_alone: bool = False
+    stage_tasks: int = 1
 
     @property
     def reads_job_inputs(self) -> bool:

@@ -18,9 +18,23 @@ COLUMN_LEFT_OUT = "a wanted column is left out"
 FIRST_ITEMS = 100
 FIRST_FAILED = f"the first {FIRST_ITEMS} items have all failed in the same way"
 """The start of the warning from `coordination/state/announcements.py`."""
+SLOW_STEP = "slots are idle while one task is busy with the step "
+SLOW_STEP_ADVICE = (
+    SLOW_STEP + "'{step}'. If its calls may run in any process and any order, pass parallel=True "
+    "to that step. Otherwise, pass parallel=False to silence this warning"
+)
+"""The warning about the steps that `coordination/details/progress.py` finds."""
 ALWAYS_SHOWN = tuple(
     f"WARNING: {one}"
-    for one in (KEYS_APART, COLUMNS_MIXED, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT, FIRST_FAILED)
+    for one in (
+        KEYS_APART,
+        COLUMNS_MIXED,
+        NOT_REUSED,
+        NOT_CACHED,
+        COLUMN_LEFT_OUT,
+        FIRST_FAILED,
+        SLOW_STEP,
+    )
 )
 """Clients always show the warnings that start with one of these strings."""
 TASK_WARNING = re.compile(r"WARNING: (?!\[|node lost)")

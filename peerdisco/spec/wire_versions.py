@@ -93,6 +93,8 @@ class Feature(enum.Enum):
     SCAN_TEAMS = 7, "One task of a dataset may read the small sides of several joins."
     PARTIAL_VARIANCES = 7, "A dataset's tasks aggregate variances before the shuffle."
 
+    PARALLEL_STEPS = 8, "A dataset's rows can be divided into small tasks, and gathered again."
+    EXACT_FILES = 8, "Datasets can read whole files without decompressing them."
     SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."
     WEBHOOK_FORMATS = 8, "Notifications can have the format of a chat program or a watchdog."
 

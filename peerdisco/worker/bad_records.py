@@ -134,7 +134,7 @@ class BadRecords:
 
     def _complete_place(self, given: Place) -> Place:
         entries = self._entries()
-        current = Place() if entries.are_records else entries.place
+        current = Place() if entries.are_records and not entries.pinned else entries.place
         if given.file or given.line or given.row:
             return given._replace(file=given.file or current.file)
         if current.rows != given.rows:  # it is only a part of the last entry, or several entries

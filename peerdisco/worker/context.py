@@ -94,8 +94,6 @@ class TaskContext:
             calls={limits.step: limits for step in steps for limits in step.calls},
             retries=functions.spec.options.retries if functions.spec else None,
             retry_on=functions.options.retry_on,
-            functions=functions,
-            stage_number=task.stage,
         )
 
     @property

@@ -217,6 +217,7 @@ class LocalRunner:
         *,
         is_scan: bool = False,
         is_alone: bool = False,
+        stage_tasks: int = 1,
         share: tuple[int, int] = WHOLE,
     ) -> list[Input]:
         """Run a task, and return its outputs as inputs of the next stage. Its errors propagate."""
@@ -244,6 +245,7 @@ class LocalRunner:
             put_version=len(self._put_before) or None,
             is_scan=is_scan,
             is_alone=is_alone,
+            stage_tasks=stage_tasks,
             share=share,
             is_repeated=stage in self.repeated,
             contributed=summarize_contributions(self.contributions_before(stage), totals),

@@ -17,6 +17,7 @@ from collections.abc import Mapping
 
 from peerdisco.messages import Split
 from peerdisco.spec.call_limits import CallRequest
+from peerdisco.spec.call_marks import MarkedCall
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.resources import Variables
 from peerdisco.spec.task_messages import Assignment, Failed, Finished
@@ -151,6 +152,8 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         installer: The command that adds libraries to the node, for messages.
         inline_bytes_max: How many bytes of its outputs `Completed` may carry in place of files.
         masked: The values of secrets, which must not appear in its errors.
+        marks_path: The file in which a dataset's task marks its calls; see `spec/call_marks.py`.
+        crashes: The calls that have ended earlier processes of this attempt.
     """
 
     assignment: Assignment
@@ -170,6 +173,8 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     installer: str = ""
     inline_bytes_max: int = 0
     masked: tuple[str, ...] = ()
+    marks_path: str = ""
+    crashes: tuple[MarkedCall, ...] = ()
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):

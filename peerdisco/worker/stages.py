@@ -292,6 +292,7 @@ class Interface:
         buffer_bytes: How much the task holds of its records before it spills them.
         share: Its number among the tasks that all get the same records, and how many these are.
         is_alone: For datasets, whether this task receives all records of its stage.
+        stage_tasks: For datasets, the number of tasks in this stage.
         enter: For datasets, begins a folder of the job's output; see `Parts.enter`.
     """
 
@@ -307,6 +308,7 @@ class Interface:
         self.memory_bytes = request.assignment.memory_bytes
         self.buffer_bytes = request.memory_bytes_max
         self.share = request.assignment.share
+        self.stage_tasks = request.assignment.stage_tasks
         self.is_alone = request.assignment.is_alone
         self._add = add
         self._by_key = by_key

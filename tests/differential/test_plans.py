@@ -21,7 +21,6 @@ from peerdisco.dataset.plan import join_order, joins, rules  # noqa: E402
 from tests.differential.actions import act, reported  # noqa: E402
 from tests.differential.chains import RANK, Chain  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts  # noqa: E402
-from tests.differential.spreading import eager_spreading  # noqa: E402
 
 pytestmark = pytest.mark.usefixtures("one_engine")
 
@@ -106,26 +105,34 @@ def test_a_chain_is_right_with_every_shortcut(database, tmp_path_factory, seed):
 
 
 class CallingChain(Chain):
-    """A chain with many Python functions, some of them after `repartition`."""
+    """A chain with many Python functions, most of them parallel and some after `repartition`."""
 
     def _moves(self):
         return super()._moves() + [self.function] * 25 + [self.repartition] * 5
+
+    def then(self, link, query, columns, method, /, *arguments, **named):
+        is_function = method in ("map", "flat_map", "filter", "map_batches")
+        if is_function and callable(arguments[0]) and self.random.random() < 0.8:
+            named |= {"parallel": True, "task_rows": self.random.choice([None, None, 7])}
+        return super().then(link, query, columns, method, *arguments, **named)
 
     def repartition(self, link):
         query = f"SELECT * REPLACE (0 AS {RANK}) FROM {link}"
         return self.then(link, query, link.columns, "repartition", self.random.choice([1, 3, 70]))
 
 
+class JoinedCallingChain(CallingChain, JoinedChain):
+    """Such a chain with more joins."""
+
+
 @differential(8, seed=st.integers(0, 1 << 32 if MINUTES else 7))
 def test_a_chain_is_right_wherever_its_functions_are_called(database, tmp_path_factory, seed):
     options = {"runner": "inline"}
-    chain = CallingChain(seed, database, tmp_path_factory.mktemp("calls"), options)
-    with reported(chain, seed):
+    kind = JoinedCallingChain if seed % 2 else CallingChain
+    chain = kind(seed, database, tmp_path_factory.mktemp("calls"), options)
+    with reported(chain, seed), patch("peerdisco.dataset.plan.dividing.TASKS", 16):
         link = chain.grown(chain.source(), 4)
         act(chain, link, "collect", None, options)
-        chain.program.append("with spread calls")
-        with eager_spreading(may_spread=lambda _: True):
-            act(chain, link, "collect", None, options)
 
 
 TABLES = {

@@ -87,6 +87,7 @@ def submit_datasets():
     joined = orders.join(tags, "id").unnest("tags").union(orders).distinct().filter("id > 0")
     joined.sample(0.9, seed=1).sort("id").limit(5).collect(single_task=False)
     orders.map(dict).flat_map(lambda row: [row]).map_batches(lambda batch: batch).count()
+    read("orders.csv", "files", decompress=False).map(dict, parallel=True).count()
     orders.group_by("id").map_groups(lambda rows: rows).group_by().agg(total="sum(id)").take(1)
     orders.group_by().agg(spread="stddev(id)").take(1)
     ranks = (

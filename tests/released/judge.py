@@ -1,8 +1,8 @@
 """Earlier releases judge this build: `python -m tests.released.judge [--sample] [PYTEST OPTIONS]`.
 
-The end-to-end tests, examples and recipes of each release are taken from git, and those that use
-only public names run against the code here. Fixtures are today's, since they are not what is
-judged. A test that fails is a broken promise, unless `exceptions.toml` says why it is none.
+The end-to-end tests, dataset tests, examples and recipes of each release are taken from git. Those
+that use only public names run against the code here. Fixtures are today's, since they are not what
+is judged. A test that fails is a broken promise, unless `exceptions.toml` says why it is none.
 
 A full run also fails if no test has passed, or if that file lists a test that does not exist.
 """
@@ -28,6 +28,8 @@ JUDGES = (
     "tests/peerdisco/disco/test_programs.py",
     "tests/examples/test_*.py",
 )
+DATASET_JUDGES = "tests/peerdisco/dataset/test_*.py"
+DATASET_JUDGES_SINCE = "0.6.0"
 PROGRAMS = (
     "README.md",
     "deploy",
@@ -63,7 +65,7 @@ def main():
         with tempfile.TemporaryDirectory(prefix="peerdisco-release-") as folder:
             released = take_out(RELEASES[version].commit, Path(folder, "released"))
             stage = Path(folder, "stage")
-            left_out = set_up(released, stage)
+            left_out = set_up(released, stage, list_judges(version))
             print(f"\nRelease {version}: {len(left_out)} tests use internal names", flush=True)
             command = [sys.executable, "-m", "pytest", "-p", __spec__.name, f"--release={version}"]
             command += ["--sample"] * chosen.sample + options
@@ -72,7 +74,13 @@ def main():
     return int(failed)
 
 
-def set_up(released, stage):
+def list_judges(version):
+    """The patterns of the test files that are taken from a release."""
+    has_datasets = RELEASES[version].wire >= RELEASES[DATASET_JUDGES_SINCE].wire
+    return (*JUDGES, DATASET_JUDGES) if has_datasets else JUDGES
+
+
+def set_up(released, stage, judges=JUDGES):
     """Put a release's tests among today's fixtures, without any source; returns those left out."""
     unwanted = shutil.ignore_patterns("test_*.py", "__pycache__", "programs")
     shutil.copytree(ROOT / "tests", stage / "tests", ignore=unwanted)
@@ -82,7 +90,7 @@ def set_up(released, stage):
         if (released / name).exists():
             shutil.move(released / name, stage / name)
     left_out = []
-    for file in (file for pattern in JUDGES for file in released.glob(pattern)):
+    for file in (file for pattern in judges for file in released.glob(pattern)):
         source, names = public_part(file.read_text(encoding="utf-8"))
         (stage / file.relative_to(released)).write_text(source, encoding="utf-8")
         left_out += names

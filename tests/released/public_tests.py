@@ -19,7 +19,7 @@ SCAFFOLD = {
 """They only start nodes and connect to them, and are taken from where they are today."""
 
 _MODULE = r"peerdisco(?:_[a-z]+)?(?:\.[a-z_]+)*"
-_UNIT_TESTS = r"tests\.peerdisco\.host\.test_\w+"
+_UNIT_TESTS = r"tests\.peerdisco\.host\.test_\w+|tests\.differential\.spreading"
 """Their helpers are as internal as what they test."""
 _CUT_HELPERS = r"tests\.peerdisco\.end_to_end\.test_written_output"
 """Other tests import `as_one_file` from there, which uses an internal name and so is cut."""

@@ -21,6 +21,7 @@ from peerdisco_common.display import (
     outcome,
     pause,
     release,
+    row_progress,
     skew,
     with_failures,
 )
@@ -174,7 +175,7 @@ def tally(stage: StageView) -> str:
         phrases.append(f"{many(failed)} failed")
     elif stage.failed:
         phrases.append(plural(stage.failed, "failed attempt"))
-    return ", ".join(phrases)
+    return ", ".join([*phrases, *row_progress(stage)])
 
 
 def place(error: ErrorView) -> str:

@@ -75,6 +75,9 @@ class StageView(View, frozen=True, kw_only=True):
         decided: The planning decisions made from the completed stage's output sizes.
         repeated: Whether the stage ran a second time, because its tasks reported schema updates.
         step_counts: For a query, the raw counts from which `JobDescription.plan` is computed.
+        rows: The number of rows that the stage's parallel steps receive, or 0 without such steps.
+        rows_done: How many of these rows belong to finished tasks.
+        rows_per_s: The average rate at which these rows were processed, or 0 if it is unknown.
     """
 
     name: str
@@ -99,6 +102,9 @@ class StageView(View, frozen=True, kw_only=True):
     decided: tuple[str, ...] = ()
     repeated: bool = False
     step_counts: Mapping[str, int] = {}
+    rows: int = 0
+    rows_done: int = 0
+    rows_per_s: float = 0.0
 
     @property
     def total(self) -> int:

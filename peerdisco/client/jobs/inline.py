@@ -36,7 +36,13 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
-from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group, group_inputs
+from peerdisco.node.coordination.state.grouping import (
+    InputGroup,
+    TaskOutput,
+    gather_consecutive,
+    group,
+    group_inputs,
+)
 from peerdisco.node.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.counters import sum_user_counters
@@ -155,7 +161,10 @@ class InlineJob:
                 )
                 stages.append(StageView(name=stage_spec.name, done=1))
                 break
-            if stage:
+            if stage_spec.gathered_bytes:
+                sizes = ((source, output.size) for source, (output,) in outputs.items())
+                groups = gather_consecutive(sizes, stage_spec.gathered_bytes)
+            elif stage:
                 groups = group(stage_spec.grouping, parts, predecessors=previous_task_count)
             else:
                 groups = group_inputs(stage_spec.grouping, parts, inputs, spec.file_groups)
@@ -220,7 +229,7 @@ class _LocalTask(NamedTuple):
     share: tuple[int, int] = WHOLE
     is_alone: bool = False
 
-    def run(self, runner: LocalRunner, stage: int, number: int) -> list[Input]:
+    def run(self, runner: LocalRunner, stage: int, number: int, tasks: int = 1) -> list[Input]:
         return runner.run(
             stage,
             number,
@@ -228,6 +237,7 @@ class _LocalTask(NamedTuple):
             self.inputs,
             is_scan=self.is_scan,
             is_alone=self.is_alone,
+            stage_tasks=tasks,
             share=self.share,
         )
 
@@ -269,7 +279,7 @@ def _inputs_of_group(input_group: InputGroup, sources: Outputs) -> list[Input]:
 def _run_stage(runner: LocalRunner, stage: int, tasks: Sequence[_LocalTask]) -> Outputs:
     outputs: Outputs = {}
     for number, task in enumerate(tasks):
-        for output in task.run(runner, stage, number):
+        for output in task.run(runner, stage, number, len(tasks)):
             outputs.setdefault((number, output.label), []).append(output)
         runner.check_bad_records(stage, is_complete=number == len(tasks) - 1)
     return outputs
@@ -383,6 +393,11 @@ def _reconstruct_task(
             first, last = task_view.labels or (0, -1)
             inputs = [entry for entry in inputs if first <= entry.label <= last]
             return _LocalTask(first, inputs, share=task_view.share or WHOLE)
+        if stage_spec.gathered_bytes:
+            raise BadJob(
+                f"stage {stage_spec.name} gathers the rows of a parallel step, so its tasks cannot "
+                "be repeated alone. To debug it, run the query with runner='inline'"
+            )
         groups = group(stage_spec.grouping, parts, predecessors=1)
     if not 0 <= number < len(groups):
         raise NotFound(

@@ -383,11 +383,16 @@ def _choose_file_groups(
     cluster: Cluster, source: _Source, pushed: PackInputs, resumed: ResumedJob | None
 ) -> FileGroups | None:
     values = source.plan.values
+    entries = (entry for stage in source.plan.stages for entry in stage.inputs)
+    fixed_length = max((e.group_length for e in entries if e.name == source.name), default=0)
+    may_group = fixed_length or source.name in values.get("sql_inputs", ())
     # `max_failed_inputs` skips whole tasks, so each file needs its own task.
-    if source.name not in values.get("sql_inputs", ()) or values.get("max_failed_inputs"):
+    if not may_group or values.get("max_failed_inputs"):
         return None
     from peerdisco.client.jobs import small_files  # Only datasets need it.
 
+    if fixed_length:
+        return small_files.group_by_folder(cluster, source.name, pushed.inputs, fixed_length)
     length = small_files.CACHED_LENGTH if "cache" in values else None
     if resumed is not None:
         length = next(

@@ -186,7 +186,7 @@ class Lines(Display):
         line += f"; {escape_line(job.preparing)}" if job.preparing else ""
         line += "".join(f"; {calls}" for calls in _describe_calls(job))
         pace = self._pace.describe(job)
-        if job.items or job.calls:
+        if job.items or job.calls or any(0 < stage.rows_done < stage.rows for stage in job.stages):
             if not job.state.is_final and time.monotonic() < self._items_due:
                 return
             self._items_due = time.monotonic() + ITEM_LINES_PAUSE_S
@@ -336,12 +336,23 @@ def _build_bars(job: JobView, pace: _Pace) -> list[_Bar]:
             stage.name,
             stage.done,
             stage.total,
-            [f"{stage.reused} reused"] * may_reuse(job)
+            _describe_rows(stage)
+            + [f"{stage.reused} reused"] * may_reuse(job)
             + _format_nonzero(running=stage.running, failed=stage.failed),
         )
         for stage in (*job.sampling, *job.stages)
     ]
     return bars + preparing
+
+
+def _describe_rows(stage: StageView) -> list[str]:
+    """Return the finished rows, the rate and the remaining time of a parallel step."""
+    from peerdisco_common.display import row_progress
+
+    phrases = row_progress(stage)
+    if stage.running and stage.rows_per_s and stage.rows > stage.rows_done:
+        phrases.append(f"{span((stage.rows - stage.rows_done) / stage.rows_per_s)} left")
+    return phrases
 
 
 def _describe_calls(job: JobView) -> list[str]:
@@ -376,7 +387,7 @@ def _tasks_status(job: JobView) -> str:
     stages = () if job.state.is_final else job.sampling or job.stages
     for number, stage in enumerate(stages):
         if stage.total and (stage.running or stage.done or stage.failed):
-            status = _format_counts(stage)
+            status = ", ".join([_format_counts(stage), *_describe_rows(stage)])
             busy = [earlier for earlier in stages[:number] if earlier.running or earlier.waiting]
             if busy and stage.pending:  # as when lost outputs are made again
                 status += f"; waits for {_format_counts(busy[0])}"

@@ -22,6 +22,8 @@ SMALL_BYTES = 4 << 20
 FILES_MIN = 32
 FILES_MAX = 100_000
 """Files are grouped only if their number is within these limits."""
+PARALLEL_FILES_MAX = 2_000_000
+"""The limit for a parallel step, whose batches would otherwise have one row each."""
 LARGE_FILES_MAX = 2_000
 """An input with more large files is not grouped, because the job's spec must list each of them."""
 GROUP_BYTES = 32 << 20
@@ -38,20 +40,23 @@ TASKS_PER_SLOT = 2
 Sizes = list[tuple[str, int | None]]
 
 
-def measure_files(cluster: Cluster, inputs: Sequence[Sequence[str]]) -> Sizes:
+def measure_files(
+    cluster: Cluster, inputs: Sequence[Sequence[str]], *, is_parallel: bool = False
+) -> Sizes:
     """Return the URL and size of each input file, for grouping small files into tasks.
 
     The list is empty if the files should not be grouped.
 
     A size is None if this machine cannot find it cheaply.
     """
+    least, most = (2, PARALLEL_FILES_MAX) if is_parallel else (FILES_MIN, FILES_MAX)
     try:
-        entries = islice(expand(cluster, inputs, ignore_missing=True), FILES_MAX + 1)
+        entries = islice(expand(cluster, inputs, ignore_missing=True), most + 1)
         replicas = [readable(entry) for entry in entries if entry]
     except PeerdiscoError:  # The coordinator reports a tag that cannot be read.
         return []
     has_mirrors = any(len(urls) > 1 and not urls[0].startswith(BLOB) for urls in replicas)
-    if has_mirrors or not FILES_MIN <= len(replicas) <= FILES_MAX:
+    if has_mirrors or not least <= len(replicas) <= most:
         return []
     sizes: dict[str, int | None] = dict.fromkeys(urls[0] for urls in replicas)
     # Stop at the first failure, because each further file could cost a timeout. The errors of
@@ -97,3 +102,14 @@ def choose_groups(
         tasks = max(1, TASKS_PER_SLOT * cluster.slots(), sum(small) // GROUP_BYTES)
         length = min(LENGTH_MAX, len(small) // tasks)
     return FileGroups(name, length, large, len(small)) if length > 1 else None
+
+
+def group_by_folder(
+    cluster: Cluster, name: str, inputs: Sequence[Sequence[str]], length: int
+) -> FileGroups | None:
+    """Return the grouping of the files before a parallel step, which ignores the cluster's size."""
+    sizes = measure_files(cluster, inputs, is_parallel=True)
+    large = tuple(url for url, size in sizes if size is None or size > SMALL_BYTES)
+    if len(large) == len(sizes) or len(large) > LARGE_FILES_MAX:
+        return None
+    return FileGroups(name, length, large, len(sizes) - len(large), by_folder=True)

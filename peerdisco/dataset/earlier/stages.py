@@ -64,8 +64,8 @@ class DatasetStage:
         program = self._program()
         finish = as_part if self.is_written else lambda table: table
         is_last = isinstance(program.operators[-1].step, Result)
-        sender = Sender(program, interface, session, finish if is_last else None)
         with closing(Spools(int(interface.buffer_bytes * SPOOL_FRACTION))) as spools:
+            sender = Sender(program, interface, session, spools, finish if is_last else None)
             task = DatasetTask(program, records, sender, spools, session)
             bindings = Bindings(session.engine, program.graph, values_with, findings)
             task.run((0, 1), partial(_WithTables, bindings, session))

@@ -6,8 +6,7 @@ This module connects a dataset task to `worker/calls/`, which schedules the call
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator
-from concurrent.futures import Future
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from functools import partial
 from itertools import chain, islice
@@ -19,8 +18,6 @@ from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.dataset.plan.python_steps import Reject, RowFunction, check_flat_map_result
 from peerdisco.dataset.sql.engine import BATCH_ROWS
 from peerdisco.functions import bad_records
-from peerdisco.functions.counters import increment_counter
-from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.calls.call import BadBatch, Call, Callee
 from peerdisco.worker.calls.caller import Caller
@@ -42,7 +39,7 @@ OUTAGE = (
 class LimitedCalls:
     """Applies a row function within one task, subject to the function's call limits.
 
-    It offers the same methods as `RowFunction`, so the evaluator can use either class.
+    Like `RowFunction`, it offers `apply` and `apply_each`, so the evaluator can use either class.
 
     Args:
         wanted: The number of rows that a following `limit` needs, or 0 if there is none.
@@ -50,7 +47,7 @@ class LimitedCalls:
         pin: Sets the position that errors report, or resets it when called with None. This is
             needed because rows are read ahead.
         ending: An exit stack that is closed when the task ends.
-        wrap: Returns the callee to use in place of a plain one.
+        watch: Passes the finished calls on, and marks the step while the task waits for them.
     """
 
     def __init__(
@@ -60,14 +57,14 @@ class LimitedCalls:
         place: Callable[[], Place | None],
         pin: Callable[[Place | None], None],
         ending: ExitStack,
-        wrap: Callable[[Callee, CallLimits], Callee],
+        watch: Callable[[Iterable[Any]], Iterable[Any]],
     ) -> None:
         self._step = step
         self._wanted = wanted
         self._place = place
         self._pin = pin
         self._ending = ending
-        self._wrap = wrap
+        self._watch = watch
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
         return chain.from_iterable(self.apply_each(rows, reject))
@@ -125,9 +122,9 @@ class LimitedCalls:
             pauses_s=PAUSES_S,
             skips_bad_records=bad_records.are_allowed(),
         )
-        caller = Caller(self._wrap(callee, limits), limits, policy, wanted=self._wanted)
+        caller = Caller(callee, limits, policy, wanted=self._wanted)
         self._ending.callback(lambda: deque(caller.closing(), 0))
-        for call in filter(None, caller.results(self._calls(rows))):
+        for call in filter(None, self._watch(caller.results(self._calls(rows)))):
             row, place = call.context
             self._pin(place)
             try:
@@ -152,49 +149,3 @@ class LimitedCalls:
             # The previous step may mutate the row while later rows are being read.
             snapshot = deep_copy(row)
             yield Call(partial(deep_copy, (snapshot,)), (snapshot, self._place()))
-
-
-def call_each(step: RowFunction, arguments: Iterable[Any], reject: Reject) -> Iterator[Any]:
-    """Call a row function for each argument, without enforcing its call limits.
-
-    This works like `LimitedCalls`, for calls whose originating task has already enforced the
-    limits.
-    """
-    callee = Callee(
-        step.function, RUNNING.call_host(), remembers=False, lists=step.method == "flat_map"
-    )
-    _wait_for(callee, callee.build())
-
-    def results() -> Iterator[Any]:
-        for argument in arguments:
-            call = Call(partial(tuple, [argument]))
-            error = _wait_for(callee, callee.run([call]), raises=False)
-            for name, count in call.counters:
-                increment_counter(name, count)
-            if error is None:
-                yield call.result()
-            else:
-                reject(error, None)
-
-    return results()
-
-
-def _wait_for(
-    callee: Callee, work: Coroutine[Any, Any, Any], *, raises: bool = True
-) -> Exception | None:
-    """Run a coroutine on the process's event loop, and raise or return its error."""
-    ended: Future[BaseException | None] = Future()
-
-    async def run() -> None:
-        try:
-            await work
-        except BaseException as error:
-            ended.set_result(error)
-        else:
-            ended.set_result(None)
-
-    callee.host.start(run())
-    error = ended.result()
-    if error is not None and (raises or not isinstance(error, Exception)):
-        raise error
-    return error

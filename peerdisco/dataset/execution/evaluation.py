@@ -8,8 +8,9 @@ buffered only if several operators read them, or if they arrive from an exchange
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from itertools import chain, count, groupby, islice
 from operator import attrgetter
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from peerdisco.dataset.execution.direct_scans import DirectScan, open_direct_scan
+from peerdisco.dataset.execution.dividing import pickle_each_row
 from peerdisco.dataset.execution.inference import (
     Bindings,
     apply_inferred_schema,
@@ -26,13 +28,15 @@ from peerdisco.dataset.execution.inference import (
 )
 from peerdisco.dataset.execution.keys import count_keys
 from peerdisco.dataset.execution.row_counts import count_rows, counting_source_rows
+from peerdisco.dataset.execution.row_places import RowPlaces
 from peerdisco.dataset.execution.sampling import sample_source
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import is_broadcast, load_broadcast
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
+from peerdisco.dataset.execution.watching import watch_functions
 from peerdisco.dataset.plan.binding import Binding, bind
-from peerdisco.dataset.plan.chains import count_chains, count_wanted_rows
+from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, SmallSide
 from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator
@@ -69,12 +73,10 @@ from peerdisco.dataset.tables.traced_rows import (
 from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed, set_aside
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
-from peerdisco.worker.inputs.position import Place
 from peerdisco.worker.inputs.reduce_input import ReduceInput
 
 if TYPE_CHECKING:
     from peerdisco.dataset.execution.calling import LimitedCalls
-    from peerdisco.dataset.execution.spreading import SpreadCalls
 
 TRIAL_BYTES = 32 << 20
 KEPT_FRACTION_MAX = 0.5
@@ -117,8 +119,8 @@ class Evaluation:
         self._held: set[Operator] = set()
         self._counted: set[Operator] = set()
         self._views = count()
-        self._row = 0
-        """The index of the row being processed, within the source's current table."""
+        self._row_places = RowPlaces(running, sent, self._readers, files, places)
+        self._watches = watch_functions(running, self._row_places, ending)
         self._fields: dict[Operator, dict[str, pa.Field]] = defaultdict(dict)
         # Python functions and limits need the position of each row, which only Arrow provides.
         self._may_scan = not any(isinstance(node.step, Function | Limit) for node in running)
@@ -129,14 +131,22 @@ class Evaluation:
     def sent(self, exchange: Operator) -> Iterator[pa.Table]:
         """Yield the tables that this task sends to an outgoing exchange."""
         (node,) = exchange.inputs
-        tables = pickle_rows(self._read(node)) if node.gives_rows else self._read(node)
-        for table in count_rows(node, tables) if self._claim_count(node) else tables:
-            has_columns = node.is_typed and table.schema != PICKLES
-            yield (
-                conformed(table, narrow_schema(table.schema, exchange.wanted))
-                if has_columns
-                else table
+        is_divided = isinstance(exchange.step, Divide)
+        tables = self._read(node)
+        if node.gives_rows and is_divided:
+            tables = pickle_each_row(tables, partial(self._row_places.of_output, node), node.step)
+        elif node.gives_rows:
+            tables = pickle_rows(tables)
+        elif node.is_typed:
+            tables = (
+                table
+                if table.schema == PICKLES
+                else conformed(table, narrow_schema(table.schema, exchange.wanted))
+                for table in tables
             )
+        if is_divided and not node.gives_rows:
+            tables = self._row_places.add_to_tables(node, tables)
+        yield from count_rows(node, tables) if self._claim_count(node) else tables
 
     def _claim_count(self, node: Operator) -> bool:
         """Return True only on the first call for an operator, so that its rows are counted once.
@@ -204,6 +214,10 @@ class Evaluation:
     def _read_exchange(self, node: Operator) -> Iterable[Any]:
         """Return an exchange's rows, both received from other tasks and computed locally."""
         arrived = self._spools.read(node)
+        if isinstance(node.step, Divide):
+            arrived = map(self._row_places.arrived.take_from, arrived)
+            if node.gives_rows:
+                return self._row_places.number(unpickle_rows(arrived))
         if not node.is_typed:
             return unpickle_rows(arrived) if node.gives_rows else arrived
         tables = chain(arrived, self._read(node.inputs[0]))
@@ -237,10 +251,12 @@ class Evaluation:
             case RowFunction():
                 return self._apply(node)
             case BatchFunction():
-                return step.apply(self._read(child), reject)
+                return step.apply(self._read(child), reject, self._watches[node].call_with_batch)
             case Tabulate():
                 tabulate = partial(self._tabulate, node, step)
-                if isinstance(child.step, Read) and not child.is_typed and self._files.count > 1:
+                is_by_file = step.schema is None or not self._row_places.is_parallel
+                is_by_file &= not child.is_typed and self._files.count > 1
+                if isinstance(child.step, Read) and is_by_file:
                     # The inferred types must not depend on which files share a task.
                     return chain.from_iterable(map(tabulate, self._decode_files(child.step)))
                 return tabulate(self._read(child))
@@ -262,72 +278,45 @@ class Evaluation:
             return infer_json_types(node, read)
         reject = partial(self._reject, node)
         if child.gives_rows:
-            tables = step.of_rows(read, node.wanted, reject, self._input_fields(child))
+            read = self._row_places.record(node, read)
+            likely = self._input_fields(child)
+            tables = step.of_rows(
+                read, node.wanted, reject, likely, stacks_vectors=node.stacks_vectors
+            )
         else:
             tables = step.of_tables(read, node.wanted, reject)
         return infer_table_types(node, tables) if node.is_inferring else tables
 
     def _apply(self, node: Operator) -> Iterator[Any]:
         """Apply an operator's row function to the rows of its input."""
-        nodes = [node]
-        while self._is_plain_function(first := nodes[0].inputs[0]) and self._readers[first] == 1:
-            nodes.insert(0, first)
-        spread = self._spread_calls(nodes)
-        if spread is not None:
-            return spread.apply(self._rows(first))
         (child,) = node.inputs
         calls = self._calls(node)
         reject = partial(self._reject, node)
+        rows = self._count_calls(node, self._rows(child))
         if self._is_traced(child):
-            return apply_to_traced(partial(calls.apply_each, reject=reject), self._rows(child))
-        return calls.apply(self._rows(child), reject)
+            return apply_to_traced(partial(calls.apply_each, reject=reject), rows)
+        return calls.apply(rows, reject)
 
     def _filter_tables(self, node: Operator) -> Iterator[pa.Table]:
+        """Filter tables with a user's function, using a mask to preserve the column types."""
         (child,) = node.inputs
-        tables, rows_of = self._read(child), self._converter(child)
-        spread = self._spread_calls([node], wants_verdicts=True)
-        if spread is not None:
-            return filter_tables(tables, rows_of, spread.apply)
-        return self._calls(node).of_tables(tables, rows_of, partial(self._reject, node))
-
-    def _is_plain_function(self, node: Operator) -> bool:
-        step = node.step
-        return isinstance(step, RowFunction) and not step.number and node in self._running
-
-    def _spread_calls(
-        self, nodes: Sequence[Operator], *, wants_verdicts: bool = False
-    ) -> SpreadCalls | None:
-        """Prepare a chain of row functions so that its calls can run on other worker slots.
-
-        Returns None if the calls must stay in this task.
-        """
-        from peerdisco.dataset.execution import spreading  # Clients do not need these.
-        from peerdisco.dataset.execution.remote_calls import Chain, Form
-
-        last = nodes[-1]
-        steps = [node.step for node in nodes if isinstance(node.step, RowFunction)]
-        wanted = count_wanted_rows(nodes, self._running, self._readers)
-        if not (wanted and self._is_plain_function(last) and all(map(spreading.may_spread, steps))):
-            return None
-        form = Form.TRACED if self._is_traced(nodes[0].inputs[0]) else Form.ROWS
-        functions = Chain(steps, Form.VERDICTS if wants_verdicts else form)
-        task = spreading.Surroundings(
-            operators=tuple(node.number for node in nodes),
-            chains=count_chains(self._running, self._readers),
-            wanted=wanted,
-            place=self._find_place(last),
-            places=self._places,
-            feeds_calls=any(
-                isinstance(node.step, RowFunction) and last in node.inputs for node in self._running
-            ),
-            ending=self._ending,
+        self._row_places.reading_ahead.add(node)
+        tables = self._read(child)
+        rows_of = self._row_places.converter(child)
+        calls = self._calls(node)
+        reject = partial(self._reject, node)
+        if not isinstance(calls, RowFunction):
+            return calls.of_tables(tables, rows_of, reject)
+        return filter_tables(
+            tables, rows_of, lambda rows: calls.judge(self._count_calls(node, rows), reject)
         )
-        return spreading.SpreadCalls(functions, task, partial(self._reject, last))
 
-    def _find_place(self, node: Operator) -> Callable[[], Place]:
-        """Return a function that finds the file position of the last row that an operator read."""
-        follows_source = self._follows_source(node)
-        return lambda: self._places.place_at(self._row if follows_source else None)
+    def _count_calls(self, node: Operator, rows: Iterable[Any]) -> Iterable[Any]:
+        """Mark the rows of a function for which `_calls` has no more exact way."""
+        assert isinstance(node.step, RowFunction)
+        if node.step.number or self._row_places.is_parallel:
+            return rows
+        return self._watches[node].count_rows(rows)
 
     def _is_traced(self, node: Operator) -> bool:
         """Return True if `_rows` yields `TracedRow` objects for this operator.
@@ -347,20 +336,19 @@ class Evaluation:
     def _calls(self, node: Operator) -> RowFunction | LimitedCalls:
         step = node.step
         assert isinstance(step, RowFunction)
+        watch = self._watches[node]
         if not step.number:
-            return step
+            is_exact = self._row_places.is_parallel
+            return replace(step, function=watch.call_with_row) if is_exact else step
         from peerdisco.dataset.execution.calling import LimitedCalls  # Importing asyncio is slow.
-        from peerdisco.dataset.execution.spread_callee import allow_spreading
 
-        chains = count_chains(self._running, self._readers)
-        wrap = partial(allow_spreading, step, node.number, chains, self._ending)
         return LimitedCalls(
             step,
             wanted=self._limit_after(node),
-            place=self._find_place(node),
+            place=partial(self._row_places.of_input, node),
             pin=self._places.pin,
             ending=self._ending,
-            wrap=wrap,
+            watch=watch.wait_for_calls,
         )
 
     def _limit_after(self, node: Operator) -> int:
@@ -391,7 +379,7 @@ class Evaluation:
             return conformed(table, schema)
 
         def reject(error: Exception, row: pa.Table, number: int) -> None:
-            self._row = number
+            self._row_places.row = number
             self._reject(node, error, row)
 
         def convert(rows: pa.Table) -> pa.Table:
@@ -418,7 +406,7 @@ class Evaluation:
         if isinstance(node.step, RowFunction) and self._readers[node] == 1:  # a filter
             return self._apply(node)
         tables = self._read(node) if node.is_typed else self._read_and_record_fields(node)
-        convert = self._converter(node)
+        convert = self._row_places.converter(node)
         if self._is_traced(node):
             return chain.from_iterable(trace_rows(table, convert(table)) for table in tables)
         return chain.from_iterable(map(convert, tables))
@@ -427,13 +415,6 @@ class Evaluation:
         for table in self._read(node):
             self._fields[node].update((field.name, field) for field in table.schema)
             yield table
-
-    def _converter(self, node: Operator) -> Callable[[pa.Table], Iterator[Any]]:
-        return self._rows_with_position if isinstance(node.step, Read) else iter_rows
-
-    def _rows_with_position(self, table: pa.Table) -> Iterator[Any]:
-        for self._row, row in enumerate(iter_rows(table)):
-            yield row
 
     def _run(self, query: Query) -> Iterator[pa.Table]:
         yield from self._session.engine.run(query)
@@ -575,26 +556,18 @@ class Evaluation:
             assert binding is not None
             yield from self._run_statement(binding, tables)
 
-    def _follows_source(self, node: Operator) -> bool:
-        """Return True if the operator receives the source's rows one by one, as they are read."""
-        while isinstance(node.step, RowFunction) and self._readers[node.inputs[0]] == 1:
-            node = node.inputs[0]
-        step = node.step
-        return isinstance(step, Read) and (step.gives_rows or not step.draws)
-
     def _reject(self, node: Operator, error: Exception, record: Any) -> None:
         """Report a bad record, or raise `error` if the job cannot skip it.
 
         The report includes the record's position, unless an earlier step has read ahead.
         """
-        self._places.point_at(self._row if self._follows_source(node) else None)
         rows = len(record) if isinstance(record, pa.Table) else 1
         is_table = isinstance(record, pa.Table)
         record = next(iter_rows(record[:1])) if is_table else as_returned(record)
         try:
-            set_aside(error, record, count=rows)
+            with self._row_places.blaming(node):
+                set_aside(error, record, count=rows)
         except Exception:
             which = "row" if rows == 1 else f"the first of {rows} rows"
             error.add_note(f"{which} = {record_text(record, VALUE_CHARACTERS_MAX)}")
             raise
-        self._places.point_at(None)

@@ -16,7 +16,8 @@ from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.tasks import Process
 from peerdisco.dataset.plan.describing import Description, shorten
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
-from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
+from peerdisco.dataset.plan.parallel import GATHERED_BYTES, choose_group_length
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Read, RowFunction
 from peerdisco.dataset.plan.query_root import list_query_texts
@@ -25,6 +26,7 @@ from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import lowercase_names
+from peerdisco.functions.readers import file_reader
 from peerdisco.program.per_process import per_process
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.stage_inputs import NO_INPUT
@@ -81,13 +83,15 @@ class JobArguments:
         self, plan: PhysicalPlan, inputs: Mapping[str, Source], target: str, layout: Layout | None
     ) -> Iterator[tuple[str, pipelines.Stage]]:
         description = Description(plan)
+        group_lengths = dict(_choose_group_lengths(plan))
         session = per_process(Session)
         read_options = tuple((key, source.options) for key, source in inputs.items())
         for name, stage in zip(description.names, plan.stages, strict=True):
             is_first = stage is plan.stages[0]
             is_last = stage is plan.stages[-1]
             spec = {
-                "inputs": tuple(_stage_inputs(stage, inputs)),
+                "inputs": tuple(_stage_inputs(stage, inputs, group_lengths)),
+                "gathered_bytes": GATHERED_BYTES if stage.is_gathered else 0,
                 "decisions": tuple(description.decisions(stage)),
                 "prunings": tuple(stage.prunings),
                 "tasks_min": max(self._tasks_min(stage), stage.tasks_asked_for),
@@ -152,10 +156,22 @@ def _subject(plan: PhysicalPlan, target: str) -> str:
     return shorten(text, SUBJECT_CHARACTERS_MAX)
 
 
-def _stage_inputs(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:
+def _choose_group_lengths(plan: PhysicalPlan) -> Iterator[tuple[str, int]]:
+    consumers = find_consumers(plan.root)
+    for node in walk(plan.root):
+        source = plan.reads[node.name].source if node.name in plan.reads else None
+        if source is not None and source.is_files:
+            is_whole = source.reader in (file_reader, decoding.exact_file_reader)
+            yield node.name, choose_group_length(node, consumers, has_row_per_file=is_whole)
+
+
+def _stage_inputs(
+    stage: Stage, inputs: Mapping[str, Source], group_lengths: Mapping[str, int]
+) -> Iterator[StageInput]:
     for entry in stage.inputs:
         for name in filter(inputs.__contains__, (entry.name, entry.name + NO_ROWS)):
-            yield StageInput(name, entry.within, entry.beyond, entry.pool, entry.team)
+            length = group_lengths.get(name, 0)
+            yield StageInput(name, entry.within, entry.beyond, entry.pool, entry.team, length)
 
 
 def _limited_steps(stage: Stage) -> Iterable[int]:

@@ -11,7 +11,7 @@ import pyarrow as pa
 from peerdisco.dataset.execution.session import unused_engine
 from peerdisco.dataset.sql.engine import Query, Stream
 
-MODULES = ("execution.tasks", "execution.spreading", "sources.reading")
+MODULES = ("execution.tasks", "sources.reading")
 """Importing these modules loads every module that a pickled query refers to, or runs."""
 
 for _name in MODULES:

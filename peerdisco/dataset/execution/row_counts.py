@@ -45,9 +45,13 @@ def _records_read(entries: Entries) -> int:
 
 def count_fact(node: Operator, fact: str, amount: int = 1) -> None:
     """Add to one of an operator's counters."""
+    add_to_counter(f"{STEP}{node.number} {fact}", amount)
+
+
+def add_to_counter(name: str, amount: int) -> None:
+    """Add to one of the task's internal counters."""
     assert Task.unasked is not None
     counts = Task.unasked.counts
-    name = f"{STEP}{node.number} {fact}"
     counts[name] = counts.get(name, 0) + amount
 
 

@@ -43,6 +43,7 @@ from peerdisco.dataset.execution.planning import (
 from peerdisco.dataset.plan.describing import Description
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import push_limit_before_calls
+from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.dataset.sources.listing import Lister, Listing
 from peerdisco.messages import JobSpec
@@ -161,9 +162,9 @@ class Run:
         if self._resumed is not None:
             query = restore_times(query, recorded_query_times(self._resumed))
         query = map_sources(query, lambda source: source.with_fixed_files(self.cluster))
-        has_limits = any(node.limits for node in walk(query))
+        is_costly = any(node.limits or get_parallel(node) for node in walk(query))
         # With `max_bad_records`, extra rows may be needed to replace bad records.
-        if has_limits and not self._options.get("max_bad_records"):
+        if is_costly and not self._options.get("max_bad_records"):
             return push_limit_before_calls(query)
         return query
 

@@ -13,8 +13,10 @@ from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataflow.columns.frames import NULLABLE
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataset.execution import ranges
+from peerdisco.dataset.execution.dividing import cut_tables
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.keys import add_shuffle_keys, drop_null_keys
+from peerdisco.dataset.execution.row_counts import add_to_counter
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import (
     KeyFilter,
@@ -22,11 +24,14 @@ from peerdisco.dataset.execution.small_sides import (
     has_runtime_filter,
     is_broadcast,
 )
+from peerdisco.dataset.execution.spool import Spools
+from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Ranges, SmallSide
 from peerdisco.dataset.plan.programs import Program
 from peerdisco.dataset.plan.repartitioning import RoundRobin
-from peerdisco.dataset.tables.schemas import conformed, visible_schema
+from peerdisco.dataset.tables.schemas import conformed, empty_table, unify_schemas, visible_schema
 from peerdisco.functions.task import Task
+from peerdisco.spec.counters import ROWS_DIVIDED
 
 Tables = Iterable[pa.Table]
 
@@ -43,6 +48,7 @@ class Sender:
         program: Program,
         interface: Any,
         session: Session,
+        spools: Spools,
         finish: Callable[[pa.Table], pa.Table] | None,
         layout: Layout | None = None,
     ) -> None:
@@ -51,6 +57,9 @@ class Sender:
         self._session = session
         self._finish = finish
         self._layout = layout
+        self._spools = spools
+        self._undivided: dict[Divide, int] = {}
+        """The number of rows that wait for `divide`, by their exchange."""
 
     def send(self, step: Exchange, tables: Tables, without_rows: Callable[[], pa.Table]) -> None:
         """Send the rows that this task has computed to an exchange."""
@@ -69,6 +78,12 @@ class Sender:
 
     def carry(self, step: Exchange, tables: Tables) -> bool:
         """Forward tables to the next stage, and return True if there was at least one table."""
+        if isinstance(step, Divide) and step.arrival == self._program.number + 1:
+            self._undivided.setdefault(step, 0)
+            for table in tables:
+                self._spools.add(step, table)
+                self._undivided[step] += len(table)
+            return True
         is_measured = isinstance(step, LargeSide) and step.measured < self._program.number
         is_partitioned = self._program.shuffles and step.arrival == self._program.number + 1
         if isinstance(step, LargeSide) and is_measured:
@@ -91,6 +106,21 @@ class Sender:
             self._write(step, label, table)
             has_any = True
         return has_any
+
+    def divide(self) -> None:
+        """Write the rows for parallel steps, now that their number is known.
+
+        Each label becomes one task of the next stage.
+        """
+        first = 0
+        for step, rows in self._undivided.items():
+            sizes = step.list_task_sizes(rows, self._interface.stage_tasks)
+            for number, table in cut_tables(self._spools.read(step), sizes):
+                self._write(step, first + number, table)
+            if not rows:
+                self._write(step, first, empty_table(unify_schemas([])))
+            add_to_counter(ROWS_DIVIDED, rows)
+            first += len(sizes)
 
     def _label(self, step: Exchange, is_partitioned: bool) -> int | None:
         """Return the single partition that receives all rows, or None to partition rows by key."""

@@ -24,11 +24,12 @@ from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.inference import Bindings, own_notes, request_rerun_for_types
 from peerdisco.dataset.execution.pruned_scans import find_published_bounds, open_source
 from peerdisco.dataset.execution.rounds import NamedTables, Rounds, try_hand_over
-from peerdisco.dataset.execution.row_counts import count_joins
+from peerdisco.dataset.execution.row_counts import add_to_counter, count_joins
 from peerdisco.dataset.execution.sending import Sender, as_part, as_result
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
 from peerdisco.dataset.execution.spool import Spools
+from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Sharing, SmallSide
 from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program, find_reachable
 from peerdisco.dataset.plan.python_steps import Function
@@ -37,6 +38,7 @@ from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import values_with
+from peerdisco.spec.counters import ROWS_TAKEN
 from peerdisco.spec.stage_inputs import HAND_OVER
 
 SPOOL_FRACTION = 1 / 2
@@ -94,13 +96,13 @@ class Process:
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes)
         finish = (as_part if self.is_written else as_result) if self.is_last else None
-        sender = Sender(self.program, interface, session, finish, self.layout)
         is_whole_query = bool(self.program.rounds) and not self.program.number
         notes = own_notes if is_whole_query else values_with
         bindings = Bindings(session.engine, self.program.graph, notes, findings)
         evaluation = partial(Evaluation, bindings, session)
         name = next(iter(records.source_files.names), "")
         with closing(Spools(int(interface.buffer_bytes * SPOOL_FRACTION))) as spools:
+            sender = Sender(self.program, interface, session, spools, finish, self.layout)
             if is_whole_query or name.startswith(HAND_OVER):
                 rounds = Rounds(self.program, records, sender, spools)
                 if not is_whole_query:
@@ -146,6 +148,7 @@ class DatasetTask:
             self._run_from(self._open_input(name), name, evaluation)
         if not names:
             self._run_from(self._receive(share, is_alone), "", evaluation)
+        self._sender.divide()
 
     def _run_from(
         self, entry_nodes: list[Operator], name: str, evaluation: Callable[..., Evaluation]
@@ -203,6 +206,8 @@ class DatasetTask:
                 entry_nodes[node] = None
                 for table in tables:
                     self._spools.add(node, table)
+                    if isinstance(step, Divide):
+                        add_to_counter(ROWS_TAKEN, len(table))
             else:
                 self._sender.carry(step, tables)
         return list(entry_nodes)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import (
     Exchange,
     JoinSide,
@@ -137,6 +138,10 @@ class Description:
         stage = f"stage {self.names[step.arrival]}"
         if isinstance(step, Ranges):
             return f"shuffle by sampled ranges to {stage}"
+        if isinstance(step, Divide):
+            return f"divide into small tasks of {stage}"
+        if self._plan.stages[step.arrival].is_gathered:
+            return f"gather in {stage}"
         if isinstance(step, RoundRobin):
             return f"deal out to {stage}"
         if step.keys is None or not (step.keys or isinstance(step, JoinSide)):

@@ -1,8 +1,8 @@
 """Splitting of a plan into *fragments*: groups of steps that can run in the same task.
 
 Fragments are separated by exchanges. An exchange is needed for a shuffle, before a function that
-needs different resources, and after a step whose schema is being inferred. `stages.py` then assigns
-each fragment to a stage.
+needs different resources, around parallel steps, and after a step whose schema is being inferred.
+`stages.py` then assigns each fragment to a stage.
 """
 
 from __future__ import annotations
@@ -12,13 +12,15 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any
 
+from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, Ranges, Result, Sharing
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.joins import JoinPlanner
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
 from peerdisco.dataset.plan.order import find_order_dependent_nodes
+from peerdisco.dataset.plan.parallel import is_flat_map, plan_divisions
 from peerdisco.dataset.plan.partitions import Partition
-from peerdisco.dataset.plan.python_steps import Function
+from peerdisco.dataset.plan.python_steps import Function, Settle
 from peerdisco.dataset.plan.repartitioning import Repartition, RoundRobin
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
@@ -39,6 +41,7 @@ class Fragment:
         resources: The resources that the steps need, or None if they have no requirement.
         keeps_partitions: Whether a step reuses the partitioning of an earlier step's shuffle. If
             so, skewed partitions must not be split.
+        follows_divided: Whether some of its rows come from the small tasks of a parallel step.
     """
 
     nodes: list[Node] = field(default_factory=list)
@@ -46,6 +49,16 @@ class Fragment:
     outgoing: list[Node] = field(default_factory=list)
     resources: Mapping[str, Any] | None = None
     keeps_partitions: bool = False
+    follows_divided: bool = False
+
+    @property
+    def division(self) -> Divide | None:
+        """The exchange that divides the fragment's rows, if it runs in small tasks."""
+        return next((node.step for node in self.incoming if isinstance(node.step, Divide)), None)
+
+    @property
+    def is_gathered(self) -> bool:
+        return self.follows_divided and not (self.is_shuffled or self.division)
 
     @property
     def is_shuffled(self) -> bool:
@@ -66,9 +79,17 @@ class Fragments:
         self.joins = JoinPlanner(root, allows_runtime_filters=allows_runtime_filters)
         self._numbers = count(1)
         ordered = find_order_dependent_nodes(root)
-        last = rewrite_plan(
-            root, lambda node, inputs: self._cut(node.over(*inputs), node in ordered)
-        )
+        divisions = plan_divisions(root)
+
+        def cut(node: Node, inputs: tuple[Node, ...]) -> Node:
+            if node in divisions:
+                division = replace(divisions[node], keeps_order=node in ordered)
+                return self._divide(node.over(*inputs), division)
+            return self._cut(node.over(*inputs), node in ordered)
+
+        last = rewrite_plan(root, cut)
+        if self.of[last].division:  # Otherwise each small task would write a part of the result.
+            last = self._add(Node(Settle(), (last,)), [Exchange(self._next_name(), None)])
         self.root = Node(Result("result", None), (last,))
         self.of[last].outgoing.append(self.root)
 
@@ -112,6 +133,20 @@ class Fragments:
         ]
         return self._add(node, exchanges)
 
+    def _divide(self, node: Node, division: Divide) -> Node:
+        """Add a parallel step, which shares the small tasks of an earlier step if it can."""
+        (child,) = node.inputs
+        fragment = self.of[child]
+        shares_tasks = (
+            fragment.division is not None
+            and division.task_rows in (0, fragment.division.task_rows)
+            and fragment.resources == node.resources
+            and not child.is_inferring
+            and not any(map(is_flat_map, fragment.nodes))
+        )
+        exchange = None if shares_tasks else replace(division, name=self._next_name())
+        return self._add(node, [exchange])
+
     def _next_name(self) -> str:
         return f"exchange{next(self._numbers)}"
 
@@ -122,6 +157,8 @@ class Fragments:
         if child.is_inferring:
             division = step.whole.division if isinstance(step, PartialAggregate) else None
             return division is not None and division.is_plain
+        if self.of[child].division and (isinstance(step, Function) or len(node.inputs) > 1):
+            return False
         # Widening a type reruns the stage, which would repeat the limited calls.
         if node.limits is not None and _may_widen(child):
             return False
@@ -182,6 +219,7 @@ class Fragments:
             inputs.append(exchange)
             self.of[child].outgoing.append(exchange)
             fragment.incoming.append(exchange)
+            fragment.follows_divided |= self.of[child].division is not None
             self._register(exchange, fragment)
         if fragment.is_shuffled:
             fragment.resources = {}
@@ -200,6 +238,7 @@ class Fragments:
             first.outgoing += other.outgoing
             first.resources = other.resources if first.resources is None else first.resources
             first.keeps_partitions |= other.keeps_partitions
+            first.follows_divided |= other.follows_divided
             self.of.update(dict.fromkeys([*other.nodes, *other.incoming], first))
         return first
 

@@ -12,6 +12,7 @@ from dataclasses import replace
 
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
+from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.python_steps import Limit, RowFunction, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
@@ -113,7 +114,7 @@ def plan_limit(rows: Node, table: Node, count: int, offset: int) -> Node:
 
 
 def push_limit_before_calls(root: Node) -> Node:
-    """Copy `limit` in front of functions with call limits, to avoid unnecessary paid calls.
+    """Copy `limit` in front of parallel steps and steps with call limits, to avoid needless calls.
 
     before: read -> map(f, rate=5) -> limit 10
     after:  read -> limit 10 -> map(f, rate=5) -> limit 10
@@ -133,7 +134,8 @@ def push_limit_before_calls(root: Node) -> Node:
             return replacements[node]
         (upstream,) = node.inputs
         earlier = push(upstream, count)
-        if earlier is replacements[upstream] and node.limits is not None and has_order(earlier):
+        is_costly = node.limits is not None or get_parallel(node) is not None
+        if earlier is replacements[upstream] and is_costly and has_order(earlier):
             earlier = build_node(Limit(count, is_final=True), build_node(Limit(count), earlier))
         return replacements[node].over(earlier)
 

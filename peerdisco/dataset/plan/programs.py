@@ -28,12 +28,14 @@ class Operator(Node):
         binding: The schema and SQL, or None if the schema is unknown or the rows are Python
             objects.
         allows_pushdown: Whether the step may share a statement with a direct scan.
+        stacks_vectors: Whether the step infers types that only NumPy batches will see.
     """
 
     inputs: tuple[Operator, ...] = ()
     number: int = 0
     binding: Binding | None = None
     allows_pushdown: bool = False
+    stacks_vectors: bool = False
 
     @property
     def name(self) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from itertools import chain, groupby, islice, pairwise
 from operator import itemgetter
@@ -16,6 +16,7 @@ from pyarrow import compute
 
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import deep_copy
+from peerdisco.dataset.plan.dividing import Parallel
 from peerdisco.dataset.plan.sql_steps import KEY, Keys, Partitioning, Step
 from peerdisco.dataset.sql.engine import BATCH_ROWS
 from peerdisco.dataset.tables.batches import FORMATS, Batch
@@ -43,6 +44,8 @@ from peerdisco.worker.calls.bisection import Bisection
 
 Reject = Callable[[Exception, Any], None]
 """A callback that reports a row or table as a bad record, or raises the error."""
+Invoke = Callable[[Any, pa.Table, int], Any]
+"""Calls a batch function, given its argument, the batch, and the index of the first row."""
 Decode = Callable[[Iterator[Any]], Iterable[Any]]
 """A function that converts the records from a task's reader to rows or tables."""
 
@@ -117,10 +120,16 @@ class Read(Step):
 
 @dataclass(frozen=True)
 class Function(Step):
-    """A plan step that calls a user's function on behalf of the `Dataset` method `method`."""
+    """A plan step that calls a user's function on behalf of the `Dataset` method `method`.
+
+    `parallel` is set if the user has passed `parallel=True`, and `is_serial` for `parallel=False`.
+    """
 
     method: str
     function: Callable[..., Any]
+    _: KW_ONLY
+    parallel: Parallel | None = None
+    is_serial: bool = False
 
     def __str__(self) -> str:
         function = getattr(self.function, "func", self.function)
@@ -135,11 +144,9 @@ class RowFunction(Function):
     """A `map`, `flat_map` or `filter` step that calls a Python function for each row.
 
     `number` identifies the function's call limits within the job, and is 0 if there are none.
-    `may_spread` allows slow calls to move to other slots; see `execution/spreading.py`.
     """
 
     number: int = 0
-    may_spread: bool = False
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
         function = resolve_per_process(self.function)
@@ -154,12 +161,6 @@ class RowFunction(Function):
     def apply_each(self, rows: Iterable[Any], reject: Reject) -> Iterator[Iterable[Any]]:
         """Yield the output rows of each input row in turn."""
         return (self.apply([row], reject) for row in rows)
-
-    def of_tables(
-        self, tables: Iterable[Any], rows_of: Callable[[Any], Iterator[Any]], reject: Reject
-    ) -> Iterator[pa.Table]:
-        """Filter Arrow tables with the user's function, using a mask to preserve column types."""
-        return filter_tables(tables, rows_of, partial(self.judge, reject=reject))
 
     def judge(self, rows: Iterable[Any], reject: Reject) -> Iterator[bool]:
         """Yield for each row whether it passes the user's filter."""
@@ -263,19 +264,25 @@ class BatchFunction(Function):
     format: str
     rows: int | None = None
 
-    def apply(self, tables: Iterable[pa.Table], reject: Reject) -> Iterator[pa.Table]:
+    def apply(
+        self, tables: Iterable[pa.Table], reject: Reject, invoke: Invoke
+    ) -> Iterator[pa.Table]:
         tables = (table.select(visible_names(table.schema)) for table in tables if len(table))
         bisection = Bisection()
+        first = 0
         for batch in _groups(tables) if self.rows is None else rebatch(tables, self.rows):
-            yield from self._call(batch, reject, bisection)
+            yield from self._call(batch, first, reject, invoke, bisection)
+            first += len(batch)
 
-    def _call(self, batch: pa.Table, reject: Reject, bisection: Bisection) -> Iterator[pa.Table]:
-        function = resolve_per_process(self.function)
+    def _call(
+        self, batch: pa.Table, first: int, reject: Reject, invoke: Invoke, bisection: Bisection
+    ) -> Iterator[pa.Table]:
+        resolve_per_process(self.function)  # A failed setup must not be repeated for each half.
         call = Batch(batch, self.format)
         counts = Task.unasked.counts if Task.unasked else {}
         counts_before = dict(counts)
         try:
-            result = call.convert_result(function(call.argument))
+            result = call.convert_result(invoke(call.argument, batch, first))
             yield from list(result) if are_allowed() else result
             bisection.note_success(len(batch))
             return
@@ -298,9 +305,11 @@ class BatchFunction(Function):
         for half in (batch[: len(batch) // 2], batch[len(batch) // 2 :]):
             rest = half
             while bisection.sends_single_rows and len(rest) > 1:
-                yield from self._call(rest[:1], reject, bisection)
+                yield from self._call(rest[:1], first, reject, invoke, bisection)
+                first += 1
                 rest = rest[1:]
-            yield from self._call(rest, reject, bisection)
+            yield from self._call(rest, first, reject, invoke, bisection)
+            first += len(rest)
 
 
 def _groups(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
@@ -347,12 +356,13 @@ class Tabulate(Step):
         wanted: RequiredColumns,
         reject: Reject,
         likely: Iterable[pa.Field],
+        *,
+        stacks_vectors: bool = False,
     ) -> Iterator[pa.Table]:
         """Convert Python rows to tables, using the fields in `likely` as hints for their types."""
         if self.schema is None:
-            return convert_in_chunks(
-                rows, lambda batch: chunk_to_table(rows_to_chunk(batch, wanted), likely)
-            )
+            convert = partial(chunk_to_table, likely=likely, stacks_vectors=stacks_vectors)
+            return convert_in_chunks(rows, lambda batch: convert(rows_to_chunk(batch, wanted)))
         return convert_in_chunks(rows, lambda batch: self._fitted(batch, wanted, reject))
 
     def of_tables(

@@ -43,9 +43,9 @@ from peerdisco.dataset.plan.exchanges import (
     SmallSide,
 )
 from peerdisco.dataset.plan.fragments import Fragment, Fragments
-from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.programs import Operator, Program
-from peerdisco.dataset.plan.python_steps import Read, Settle, Union
+from peerdisco.dataset.plan.python_steps import Function, Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.sql_steps import Step
@@ -59,6 +59,7 @@ class Stage:
     Attributes:
         nodes: The steps and outgoing exchanges of the stage's fragments.
         is_shuffled: Whether the stage's input is shuffled, or None if that does not matter.
+        is_gathered: Whether each task reads the outputs of many small tasks of a parallel step.
         resources: The resources that its tasks need, or None if the stage has no fragment.
         inputs: The job inputs that the stage reads, possibly depending on broadcast decisions.
         beside: The stages that run other branches of the same unions. See `_link_branches`.
@@ -71,6 +72,7 @@ class Stage:
     inputs: list[StageInput] = field(default_factory=list)
     beside: set[int] = field(default_factory=set)
     prunings: list[Pruning] = field(default_factory=list)
+    is_gathered: bool = False
     program: Program = field(init=False)
 
     @property
@@ -88,6 +90,10 @@ class Stage:
         resources = fragment.resources or {}
         if self.is_shuffled not in (None, is_shuffled) or self.resources not in (None, resources):
             return False
+        if fragment.incoming:
+            if self.is_shuffled is not None and self.is_gathered != fragment.is_gathered:
+                return False
+            self.is_gathered = fragment.is_gathered
         self.is_shuffled = is_shuffled
         self.resources = resources
         return True
@@ -114,6 +120,7 @@ class _Lowering:
     def __init__(self, fragments: Fragments) -> None:
         self._fragments = fragments
         self._nodes = walk(fragments.root)
+        self._numpy_inputs = _find_numpy_inputs(fragments.root)
         self._small_sides = {
             node.step.limits.name: node for node in self._nodes if isinstance(node.step, SmallSide)
         }
@@ -220,6 +227,7 @@ class _Lowering:
             binding=binding,
             schema=binding and binding.schema,
             allows_pushdown=allows_pushdown(operator),
+            stacks_vectors=node.is_inferring and node in self._numpy_inputs,
         )
 
     def _step_with_stages(self, node: Node) -> Step:
@@ -327,6 +335,23 @@ class _Lowering:
             shuffles=shuffles,
         )
         return program, leaving
+
+
+def _find_numpy_inputs(root: Node) -> set[Node]:
+    """Return the nodes whose tables reach only batch functions with the format `numpy`.
+
+    Vectors can have a fixed length there. Elsewhere, programs rely on their plain list type.
+    """
+    found: set[Node] = set()
+    for node, readers in reversed(find_consumers(root).items()):
+        if readers and all(
+            getattr(reader.step, "format", "") == "numpy"
+            if isinstance(reader.step, Function)
+            else reader in found
+            for reader in readers
+        ):
+            found.add(node)
+    return found
 
 
 def _sources(fragment: Fragment) -> list[Node]:

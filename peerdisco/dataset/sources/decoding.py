@@ -8,12 +8,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from itertools import repeat
-from typing import Any
+from typing import Any, BinaryIO
 
 import pyarrow as pa
 
+from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.functions.bad_records import count_entry_as
+from peerdisco.functions.readers import file_reader
 
 
 def as_read(entries: Iterator[Any]) -> Iterator[Any]:
@@ -24,6 +26,14 @@ def as_read(entries: Iterator[Any]) -> Iterator[Any]:
 def lines(entries: Iterator[str]) -> Iterator[str]:
     """Strip the trailing newline from each line."""
     return map(str.removesuffix, entries, repeat("\n"))
+
+
+@reads(ReaderKind.STORED)
+def exact_file_reader(
+    fd: BinaryIO, size: int = 0, url: str = "", params: Any = None
+) -> Iterator[tuple[str, bytes]]:
+    """Like `file_reader`, but receives the file as it is stored, even if it is compressed."""
+    return file_reader(fd, size, url, params)
 
 
 def files(entries: Iterator[tuple[str, bytes]]) -> Iterator[dict[str, Any]]:

@@ -19,6 +19,7 @@ FORMATS_OF_OPTIONS = {
     **dict.fromkeys(("header", "skip", "thousands", "null_values"), ("csv", EXCEL)),
     **dict.fromkeys(("delimiter", "quoting"), ("csv",)),
     "sheet": (EXCEL,),
+    "decompress": ("files",),
 }
 HINTS = {
     "sep delim separator": 'use delimiter=";"',
@@ -94,6 +95,8 @@ def collect_options(**options: Any) -> dict[str, Any]:
             "sheet must be the name of one sheet, or its position counted from 0; got "
             f"{sheet!r:.100}"
         )
+    if not isinstance(given.get("decompress", True), bool):
+        raise TypeError(f"decompress must be True or False; got {given['decompress']!r:.100}")
     if "null_values" in given:
         given["null_values"] = _parse_null_values(given["null_values"])
     return given

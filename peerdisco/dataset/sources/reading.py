@@ -189,7 +189,11 @@ def _with_reader(
     if file_format == "text":
         return replace(source, read=Read(decoding.lines, True), schema=pa.schema({VALUE: "string"}))
     schema = pa.schema({"name": "string", "content": "binary"})
-    return replace(source, read=Read(decoding.files, True), reader=file_reader, schema=schema)
+    is_exact = dialect.get("decompress") is False
+    if is_exact and source.encoding:
+        raise BadInput("decompress=False reads the exact bytes of files, so it takes no encoding=")
+    reader = decoding.exact_file_reader if is_exact else file_reader
+    return replace(source, read=Read(decoding.files, True), reader=reader, schema=schema)
 
 
 def _expand_home(entry: Input) -> Input:

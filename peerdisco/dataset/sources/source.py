@@ -72,7 +72,6 @@ class Source:
         with_documents: For a data frame with dictionaries, a function that rebuilds the source with
             the named columns as JSON. The names are lowercase.
         sample_rows: For JSON without a schema, a function that returns the first few rows.
-        has_chosen_tasks: Whether the user has limited the number of tasks that process the rows.
         anchor: The folder to which the relative paths in `inputs` refer.
         stored_rows: The job that holds the rows, if they are the result of an earlier query.
         may_hide_totals: Whether that query may have aggregated or changed the values that it read.
@@ -102,7 +101,6 @@ class Source:
     with_strings: Callable[[Sequence[str]], Source] | None = None
     with_documents: Callable[[Collection[str]], Source] | None = None
     sample_rows: Callable[[], Sequence[Any]] | None = None
-    has_chosen_tasks: bool = False
     anchor: Anchor = field(default_factory=Anchor)
     stored_rows: StoredRows | None = None
     may_hide_totals: bool = False

@@ -23,6 +23,11 @@ def has_tensors(values: Sequence[Any]) -> bool:
     return any(type(value) is np.ndarray and value.ndim != 1 for value in values)
 
 
+def has_vectors(values: Sequence[Any]) -> bool:
+    """Return True if a column contains a NumPy array of numbers or booleans."""
+    return any(type(value) is np.ndarray and value.dtype.kind in "biuf" for value in values)
+
+
 def convert_tensors(name: str, values: Sequence[Any], convert: Callable[[Any], Any]) -> pa.Array:
     """Convert a column that contains NumPy arrays to an Arrow array.
 

@@ -51,6 +51,7 @@ BLOCKED_S = 3.0
 pool kills the worker this many seconds after that timeout."""
 RUN_STOP_S = STOP_GRACE_S + 2.0
 """How long the task of a run has to stop its program and to store the last output."""
+CRASH_SIGNALS = ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGFPE", "SIGILL", "SIGTRAP")
 
 
 Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
@@ -63,10 +64,19 @@ class WorkerLost(Exception):
     Attributes:
         peak_bytes: The memory that the process was using, if the node killed it to free memory;
             otherwise 0.
+        is_crash: Whether the process has ended by its own fault, and was not killed from outside.
     """
 
-    def __init__(self, reason: str, *, out_of_memory: bool = False, peak_bytes: int = 0) -> None:
+    def __init__(
+        self,
+        reason: str,
+        *,
+        out_of_memory: bool = False,
+        peak_bytes: int = 0,
+        is_crash: bool = False,
+    ) -> None:
         super().__init__(reason)
+        self.is_crash = is_crash
         self.peak_bytes = peak_bytes
         self.out_of_memory = out_of_memory
 
@@ -508,8 +518,11 @@ class WorkerPool:
             reason = "the task ran out of memory: the system killed its process"
             return WorkerLost(reason, out_of_memory=True)
         if status >= 0:
-            return WorkerLost(f"the worker process exited with status {status}")
-        return WorkerLost(f"the worker process was killed by {_signal_name(-status)}")
+            return WorkerLost(f"the worker process exited with status {status}", is_crash=True)
+        name = _signal_name(-status)
+        return WorkerLost(
+            f"the worker process was killed by {name}", is_crash=name in CRASH_SIGNALS
+        )
 
     async def _start(self, pack: str, path: str, allocation: Allocation) -> PooledWorker:
         if allocation.job in self.environments:

@@ -30,6 +30,7 @@ from peerdisco.machine import Machine, OnProgress, Prepared
 from peerdisco.messages import LOGGED_BYTES_MAX, Capacity, Environment, Input, JobSpec, Library
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.crashes import CRASHES_MAX, trace_crash
 from peerdisco.node.runner.discarding import Discarder
 from peerdisco.node.runner.downloads import Downloads, SourceFailed
 from peerdisco.node.runner.failures import FailureReporter
@@ -58,6 +59,7 @@ from peerdisco.node.runner.staging import GONE, Stager, Staging, Unreadable, why
 from peerdisco.node.runner.stamps import SIDE_RESULTS_MAX, Dependencies, hash_of
 from peerdisco.node.runner.totals import ByteTotals
 from peerdisco.spec.call_limits import CallRequest, CallResponse
+from peerdisco.spec.call_marks import MarkedCall
 from peerdisco.spec.contributions import MARK
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
@@ -295,6 +297,17 @@ class Runner:
         Cancelling the call kills the attempt. The caller must have reserved the attempt's
         resources. `devices` lists its GPUs as indexes into this node's GPUs.
         """
+        crashes: list[MarkedCall] = []
+        while True:
+            known = len(crashes)
+            outcome = await self._run_once(assignment, devices, crashes)
+            if len(crashes) == known or len(crashes) > CRASHES_MAX:
+                return outcome
+
+    async def _run_once(
+        self, assignment: Assignment, devices: tuple[int, ...], crashes: list[MarkedCall]
+    ) -> Outcome:
+        """Run a task in new directories, and add to `crashes` if a row may have ended it."""
         number = self._runs
         self._runs += 1
         job = assignment.job
@@ -305,6 +318,7 @@ class Runner:
         work = work_directory(job, attempt, number)
         running = self._begin(number, assignment)
         running.devices = devices
+        running.crashes = crashes
         garbage = [target, work]
         try:
             async with background() as spawn, running.held:
@@ -599,6 +613,8 @@ class Runner:
             inline_bytes_max=LOGGED_BYTES_MAX if assignment.final else 0,
             masked=running.variables.masked,
             variables=running.variables.own + task_variables(assignment.resources, gpus),
+            marks_path=f"{work}.calls",
+            crashes=tuple(running.crashes),
         )
         running.stopwatch.enter(Phase.LOADING)
         try:
@@ -610,18 +626,7 @@ class Runner:
                 running.variables.inherited,
             )
         except WorkerLost as lost:
-            error = TaskError(
-                kind=ErrorKind.WORKER_LOST,
-                message=str(lost),
-                traceback=running.printed.tail()[-TRACEBACK_CHARACTERS_MAX:],
-                input=inputs[0].url if len(inputs) == 1 else "",
-                node=self._name,
-                out_of_memory=lost.out_of_memory,
-            )
-            if lost.peak_bytes:
-                node_bytes = self._offered.memory_bytes
-                error = explain_eviction(error, assignment, lost.peak_bytes, node_bytes)
-            return Failed(error)
+            return await self._explain_loss(running, request, lost)
         running.record_timing(completed.outcome.timing)
         running.stopwatch.enter(Phase.FETCHING if running.check else Phase.STORING)
         if isinstance(completed.outcome, Failed):
@@ -639,6 +644,24 @@ class Runner:
         running.inline = completed.inline
         running.has_files = completed.has_files
         return completed.outcome
+
+    async def _explain_loss(self, running: Running, request: RunTask, lost: WorkerLost) -> Failed:
+        """Build the failure report for a task whose worker process has ended."""
+        error = TaskError(
+            kind=ErrorKind.WORKER_LOST,
+            message=str(lost),
+            traceback=running.printed.tail()[-TRACEBACK_CHARACTERS_MAX:],
+            input=request.inputs[0].url if len(request.inputs) == 1 else "",
+            node=self._name,
+            out_of_memory=lost.out_of_memory,
+        )
+        if lost.peak_bytes:
+            node_bytes = self._offered.memory_bytes
+            return Failed(explain_eviction(error, request.assignment, lost.peak_bytes, node_bytes))
+        error, suspect = await trace_crash(self._disk, request.marks_path, lost, error)
+        if suspect is not None:
+            running.crashes.append(suspect)
+        return Failed(error)
 
     def _compute_memory_budget(self, assignment: Assignment) -> int:
         """Return how many bytes of records a task may hold in memory before it spills to disk."""

@@ -11,6 +11,7 @@ from itertools import accumulate, islice
 import msgspec
 
 from peerdisco.node.runner.job_variables import NO_VARIABLES, ProcessVariables
+from peerdisco.spec.call_marks import MarkedCall
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.masking import Mask
 from peerdisco.spec.task_messages import Assignment, InputsLost, Outcome
@@ -111,6 +112,7 @@ class Running:
             process is counted as loading.
         counters, timing: The counters and timings from the worker's last message. `timing` also
             includes the node's phases.
+        crashes: The calls that have ended the attempt's processes; see `crashes.py`.
     """
 
     assignment: Assignment
@@ -133,6 +135,7 @@ class Running:
     counters: Counters = ()
     timing: Timing | None = None
     variables: ProcessVariables = NO_VARIABLES
+    crashes: list[MarkedCall] = field(default_factory=list)
 
     @property
     def uses_slots(self) -> bool:

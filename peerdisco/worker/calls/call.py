@@ -114,8 +114,6 @@ class Callee:
         pickles: Whether the task needs the results as pickles instead of objects.
         lists: Whether a returned generator is exhausted as part of the call.
         takes_batches: Whether the function takes a list for each argument, and returns a list.
-        share_min: For a function without `concurrency`, how many calls may be in flight because
-            other processes make them.
     """
 
     function: Callable[..., Any]
@@ -125,7 +123,6 @@ class Callee:
     lists: bool = False
     timeout_s: float = 0.0
     takes_batches: bool = False
-    share_min: int = 0
     _built: Any = None
     _is_async: bool = False
     _results: ResultPickles = field(default_factory=ResultPickles)

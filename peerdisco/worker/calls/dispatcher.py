@@ -104,7 +104,6 @@ class Dispatcher:
             received_at = _now()
             if core.window.ready:  # a task whose results are all remembered builds nothing
                 await self._callee.build()
-            core.permits.share_min = self._callee.share_min
             core.take_permits(exchange, grant, received_at)
             self._dispatch()
             self._announce()

@@ -21,19 +21,18 @@ class Permits:
 
     Attributes:
         share: The maximum number of concurrent calls in this task.
-        share_min: See `Callee`.
         are_paced: Whether each permit has a scheduled start time, as it does under a rate limit.
     """
 
     def __init__(self) -> None:
         self._spans: deque[tuple[float, float]] = deque()
         self._leased_until = -math.inf
-        self.share = self.share_min = 0
+        self.share = 0
         self.are_paced = False
 
     def add(self, grant: CallGrant, asked_at: float, now: float) -> None:
         made_at = min(asked_at + grant.age_s, now)
-        self.share = grant.share and max(grant.share, self.share_min)
+        self.share = grant.share
         self._leased_until = made_at + LEASE_S
         if grant.is_paused or (grant.interval_s and not self.are_paced):
             self.discard_all()

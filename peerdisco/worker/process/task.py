@@ -41,6 +41,7 @@ from peerdisco.spec.masking import Mask
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.timing import Phase
 from peerdisco.worker import call_warnings
+from peerdisco.worker.call_marks import CallMarks
 from peerdisco.worker.foreign.task import ForeignTask
 from peerdisco.worker.items.files import files_below
 from peerdisco.worker.loading import FunctionCache
@@ -232,6 +233,8 @@ class _TaskProcess:
             self._enter_directory(request)
             given_variables.update(request.variables)
             Mask.current = Mask(request.masked)
+            marks_path = request.marks_path and f"{self._root}/{request.marks_path}"
+            CallMarks.current = CallMarks(marks_path, request.crashes)
             _limit_memory(request.assignment.memory_bytes)
             settings = process_settings() if self._service.persistent is None else None
             WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))
@@ -272,7 +275,9 @@ class _TaskProcess:
         if self._talking.acquire(blocking=False):  # it also keeps this frame before `Completed`
             try:
                 if (progress := self._service.progress) is not None:
-                    self._write(progress())
+                    report = progress()
+                    busy = CallMarks.current.sample(time.monotonic()) if CallMarks.current else ()
+                    self._write(msgspec.structs.replace(report, counters=report.counters + busy))
             finally:
                 self._talking.release()
 

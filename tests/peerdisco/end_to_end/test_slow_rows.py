@@ -1,75 +1,236 @@
-"""A slow function over one small file uses the slots of real nodes, and calls each row once."""
+"""Slow functions on real nodes: parallel steps, their crashes, and the hint to declare them."""
 
+import faulthandler
 import os
+import random
+import resource
+import signal
 import time
+from pathlib import Path
 
 import pytest
 
 pytest.importorskip("duckdb")
 
-from peerdisco import increment_counter, read
+from peerdisco import JobError, increment_counter, per_process, read
+from peerdisco.functions import Task
+from peerdisco_webui.present import tally
+from tests.peerdisco.end_to_end.conftest import forked_daemons, wait_until
 
 ROWS = 50
+ALL = list(range(ROWS))
+GOOD = [n for n in ALL if n != 40]
 
 
 @pytest.fixture
-def numbers(cluster, tmp_path):
+def path(tmp_path):
     path = tmp_path / "numbers.csv"
-    path.write_text("n\n" + "".join(f"{n}\n" for n in range(ROWS)))
+    path.write_text("n\n" + "".join(f"{n}\n" for n in ALL))
+    return path
+
+
+@pytest.fixture
+def numbers(cluster, path):
     return read(path, schema={"n": int}, peer=cluster)
 
 
-@pytest.mark.parametrize("limits", [{}, {"remember": "slow-rows"}], ids=["plain", "remember"])
-def test_spread_calls_keep_the_env_counters_and_bad_records_of_their_job(numbers, tmp_path, limits):
-    log = tmp_path / "calls"
+def note(log, value):
+    with log.open("a") as file:
+        file.write(f"{value}\n")
 
-    def slow(row):
-        with log.open("a") as file:
-            print(row["n"], file=file)
-        time.sleep(0.06)
-        increment_counter("calls")
-        if row["n"] == 40:
-            raise KeyError(os.environ["WORD"])
-        return {"n": row["n"], "process": os.getpid()}
 
-    options = {"max_bad_records": 1, "env": {"WORD": "sesame"}, "max_cores": 2, "show": False}
-    rows = numbers.map(slow, **limits).collect(**options)
-    job = rows.jobs[0]
-    assert [row["n"] for row in rows] == [n for n in range(ROWS) if n != 40]
-    assert len({row["process"] for row in rows}) > 1
-    assert sorted(map(int, log.read_text().split())) == list(range(ROWS))
-    assert job.counters() == {"calls": ROWS}
-    assert [(bad.line, bad.error) for bad in job.bad_records()] == [(42, "KeyError: 'sesame'")]
-    assert not [other for other in job.cluster.jobs().jobs if "-calls@" in other.name]
+def noted(log):
+    return sorted(map(int, log.read_text().split())) if log.exists() else []
+
+
+def end_process(number=signal.SIGSEGV):
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    faulthandler.disable()
+    os.kill(os.getpid(), number)
+
+
+def crash(row):
+    increment_counter("calls")
+    return end_process() if row["n"] == 40 else row
+
+
+def crash_late(row):
+    yield row
+    crash(row)
+
+
+def crash_batch(rows):
+    return list(map(crash, rows))
+
+
+def hang(row):
+    return sum(range(10**15)) if row["n"] == 40 else crash(row)  # It keeps the interpreter's lock.
 
 
 @pytest.mark.ci
-def test_calls_of_a_blocking_async_function_are_spread_too(numbers):
-    async def block(row):
-        time.sleep(0.06)  # noqa: ASYNC251 - that is the point
-        return {"n": row["n"], "process": os.getpid()}
+def test_a_model_is_loaded_once_in_each_process_that_calls_it(numbers, tmp_path):
+    class Model:
+        def __init__(self):
+            note(tmp_path / "loads", os.getpid())
 
-    rows = list(numbers.map(block).collect(max_cores=2))
-    assert [row["n"] for row in rows] == list(range(ROWS))
-    assert len({row["process"] for row in rows}) > 1
+        def __call__(self, row):
+            wait_until(lambda: len(noted(tmp_path / "loads")) > 1, "a second process")
+            return {**row, "process": os.getpid()}
+
+    rows = numbers.map(per_process(Model), parallel=True).collect(backups=False)
+    assert list(rows["n"]) == ALL
+    assert noted(tmp_path / "loads") == sorted(set(rows["process"]))
+    stages = rows.jobs[0].status().stages
+    assert [stage.done for stage in stages] == [1, ROWS, 1]
+    assert "50 of 50 rows, " in tally(stages[1])
+
+
+@pytest.mark.ci
+def test_an_undeclared_function_keeps_the_files_of_its_task(numbers):
+    def is_new(row):
+        time.sleep(0.04)
+        Path("seen").mkdir(exist_ok=True)
+        known = os.listdir("seen")
+        Path("seen", str(row["n"] % 10)).touch()
+        return str(row["n"] % 10) not in known
+
+    assert numbers.filter(is_new).count() == 10
+
+
+def test_call_limits_bind_across_the_small_tasks(numbers, tmp_path):
+    def ask(row):
+        note(tmp_path / "calls", row["n"])
+        return row
+
+    how = {"parallel": True, "remember": "slow-rows", "concurrency": 4}
+    with pytest.raises(JobError, match="max_calls"):
+        numbers.map(ask, max_calls=20, **how).collect()
+    assert 0 < len(noted(tmp_path / "calls")) <= 20
+    assert list(numbers.map(ask, **how).collect()["n"]) == ALL
+    assert noted(tmp_path / "calls") == ALL
+
+
+STEPS = {
+    "row": lambda rows, **how: rows.map(dict, **how).map(crash, **how),
+    "generator": lambda rows, **how: rows.flat_map(crash_late, **how).map(dict, **how),
+    "batch": lambda rows, **how: rows.map_batches(crash_batch, rows=7, format="rows", **how),
+    "hang": lambda rows, **how: rows.filter(hang, call_timeout=1, **how),
+}
+
+
+@pytest.mark.ci("batch", "hang")
+@pytest.mark.parametrize("name", STEPS)
+def test_only_the_row_that_ends_its_process_is_skipped(numbers, path, name):
+    query = STEPS[name](numbers, parallel=True, task_rows=25)
+    rows = query.collect(max_bad_records=1, retries=0)
+    assert list(rows["n"]) == GOOD
+    assert rows.jobs[0].counters() == {"calls": len(GOOD)}
+    (bad,) = rows.jobs[0].bad_records()
+    assert (bad.file, bad.line) == (str(path), 42)
+    assert ("call_timeout" if name == "hang" else "SIGSEGV") in bad.error
+
+
+@pytest.mark.parametrize(
+    ("name", "parallel", "message"),
+    [
+        ("row", None, r"'map crash' was at row 41 of .*numbers.csv"),
+        ("generator", None, r"'flat_map crash_late' was at row 41 of .*numbers.csv"),
+        ("row", True, r"'map crash' was at line 42 of .*numbers.csv \(n=40\)"),
+        ("batch", True, r"a batch of 7 rows that begins at line 37 of .*numbers.csv"),
+        ("hang", True, r"call_timeout while .* line 42 of .*An outage"),
+    ],
+)
+def test_an_error_names_the_call_in_progress(numbers, name, parallel, message):
+    with pytest.raises(JobError, match=message):
+        STEPS[name](numbers, parallel=parallel).collect(retries=0)
+
+
+def test_a_task_that_times_out_names_its_row_and_skips_nothing(numbers):
+    with pytest.raises(JobError, match=r"time limit of 3 s while .*line 42 of"):
+        numbers.map(hang, parallel=True).collect(timeout=3, retries=0, max_bad_records=5)
+
+
+@pytest.mark.ci
+def test_neither_one_crash_nor_sigkill_makes_a_bad_record(numbers, tmp_path):
+    def end_at_first(row):
+        log = tmp_path / str(row["n"])
+        note(log, 0)
+        if row["n"] == 10 and len(noted(log)) == 1:
+            end_process()
+        if row["n"] == 40 and len(noted(log)) <= 2:
+            end_process(signal.SIGKILL)
+        return row
+
+    rows = numbers.map(end_at_first, parallel=True, task_rows=25).collect(max_bad_records=5)
+    assert list(rows["n"]) == ALL
+
+
+@pytest.mark.ci
+def test_resume_and_cache_reuse_the_small_tasks(cluster, tmp_path):
+    def add_folder(name, numbers):
+        (tmp_path / "in" / name).mkdir(parents=True)
+        for number in numbers:
+            (tmp_path / "in" / name / str(number)).write_text(str(number))
+
+    def parse(row):
+        note(tmp_path / "calls", number := int(row["content"]))
+        return number if number != 29 or (tmp_path / "fixed").exists() else 1 // 0
+
+    def run(**options):
+        (tmp_path / "calls").write_text("")
+        files = read(tmp_path / "in", "files", peer=cluster)
+        return list(files.map(parse, parallel=True).collect(max_cores=1, backups=False, **options))
+
+    add_folder("b", range(20, 30))
+    with pytest.raises(ZeroDivisionError) as raised:
+        run(retries=0)
+    finished = set(noted(tmp_path / "calls")) - {29}
+    (tmp_path / "fixed").touch()
+    assert run(resume=raised.value.__cause__.job) == list(range(20, 30))
+    assert finished.isdisjoint(noted(tmp_path / "calls"))
+    run(cache="v1")
+    add_folder("a", [18, 19])
+    assert run(cache="v1") == list(range(18, 30))
+    assert noted(tmp_path / "calls") == [18, 19]
+
+
+@pytest.mark.slow
+def test_rows_survive_the_loss_of_the_node_that_divided_them(path, tmp_path):
+    def shuffle(batch):
+        (tmp_path / "divider").write_text(Task.host)
+        return batch.take(random.sample(range(len(batch)), len(batch)))
+
+    with forked_daemons(tmp_path / "nodes", 3, ("--slots", "1")) as nodes:
+        pids = {node.name: node.pid for node in nodes}
+
+        def kill_once(row):
+            note(tmp_path / "calls", row["n"])
+            if len(noted(tmp_path / "calls")) > 30 and not (tmp_path / "killed").exists():
+                (tmp_path / "killed").touch()
+                os.kill(pids[(tmp_path / "divider").read_text()], signal.SIGKILL)
+            return row
+
+        numbers = read(path, peer=",".join(node.http for node in nodes))
+        rows = numbers.map_batches(shuffle).map(kill_once, parallel=True).collect()
+        assert sorted(rows["n"]) == ALL
+
+
+@pytest.mark.slow
+def test_only_an_undeclared_slow_step_causes_a_warning(numbers, capsys):
+    def undeclared(row):
+        time.sleep(0.3)
+        return row
+
+    def serial(row):
+        return undeclared(row)
+
+    numbers.map(dict).map(undeclared).map(serial, parallel=False).map(dict).count(backups=False)
+    (warning,) = (line for line in capsys.readouterr().err.splitlines() if "idle" in line)
+    assert "'map undeclared'" in warning
+    assert "parallel=True" in warning
 
 
 def test_repartition_gives_that_many_tasks_however_few_the_bytes(numbers):
     rows = numbers.repartition(5).collect()
-    assert sorted(row["n"] for row in rows) == list(range(ROWS))
+    assert sorted(row["n"] for row in rows) == ALL
     assert [stage.done for stage in rows.jobs[0].status().stages] == [1, 5]
-
-
-def test_state_that_a_late_row_sets_reaches_all_following_rows(numbers):
-    section = "first"
-
-    def label(row):
-        nonlocal section
-        time.sleep(0.06)
-        if row["n"] == 30:
-            section = "second"
-        return {"section": section, "process": os.getpid()}
-
-    rows = list(numbers.map(label).collect(max_cores=2, show=False))
-    assert [row["section"] for row in rows] == ["first"] * 30 + ["second"] * 20
-    assert len({row["process"] for row in rows}) > 1

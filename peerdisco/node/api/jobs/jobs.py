@@ -540,6 +540,9 @@ def _describe_stage(stage: StageStatus, error: TaskError | None) -> StageView:
         decided=tuple(map(mask_credentials, stage.decided)),
         step_counts=step_counts(stage.counters),
         repeated=stage.is_repeated,
+        rows=stage.rows,
+        rows_done=stage.rows_done,
+        rows_per_s=stage.rows_per_s,
         timing=describe_timing(stage.timing),
     )
 

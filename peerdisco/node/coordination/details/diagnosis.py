@@ -42,7 +42,9 @@ CPU_SHARE_MAX = 0.1
 
 A task on a machine that is merely busy still receives more than this.
 """
-REPARTITION = "call `repartition(n)` before the slow step"
+MORE_TASKS = (
+    "pass `parallel=True` to a slow function, or call `repartition(n)` before the slow step"
+)
 
 
 class Finding(NamedTuple):
@@ -99,9 +101,7 @@ def describe_longest_wait(statistics: JobStatistics) -> str:
 
 def _list_stages(statistics: JobStatistics) -> list[_StageAnalysis]:
     numbers = dict.fromkeys(span.stage for span in statistics.spans)
-    # A task whose calls are spread looks long and idle, while another job does its work.
-    judged = (number for number in numbers if not statistics.stages[number].is_spread)
-    return [_StageAnalysis(statistics, number) for number in judged]
+    return [_StageAnalysis(statistics, number) for number in numbers]
 
 
 def _check_environment(statistics: JobStatistics, took_s: float) -> Finding:
@@ -209,7 +209,7 @@ class _StageAnalysis:
         if self._statistics.has_items:
             advice = "split the work into more items"
         elif stage.is_of_query:
-            advice = REPARTITION
+            advice = MORE_TASKS
         elif self._number:
             advice = "give it more `partitions`"
         text = (
@@ -235,7 +235,7 @@ class _StageAnalysis:
         text = (
             f"Task {last.task} of stage {stage.name} ran alone for {duration(max(0.0, alone_s))} "
             f"where {stage.room:,} could run at once: unless one row or group is slow, "
-            f"{REPARTITION}."
+            f"{MORE_TASKS}."
         )
         return Finding(Cause.FEW_TASKS, max(0.0, alone_s) * (1 - 1 / stage.room), text)
 

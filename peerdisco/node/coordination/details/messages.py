@@ -146,7 +146,7 @@ class StageStatistics(Message, frozen=True, array_like=True):
         heavy_records: The estimated number of records with that key.
         heavy_share: The estimated fraction of records with that key.
         is_of_query: Whether the job is a dataset's query.
-        is_spread: Whether a task has spread the calls of its functions over other slots.
+        is_spread: Unused. Version 0.7.0 sends it, so its position stays reserved.
     """
 
     name: str

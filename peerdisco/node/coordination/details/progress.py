@@ -18,8 +18,11 @@ from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.coordination.state.tasks import Attempt
-from peerdisco.spec.counters import SPREAD, sum_counters, sum_user_counters
+from peerdisco.spec.counters import BUSY, sum_counters, sum_user_counters
 from peerdisco.spec.resources import tasks_at_once
+
+SLOW_STEP_S = 10
+"""A Python step causes a warning when it has kept one task busy for this long."""
 
 
 class LiveProgress:
@@ -106,26 +109,14 @@ class LiveProgress:
             (attempt.stage, attempt.task, attempt.node): live.timing
             for attempt, live in self._iterate_running(state)
         }
-        capacities = self._get_capacities()
 
         def add_timing(span: Span) -> Span:
             timing = None if span.until else timings.get((span.stage, span.task, span.node))
             return replace(span, timing=timing) if timing else span
 
-        def compute_room(stage: int) -> int:
-            need = state.resources(stage)
-            nodes = [node for node in self._list_nodes(stage) if node in capacities]
-            tasks = sum(tasks_at_once(need, capacities[node]) for node in nodes)
-            return min(tasks, state.placed_spec.options.max_cores or tasks)
-
-        running = self._iterate_running(state)
-        spread = {attempt.stage for attempt, live in running if SPREAD in dict(live.counters)}
-        spread.update(n for n, stage in enumerate(state.stages) if SPREAD in stage.counter_names)
         is_query = state.spec is not None and bool(state.spec.stages[0].plan)
         stages = (
-            replace(
-                stage, room=compute_room(number), is_of_query=is_query, is_spread=number in spread
-            )
+            replace(stage, room=self._compute_room(state, number), is_of_query=is_query)
             for number, stage in enumerate(statistics.stages)
         )
         return replace(
@@ -134,6 +125,31 @@ class LiveProgress:
             spans=tuple(map(add_timing, statistics.spans)),
             held_s=self._compute_lost_s(statistics.at),
         )
+
+    def find_slow_steps(self, node: str, state: JobState) -> Iterator[str]:
+        """Yield the Python steps that have long kept a task of a node busy, beside idle slots."""
+        for live in self._live_attempts.get(node, ()):
+            attempt = state.attempts.get(live.attempt)
+            for name, seconds in live.counters:
+                is_slow = name.startswith(BUSY) and seconds >= SLOW_STEP_S
+                if is_slow and attempt and self._has_idle_slots(state, attempt.stage):
+                    yield name.removeprefix(BUSY)
+
+    def _has_idle_slots(self, state: JobState, stage: int) -> bool:
+        if len(state.idle[stage]):
+            return False
+        foreign = sum(self._foreign_attempts.get(node, 0) for node in self._list_nodes(stage))
+        running = len(state.stages[stage].tasks) - state.stages[stage].done
+        # A few slots are idle at the end of every stage.
+        return 2 * running <= self._compute_room(state, stage) - foreign
+
+    def _compute_room(self, state: JobState, stage: int) -> int:
+        """Return how many tasks of a stage could run at once."""
+        capacities = self._get_capacities()
+        need = state.resources(stage)
+        nodes = [node for node in self._list_nodes(stage) if node in capacities]
+        tasks = sum(tasks_at_once(need, capacities[node]) for node in nodes)
+        return min(tasks, state.placed_spec.options.max_cores or tasks)
 
     def _compute_lost_s(self, wall: float) -> float:
         return self._lost_s + self._loss_rate * max(0.0, wall - self._measured_at)

@@ -253,6 +253,8 @@ class Coordinator:
         if not core.queue_heartbeat(node, heartbeat, _now()):
             return HeartbeatResponse()
         self.progress.on_heartbeat(node, heartbeat)
+        for step in self.progress.find_slow_steps(node, core.draft):
+            core.warn_of_slow_step(step)
         response: asyncio.Future[HeartbeatResponse] = asyncio.get_running_loop().create_future()
         older = self._waiting_heartbeats.get(node)
         if older is not None and not older.response.done():

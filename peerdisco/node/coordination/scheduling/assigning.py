@@ -197,6 +197,7 @@ def _build_assignment(
         is_repeated=bool(draft.stages[stage].findings),
         is_scan=task.is_scan,
         is_alone=is_only_reader(draft, key),
+        stage_tasks=len(draft.stages[stage].tasks),
         share=task.share,
         contributed=describe_contributions(draft, stage),
         env=spec.options.env,

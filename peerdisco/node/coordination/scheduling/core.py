@@ -81,6 +81,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.view import count_waiting
 from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.task_messages import TaskError
+from peerdisco.spec.warning_texts import SLOW_STEP_ADVICE
 
 
 class CoordinatorCore:
@@ -149,6 +150,13 @@ class CoordinatorCore:
         waiting = sum(count_waiting(self.draft, stage) for stage in stages)
         cutter = self._context.cutter
         return waiting + (0 if cutter is None else cutter.estimate_uncut_batches())
+
+    def warn_of_slow_step(self, step: str) -> None:
+        """Suggest `parallel=True` for a step of a query, unless the job has done so already."""
+        text = SLOW_STEP_ADVICE.format(step=step)
+        is_new = not any(event.message.endswith(text) for event in self.draft.history.warnings)
+        if is_new and not self.has_ended:
+            self._context.record_forecasts([text])
 
     def turn(
         self,

@@ -27,7 +27,6 @@ from peerdisco.node.coordination.state.log_events import (
 from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.node.coordination.state.tasks import Attempt
 from peerdisco.node.coordination.state.transitions.attempts import has_unrecorded_lines
-from peerdisco.spec.counters import SPREAD
 from peerdisco.spec.resources import memory_limit
 from peerdisco.spec.task_messages import (
     RETURNED,
@@ -64,8 +63,6 @@ class ReportProcessor:
         self._record_printed(heartbeat.printed, now)
         records_read = {live.attempt: live.records_in for live in heartbeat.live}
         self._context.trackers.scheduler.speculator.on_progress(node, records_read)
-        spreading = {live.attempt for live in heartbeat.live if SPREAD in dict(live.counters)}
-        self._context.trackers.scheduler.speculator.on_spreading(node, spreading)
         for report in heartbeat.reports:
             self._process_report(node, report, now)
         # The node may have restarted, or never received an assignment. Without this check, the job

@@ -85,8 +85,6 @@ class Speculator:
         """How many records each stage's successful attempts have read of the job's inputs."""
         self._progress: dict[str, Mapping[int, int]] = {}
         """For each node, how many records its running attempts have read so far."""
-        self._spreading: dict[str, Collection[int]] = {}
-        """For each node, the attempts whose calls run in a nested job."""
 
     # Measuring.
 
@@ -107,13 +105,6 @@ class Speculator:
     def on_progress(self, node: str, records_read: Mapping[int, int]) -> None:
         """Record how many records each running attempt of a node has read."""
         self._progress[node] = records_read
-
-    def on_spreading(self, node: str, attempts: Collection[int]) -> None:
-        """Record which of a node's attempts are using free slots to make calls in parallel.
-
-        A copy of such an attempt would take half of those slots, to make the same calls again.
-        """
-        self._spreading[node] = attempts
 
     def on_success(
         self, attempt: int, stage: int, now: float, bytes_read: int | None, records_read: int
@@ -240,8 +231,6 @@ class Speculator:
         if number != task.running[-1] or len(task.running) >= self._config.copies_max:
             return math.inf
         if not can_speculate(state, attempt.stage):
-            return math.inf
-        if number in self._spreading.get(attempt.node, ()):
             return math.inf
         running_on = [state.attempts[other].node for other in task.running]
         stage_nodes = self._placement.get_nodes(attempt.stage, eligible_nodes)

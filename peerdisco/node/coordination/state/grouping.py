@@ -7,7 +7,7 @@ of a job compute the same tasks without these being written to the log.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import assert_never
 
@@ -20,6 +20,9 @@ from peerdisco.node.coordination.state.tasks import BY_NODE, JobTask, StageState
 from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.task_messages import WHOLE
+
+GATHERED_OUTPUTS_MAX = 1024
+"""The most outputs that one task gathers, since its assignment lists each of them."""
 
 
 class TaskOutput(msgspec.Struct, frozen=True, gc=False):
@@ -160,6 +163,31 @@ def add_to_tasks(
 def split(parts: Sequence[TaskOutput]) -> list[InputGroup]:
     """Return a separate input group for each of the outputs in `parts`, in the same order."""
     return [InputGroup(part.label, part.node, ((part.producer, part.label),)) for part in parts]
+
+
+def gather_outputs(previous: StageState, bytes_max: int) -> list[InputGroup]:
+    """Return the input groups of a stage that has `gathered_bytes`."""
+    sizes = (
+        ((number, output.label), output.size)
+        for number in previous.numbers
+        for output in previous.tasks[number].outputs
+    )
+    return gather_consecutive(sizes, bytes_max)
+
+
+def gather_consecutive(
+    sizes: Iterable[tuple[tuple[int, int], int]], bytes_max: int
+) -> list[InputGroup]:
+    """Group consecutive outputs up to a total size, given each (producer, label) and its size."""
+    groups: list[list[tuple[int, int]]] = []
+    room = 0
+    for source, size in sizes:
+        if not groups or size > room or len(groups[-1]) >= GATHERED_OUTPUTS_MAX:
+            groups.append([])
+            room = bytes_max
+        groups[-1].append(source)
+        room -= size
+    return [InputGroup(0, "", tuple(sources)) for sources in groups]
 
 
 def group_label(parts: Sequence[TaskOutput]) -> list[InputGroup]:

@@ -22,7 +22,7 @@ from peerdisco.spec.column_orders import Order, order_warnings
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup, locate_group, with_group
 from peerdisco.spec.library_notes import PREPARING, VERSIONS_WARNINGS
-from peerdisco.spec.warning_texts import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT
+from peerdisco.spec.warning_texts import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT, SLOW_STEP
 
 EVENTS_MAX = 200
 PRINTED_MAX = 200
@@ -131,12 +131,14 @@ class JobHistory:
                 self._append_warning(at, node, message)
 
     def add_forecast(self, at: float, text: str) -> None:
-        """Record a warning that the job is likely to be too large.
+        """Record a warning that the job is likely to be too large or too slow.
 
         Such warnings are rare, so they are recorded even if the list of warnings is full.
         """
         if not self.is_muted:
-            self._append_warning(at, "", FORECAST + text)
+            # Clients hide a forecast once its job has succeeded, but a slow step remains slow.
+            prefix = "WARNING: " if text.startswith(SLOW_STEP) else FORECAST
+            self._append_warning(at, "", prefix + text)
 
     def add_check(self, event: NodeChecked) -> None:
         """Record the result of checking a node's libraries or environment.

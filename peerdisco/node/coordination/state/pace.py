@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import Estimate
+from peerdisco.node.coordination.state.tasks import Totals
 
 MEASURED_MIN = 3
 OBSERVED_S_MIN = 3.0
@@ -47,6 +48,14 @@ def estimate_end(state: JobState, number: int) -> Estimate | None:
         ends_at=totals.until + time_left_s,
         expires_at=totals.until + max(SILENT_TASKS * mean_s, SILENT_S_MIN),
     )
+
+
+def estimate_rate(totals: Totals, rows_done: int) -> float:
+    """Estimate the rows per second of a stage's finished tasks, without those that were reused."""
+    observed_s = totals.until - totals.since
+    if observed_s <= 0 or not totals.tasks:
+        return 0.0
+    return rows_done * totals.measured / totals.tasks / observed_s
 
 
 def _count_tasks_left(state: JobState, number: int) -> float | None:

@@ -20,7 +20,13 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group, group_bundles
+from peerdisco.node.coordination.state.grouping import (
+    InputGroup,
+    TaskOutput,
+    gather_outputs,
+    group,
+    group_bundles,
+)
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, StageState
 from peerdisco.spec.output_index import NO_OUTPUTS
@@ -82,6 +88,8 @@ def plan_revision(
     unmatched = {_make_key(grouping, task): number for number, task in enumerate(stage.tasks)}
     if previous.is_bundled:
         groups = group_bundles(spec, previous, auto=auto)
+    elif spec.gathered_bytes:
+        groups = gather_outputs(previous, spec.gathered_bytes)
     else:
         groups = _regroup(grouping, previous, stage)
     revision = Revision()

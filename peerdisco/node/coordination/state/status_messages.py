@@ -58,6 +58,7 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
             output sizes.
         is_repeated: True if the stage is running a second time, because its tasks reported schema
             updates.
+        rows, rows_done, rows_per_s: The progress of a parallel step; see `StageView`.
     """
 
     name: str
@@ -81,6 +82,9 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
     description: str = ""
     decided: tuple[str, ...] = ()
     is_repeated: bool = False
+    rows: int = 0
+    rows_done: int = 0
+    rows_per_s: float = 0.0
 
 
 class RunningAttempt(Message, frozen=True, array_like=True):

@@ -12,7 +12,7 @@ from peerdisco.node.coordination.state.contributions import describe_decisions
 from peerdisco.node.coordination.state.dependencies import can_start_task, is_stage_blocked
 from peerdisco.node.coordination.state.history import select_urgent
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.pace import estimate_end
+from peerdisco.node.coordination.state.pace import estimate_end, estimate_rate
 from peerdisco.node.coordination.state.repetition import collect_findings
 from peerdisco.node.coordination.state.results import compute_resume_deadline
 from peerdisco.node.coordination.state.side_results import list_side_results
@@ -30,7 +30,7 @@ from peerdisco.node.coordination.state.status_messages import (
 )
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.spec.call_limits import CallCounts
-from peerdisco.spec.counters import INTERNAL, STEP, name_counters
+from peerdisco.spec.counters import INTERNAL, ROWS_DIVIDED, ROWS_TAKEN, STEP, name_counters
 from peerdisco.spec.error_groups import commands_failed
 from peerdisco.spec.query_labels import label_query
 from peerdisco.spec.sampling import STAGE_NAMES
@@ -216,6 +216,7 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
     totals = state.totals(number)
     waiting = count_waiting(state, number)
     tried = (*idle.retries, *idle.delayed) if state.ended else ()
+    rows_done = _read_counter(state, number, ROWS_TAKEN)
     return StageStatus(
         name=state.stage_name(number),
         pending=len(idle) - waiting,
@@ -240,7 +241,15 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
         description=state.spec.stages[number].description,
         decided=describe_decisions(state, number),
         is_repeated=bool(stage.findings),
+        rows=_read_counter(state, number - 1, ROWS_DIVIDED) if number else 0,
+        rows_done=rows_done,
+        rows_per_s=estimate_rate(totals, rows_done),
     )
+
+
+def _read_counter(state: JobState, stage: int, name: str) -> int:
+    names = state.stages[stage].counter_names
+    return state.totals(stage).counts.get(names.index(name), 0) if name in names else 0
 
 
 def count_waiting(state: JobState, stage: int) -> int:

@@ -8,6 +8,7 @@ from peerdisco.node.coordination.state.grouping import (
     InputGroup,
     TaskOutput,
     add_to_tasks,
+    gather_outputs,
     group,
     group_bundles,
     group_inputs,
@@ -88,6 +89,8 @@ def _group_inputs_of_stage(state: JobState, number: int) -> list[InputGroup]:
     previous = state.stages[-1]
     if previous.is_bundled:
         return group_bundles(spec, previous, auto=state.has_auto_partitions)
+    if spec.gathered_bytes:
+        return gather_outputs(previous, spec.gathered_bytes)
     parts = []
     for producer in previous.numbers:
         parts += _list_parts(producer, previous.tasks[producer])

@@ -13,7 +13,6 @@ from peerdisco.node.coordination.state.log_events import AttemptEnded, NodeCheck
 from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
 from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.view import job_status
-from peerdisco.spec.counters import SPREAD
 from peerdisco.spec.library_notes import PREPARING
 from peerdisco.spec.stage_messages import PlanStep
 from peerdisco.spec.task_messages import Finished, Output
@@ -93,12 +92,11 @@ async def test_a_long_task_of_a_query_is_pointed_out_unless_its_calls_were_sprea
         return 45 if task == 2 else 1
 
     said = await Run(1, query).stage(each(30)).sentence()
-    assert "only 1 task where 6 could run at once, and took 30 s: call `repartition(n)`" in said
+    assert "only 1 task where 6 could run at once, and took 30 s: pass `parallel=True`" in said
     said = await Run(6, query).stage(one_long).sentence()
     assert "Task 2 of stage map ran alone for 44 s where 6 could run at once" in said
     assert not await Run(6, query).stage(each(30)).sentence()
     assert not await Run(6).stage(one_long).sentence()
-    assert not await Run(1, query).stage(each(30), counters=((SPREAD, 1),)).sentence()
 
 
 @pytest.mark.quick

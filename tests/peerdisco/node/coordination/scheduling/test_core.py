@@ -34,7 +34,6 @@ from peerdisco.node.coordination.state.messages import (
 from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
-from peerdisco.spec.counters import SPREAD
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, InputsLost, Output, TaskError
 from peerdisco_common.codec import decode, encode
@@ -211,19 +210,6 @@ def test_a_map_of_a_large_input_gets_a_backup_only_if_it_is_slow(
         if attempts(lead.turn()).get("n1"):
             break
     assert backup_at == (lead.now if len(lead.state.attempts) > 1 else None)
-
-
-@pytest.mark.parametrize(("counters", "copies"), [((), 1), (((SPREAD, 1),), 0)])
-def test_a_task_that_has_spread_its_calls_gets_no_backup(counters, copies):
-    lead = Lead()
-    lead.ask("n0", 2)
-    lead.turn()
-    lead.ask("n0", 0, running=(2,), done=(1,))
-    lead.turn()
-    lead.now += CONFIG.scheduler.backup_blind_s
-    lead.ask("n0", 0, running=(2,), live=(LiveAttempt(2, counters, None, 0),))
-    lead.ask("n1", 1)
-    assert len(attempts(lead.turn()).get("n1", ())) == copies
 
 
 def test_the_offer_of_a_backup_is_repeated_when_it_is_lost():

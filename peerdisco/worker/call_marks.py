@@ -1,0 +1,110 @@
+"""Marks the call that a dataset's task is making, in the file that `spec/call_marks.py` defines.
+
+The worker also samples the marks every second, to find a step that keeps its task busy for long.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import mmap
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, BinaryIO, ClassVar
+
+from peerdisco.spec.call_marks import BLOCK, BLOCK_BYTES, MarkedCall
+from peerdisco.spec.counters import BUSY, Counters
+
+
+class CallMarks:
+    """The marks of one task. Without a `path`, they stay in memory, and calls have no timeout.
+
+    Attributes:
+        crashes: The calls that have ended earlier processes of the same attempt.
+        sampled: The names of the steps whose time is sampled, by block.
+    """
+
+    current: ClassVar[CallMarks | None] = None
+    """The marks of the running task, if this is the worker process of a node."""
+
+    def __init__(self, path: str = "", crashes: Sequence[MarkedCall] = ()) -> None:
+        self.crashes = crashes
+        self.sampled: dict[int, str] = {}
+        self._path = path
+        self._file: BinaryIO | None = None
+        self._memory: mmap.mmap | bytearray = bytearray(BLOCK_BYTES)
+        self._numbers = memoryview(self._memory).cast("q")
+        self._busy_s: dict[str, float] = {}
+        self._sampled_at: float | None = None
+
+    @classmethod
+    def open(cls, functions: int) -> CallMarks:
+        """Return the running task's marks, with the blocks 1 to `functions`. Raises OSError."""
+        marks = cls.current
+        if marks is None or marks.is_open:  # A function may run a query inline.
+            marks = cls()
+        marks._create(functions)
+        return marks
+
+    @property
+    def is_open(self) -> bool:
+        return self._file is not None
+
+    def _create(self, functions: int) -> None:
+        self._memory = bytearray(BLOCK_BYTES * (functions + 1))
+        if self._path:
+            self._file = open(self._path, "w+b")  # noqa: SIM115 - see `close`
+            self._file.write(self._memory)
+            self._file.flush()
+            self._memory = mmap.mmap(self._file.fileno(), 0)
+        self._numbers = memoryview(self._memory).cast("q")
+        self._numbers[1] = functions + 1
+
+    def close(self) -> None:
+        self.sampled = {}
+        if self._file is not None:
+            with suppress(OSError):  # The node removes the job's whole folder in the end.
+                os.remove(self._path)
+                self._file.close()
+            self._file = None
+
+    def describe(self, block: int, first: int, rows: int, text: bytes, *, may_skip: bool) -> None:
+        """Describe the next call of a function. See `MarkedCall`."""
+        BLOCK.pack_into(self._memory, block * BLOCK_BYTES, first, rows, may_skip, text)
+
+    def run(
+        self, block: int, timeout_s: float, function: Callable[..., Any], *arguments: Any
+    ) -> Any:
+        """Call a function while its block is marked. The process exits after a nonzero timeout."""
+        outer = self._numbers[0]
+        self._numbers[0] = block
+        file = self._file if timeout_s else None
+        if file is not None:  # This timer works even if native code holds the interpreter's lock.
+            faulthandler.dump_traceback_later(timeout_s, file=file, exit=True)
+        try:
+            return function(*arguments)
+        finally:
+            if file is not None:
+                faulthandler.cancel_dump_traceback_later()
+            self._numbers[0] = outer
+
+    def count(self, block: int, rows: Iterable[Any]) -> Iterator[Any]:
+        """Pass rows on to a function, and mark each row until the next one is requested.
+
+        This is much cheaper than `run`, but the mark also covers the use of the call's result.
+        """
+        numbers = self._numbers
+        position = block * BLOCK_BYTES // numbers.itemsize
+        for numbers[position], row in enumerate(rows):
+            outer = numbers[0]
+            numbers[0] = block
+            yield row
+            numbers[0] = outer
+
+    def sample(self, now: float) -> Counters:
+        """Add the time since the last sample to the running step, and return all steps' seconds."""
+        step = self.sampled.get(self._numbers[0])
+        if step and self._sampled_at is not None:
+            self._busy_s[step] = self._busy_s.get(step, 0.0) + now - self._sampled_at
+        self._sampled_at = now
+        return tuple((BUSY + step, int(seconds)) for step, seconds in self._busy_s.items())

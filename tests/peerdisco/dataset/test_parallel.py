@@ -1,0 +1,229 @@
+"""`parallel=True` changes where a function is called, and nothing that its query returns."""
+
+import gzip
+import io
+import json
+import sqlite3
+import zipfile
+from pathlib import Path
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+import numpy as np
+import pyarrow as pa
+from pyarrow import parquet
+
+from peerdisco import BadInput, BadQuery, from_items, increment_counter, per_process, read
+from peerdisco.dataset.plan.dividing import STAGE_TASKS_MAX, TASKS, Divide
+from peerdisco.worker.failure import is_fault_of_record, is_transient
+
+pytestmark = pytest.mark.ci
+
+INLINE = {"runner": "inline"}
+ROWS = 24
+
+
+@pytest.fixture(autouse=True)
+def numbers(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    parquet.write_table(pa.table({"n": range(ROWS)}), "n.parquet")
+    Path("n.csv").write_text("n,text\n" + "".join(f'{n},"a\nb"\n' for n in range(ROWS)))
+    Path("n.jsonl").write_text("".join(json.dumps({"n": n}) + "\n" for n in range(ROWS)))
+    return read("n.parquet")
+
+
+def count_tasks(rows):
+    return [stage.done for stage in rows.jobs[0].status().stages]
+
+
+def counted(row):
+    increment_counter("calls")
+    return row
+
+
+def halve(row):
+    return {"n": counted(row)["n"] / 2 if row["n"] % 2 else row["n"]}
+
+
+def first_of_each(batch):
+    return batch.slice(0, 1)
+
+
+QUERIES = {
+    "map": lambda rows, **how: rows.map(halve, **how),
+    "filters": lambda rows, **how: rows.filter(counted, **how).filter(lambda r: r["n"] % 3, **how),
+    "flat_map": lambda rows, **how: rows.flat_map(lambda r: [r] * 2, **how).map(halve, **how),
+    "batches": lambda rows, **how: rows.map(halve, **how).map_batches(first_of_each, rows=5, **how),
+    "serial after": lambda rows, **how: rows.filter(counted, **how).map_batches(first_of_each),
+    "sorted": lambda rows, **how: rows.sort("n desc").map(halve, **how),
+    "window": lambda rows, **how: rows.map(halve, **how).select(before="lag(n) over ()"),
+    "empty": lambda rows, **how: rows.filter("n < 0").map(halve, schema={"n": int}, **how),
+    "used twice": lambda rows, **how: (kept := rows.filter(counted, **how)).union(kept).sort("n"),
+    "limited map": lambda rows, **how: rows.map(halve, **how).limit(3, offset=1),
+    "limited filter": lambda rows, **how: rows.filter(counted, **how).map(halve).limit(3),
+    "limited batches": lambda rows, **how: rows.map_batches(counted, rows=2, **how).limit(3),
+}
+
+
+@pytest.mark.parametrize("name", QUERIES)
+def test_rows_their_order_and_the_number_of_calls_stay_the_same(numbers, name):
+    plain = QUERIES[name](numbers).collect(**INLINE)
+    parallel = QUERIES[name](numbers, parallel=True).collect(**INLINE)
+    assert parallel.to_arrow() == plain.to_arrow()
+    assert parallel.jobs[0].counters() == plain.jobs[0].counters()
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("rows", "senders", "task_rows", "tasks"),
+    [
+        (0, 1, 0, 1),
+        (100, 1, 0, 4),
+        (10**6, 1, 0, TASKS),
+        (10**6, 1000, 0, STAGE_TASKS_MAX // 1024),
+        (1000, 1000, 0, 1),
+        (10**6, 10**6, 0, 1),
+        (1000, 1000, 100, 8),
+        (10**9, 1, 1, STAGE_TASKS_MAX),
+    ],
+)
+def test_tasks_consist_of_whole_batches_and_are_not_too_many(rows, senders, task_rows, tasks):
+    sizes = Divide("", None, batch_rows=32, task_rows=task_rows).list_task_sizes(rows, senders)
+    assert (len(sizes), sum(sizes)) == (tasks, rows)
+    assert not any(size % 32 for size in sizes[:-1])
+
+
+def test_any_large_input_is_divided_and_consecutive_steps_share_their_tasks(numbers):
+    unpacked = from_items([ROWS]).flat_map(range, parallel=True)
+    for rows in (numbers, numbers.join(numbers, "n"), unpacked):
+        result = rows.map(str, parallel=True).filter(len, parallel=True).collect(**INLINE)
+        assert count_tasks(result).count(ROWS) == 1
+        assert (len(result), count_tasks(result)[-1]) == (ROWS, 1)
+
+
+def test_small_files_fill_batches_within_their_folder():
+    names = [f"{folder}/{number:02}" for folder in ("in/a", "in/b") for number in range(20)]
+    for path in map(Path, names):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("x")
+    files = read("in", "files").map(dict)
+    listed = files.map_batches(lambda b: [b["name"].to_pylist()], rows=64, parallel=True)
+    assert list(listed.collect(**INLINE)) == [names[:20], names[20:]]
+
+
+def test_written_parts_are_gathered_up_to_a_size(numbers, tmp_path, monkeypatch):
+    def count_parts():
+        numbers.filter(bool, parallel=True).write((tmp_path / "out").as_uri(), **INLINE)
+        assert list(read("out").collect(**INLINE)["n"]) == list(range(ROWS))
+        return len(list(Path("out").glob("part-*")))
+
+    assert count_parts() == 1
+    monkeypatch.setattr("peerdisco.dataset.execution.job_arguments.GATHERED_BYTES", 3000)
+    assert 1 < count_parts() < ROWS
+
+
+def test_values_cross_as_pickles():
+    def refill(count):
+        array = np.zeros(2, "float16")
+        for array[0] in range(count):
+            yield array
+
+    doubled = from_items([3]).flat_map(refill).map(lambda a: f"{a.dtype} {a * 2}", parallel=True)
+    assert list(doubled.collect(**INLINE)) == [f"float16 [{n}. 0.]" for n in (0, 2, 4)]
+    generators = from_items([3]).map(refill)
+    with pytest.raises(BadQuery, match="the step 'map refill' cannot be pickled"):
+        generators.map(list, parallel=True).collect(**INLINE)
+
+
+@pytest.mark.parametrize(
+    ("file", "line", "row"), [("n.parquet", 0, 8), ("n.csv", 16, 0), ("n.jsonl", 8, 0)]
+)
+def test_bad_records_keep_their_place(file, line, row):
+    def invert(row):
+        return 1 / (row["n"] - 7)
+
+    def invert_all(rows):
+        return list(map(invert, rows))
+
+    source = read(file)
+    queries = [source.map(invert, parallel=True, task_rows=5)]
+    if file != "n.jsonl":  # Inferring the types of JSON takes a stage, which loses the places.
+        how = {"rows": 5, "format": "rows", "parallel": True}
+        queries += [rows.map_batches(invert_all, **how) for rows in (source, source.map(dict))]
+    for query in queries:
+        (bad,) = query.collect(max_bad_records=1, **INLINE).jobs[0].bad_records()
+        assert (bad.file, bad.line, bad.row) == (file, line, row)
+
+
+def test_mistakes_get_hints(numbers):
+    class Model:
+        def __call__(self, batch):
+            return batch
+
+    class Sized(Model):
+        def __init__(self, size=1):
+            self.size = size
+
+    with pytest.raises(TypeError, match=r"per_process\(Model"):
+        numbers.map_batches(Model)
+    with pytest.warns(UserWarning, match=r"per_process\(Sized"):
+        numbers.map(Sized)
+    for options, hint in (
+        ({"parallel": 4}, "max_cores"),
+        ({"task_rows": 4}, "only with parallel=True"),
+        ({"parallel": True, "call_timeout": 0}, "above 0"),
+        ({"parallel": True, "call_timeout": 1, "rate": "1/s"}, "call limits"),
+    ):
+        with pytest.raises((TypeError, ValueError), match=hint):
+            numbers.map(dict, **options)
+
+
+def test_a_model_is_not_loaded_without_rows(numbers):
+    broken = per_process(sqlite3.connect, "no/such/folder")
+    assert not numbers.filter("n < 0").map(broken, parallel=True).count(**INLINE)
+
+
+@pytest.mark.parametrize("tasks", [1, 4])
+def test_vectors_are_stacked_only_if_the_whole_column_has_one_length(tasks):
+    def find_types(lengths):
+        vectors = from_items(lengths, tasks=tasks).map(lambda n: {"v": np.ones(n, "float32")})
+        assert vectors.collect(**INLINE).schema.types == [pa.list_(pa.float32())]
+        kept = vectors.filter("len(v) > 0")
+        types = kept.map_batches(lambda b: [f"{b['v'].dtype} {b['v'].ndim}"], format="numpy")
+        return set(types.collect(**INLINE))
+
+    assert find_types([3, 3, 3, 3]) == {"float32 2"}
+    assert find_types([3, 3, 3, 2]) == {"object 1"}
+
+
+def test_files_can_be_read_exactly():
+    Path("scan.nii.gz").write_bytes(gzip.compress(b"voxels"))
+    with zipfile.ZipFile("one.zip", "w") as archive:
+        archive.writestr("a.txt", "text\n")
+    for name in ("scan.nii.gz", "one.zip"):
+        (exact,) = read(name, "files", decompress=False).collect(**INLINE)
+        (unpacked,) = read(name, "files").collect(**INLINE)
+        assert exact["content"] == Path(name).read_bytes() != unpacked["content"]
+    with pytest.raises(BadInput, match="for the format files"):
+        read("n.csv", decompress=False)
+
+
+@pytest.mark.parametrize("outage", [None, ConnectionResetError(), OSError("the store is down")])
+def test_a_truncated_image_is_a_bad_record_but_an_interrupted_download_is_not(outage):
+    images = pytest.importorskip("PIL.Image")
+
+    class Download(io.BytesIO):
+        def read(self, size=-1):
+            data = super().read(size)
+            if outage and not data:
+                raise outage
+            return data
+
+    whole = io.BytesIO()
+    images.effect_noise((96, 96), 60).save(whole, "JPEG")
+    with pytest.raises(OSError) as raised:
+        images.open(Download(whole.getvalue()[:1500])).load()
+    assert is_fault_of_record(raised.value, ()) == (outage is None)
+    assert is_transient(raised.value, ()) == (outage is not None)
