@@ -44,6 +44,7 @@ def has_commit(commit):
             ("sweep_x_local",),
         ),
         ("calls", "--size 0.002 --rounds 1", ("async_x_loop", "rate_used", "lookup_growth")),
+        ("inference", "--only sleep,next_day --size 0.02", ("sleep_x_ideal", "next_day_share")),
         ("programs", "--size 0.05 --rounds 1", ("restart_s",)),
         pytest.param(
             "databases",
