@@ -34,6 +34,7 @@ nav:
       - docs/jobs.md
       - docs/functions.md
       - docs/paid-calls.md
+      - docs/models.md
       - docs/datasets.md
       - docs/sql.md
       - docs/keeping-tables.md

@@ -10,8 +10,8 @@ JSON object with these figures:
                       pool of two processes.
     embed_x_peer      The same time, divided by that of the faster of Daft and Ray Data.
     images_x_peer     The wall time to decode and resize 20,000 small JPEG files in batches, divided
-                      by that of the faster peer. The nodes read the files in place.
-    uploaded_x_peer   The same with a plain path, for which the client first uploads the files.
+                      by that of the faster peer. The client uploads the folder first.
+    in_place_x_peer   The same with a list of `file://` URLs, which the node reads in place.
     sleep_x_ideal     The wall time of a minute of sleeping calls on 48 slots, divided by a minute.
     repeated_share    The fraction of calls that are repeated after a kill at 80% and `resume`.
     next_day_share    The fraction of calls that `cache=True` makes after a new folder adds 1%.

@@ -13,7 +13,7 @@ import numpy as np
 from common_parts.system import SystemFailed
 from inference_parts.work import download_model, read_vectors, write_images, write_texts
 
-TEXTS = 12_000
+TEXTS = 7000
 IMAGES = 20_000
 TOLERANCE = 1e-4
 """Systems form different batches, and the padding of a batch changes the last digits."""
@@ -34,9 +34,9 @@ def measure_embedding(folder: Path, options: Any) -> dict[str, float]:
 def measure_images(folder: Path, options: Any) -> dict[str, float]:
     source = folder / "images"
     write_images(source, round(IMAGES * options.size))
-    times = take_turns(source, ["peerdisco", "uploaded", *options.peers], options)
+    times = take_turns(source, ["peerdisco", "in_place", *options.peers], options)
     figures = compare(times, "peerdisco", options.peers, "images{}_x_peer")
-    return figures | compare(times, "uploaded", options.peers, "uploaded{}_x_peer")
+    return figures | compare(times, "in_place", options.peers, "in_place{}_x_peer")
 
 
 def take_turns(source: Path, systems: Sequence[str], options: Any) -> Times:

@@ -48,7 +48,7 @@ def timed() -> Iterator[None]:
     print("\n" + json.dumps((read_clocks() - before).tolist()), flush=True)
 
 
-def run_peerdisco(source: Path, target: Path, prefix: str = "local://") -> None:
+def run_peerdisco(source: Path, target: Path, *, is_in_place: bool = False) -> None:
     import peerdisco
     from peerdisco.demo.nodes import daemons
 
@@ -62,7 +62,8 @@ def run_peerdisco(source: Path, target: Path, prefix: str = "local://") -> None:
             rows = read(source, peer=node.http)
             model = peerdisco.per_process(OnColumns, Embed, "id", "text")
         else:
-            rows = read(f"{prefix}{source}/*/*.jpg", "files", peer=node.http)
+            files = sorted(map(Path.as_uri, source.glob("*/*.jpg"))) if is_in_place else source
+            rows = read(files, "files", peer=node.http)
             model = peerdisco.per_process(OnColumns, Resize, "name", "content")
         rows = rows.map_batches(model, rows=BATCH_ROWS, format="numpy", parallel=True)
         rows.write(target.as_uri())
@@ -133,7 +134,7 @@ def run_ray(source: Path, target: Path) -> None:
 
 SYSTEMS = {
     "peerdisco": run_peerdisco,
-    "uploaded": partial(run_peerdisco, prefix=""),
+    "in_place": partial(run_peerdisco, is_in_place=True),
     "pool": run_pool,
     "daft": run_daft,
     "ray": run_ray,

@@ -24,7 +24,7 @@ from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Tabulate
 from peerdisco.dataset.sql.engine import Engine
 from peerdisco.dataset.tables.former_json import settle_results, unify_results
-from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array
+from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array, shape_and_vectors
 from peerdisco.dataset.tables.rows import (
     PICKLES,
     Chunk,
@@ -147,13 +147,13 @@ def infer_json_types(node: Operator, records: Iterable[Any]) -> Iterator[pa.Tabl
     seen: list[Shapes] = []
 
     def table_of(chunk: Chunk) -> pa.Table:
-        columns = _shapes_and_arrays(chunk)
+        columns = _shapes_and_arrays(node, chunk)
         seen[:] = [_merge_shapes([*seen, {name: shape for name, (shape, _) in columns.items()}])]
         if chunk.kept is not None:
             chunk = chunk.sample()
             if not chunk:
                 return empty_table(unify_schemas([]))
-            columns = _shapes_and_arrays(chunk)
+            columns = _shapes_and_arrays(node, chunk)
         arrays = {name: columns[name][1] for name in sorted(columns)}
         if any(array is None for array in arrays.values()):
             return pack_objects([chunk], len(chunk))
@@ -169,8 +169,11 @@ def infer_json_types(node: Operator, records: Iterable[Any]) -> Iterator[pa.Tabl
         _publish(node, msgspec.msgpack.encode(shapes))
 
 
-def _shapes_and_arrays(chunk: Chunk) -> dict[str, tuple[Shape, Any]]:
-    return {name: shape_and_array(name, values) for name, values in chunk.columns.items()}
+def _shapes_and_arrays(node: Operator, chunk: Chunk) -> dict[str, tuple[Shape, Any]]:
+    return {
+        name: (shape_and_vectors if node.stacks_vectors(name) else shape_and_array)(name, values)
+        for name, values in chunk.columns.items()
+    }
 
 
 def apply_inferred_schema(table: pa.Table, schema: pa.Schema) -> Iterator[pa.Table]:

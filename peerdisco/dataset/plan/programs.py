@@ -28,14 +28,19 @@ class Operator(Node):
         binding: The schema and SQL, or None if the schema is unknown or the rows are Python
             objects.
         allows_pushdown: Whether the step may share a statement with a direct scan.
-        stacks_vectors: Whether the step infers types that only NumPy batches will see.
+        unstacked: The columns whose vectors must stay plain lists, or None for all columns. See
+            `vectors.py`.
     """
 
     inputs: tuple[Operator, ...] = ()
     number: int = 0
     binding: Binding | None = None
     allows_pushdown: bool = False
-    stacks_vectors: bool = False
+    unstacked: tuple[str, ...] | None = None
+
+    def stacks_vectors(self, column: str) -> bool:
+        """Return True if the inferred type of a column of vectors should include their length."""
+        return self.unstacked is not None and column.lower() not in self.unstacked
 
     @property
     def name(self) -> str:

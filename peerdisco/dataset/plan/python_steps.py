@@ -356,8 +356,7 @@ class Tabulate(Step):
         wanted: RequiredColumns,
         reject: Reject,
         likely: Iterable[pa.Field],
-        *,
-        stacks_vectors: bool = False,
+        stacks_vectors: Callable[[str], bool],
     ) -> Iterator[pa.Table]:
         """Convert Python rows to tables, using the fields in `likely` as hints for their types."""
         if self.schema is None:

@@ -43,12 +43,13 @@ from peerdisco.dataset.plan.exchanges import (
     SmallSide,
 )
 from peerdisco.dataset.plan.fragments import Fragment, Fragments
-from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
+from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.programs import Operator, Program
-from peerdisco.dataset.plan.python_steps import Function, Read, Settle, Union
+from peerdisco.dataset.plan.python_steps import Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.sql_steps import Step
+from peerdisco.dataset.plan.vectors import find_numpy_inputs
 from peerdisco.spec.stage_messages import Pruning, StageInput
 
 
@@ -120,7 +121,7 @@ class _Lowering:
     def __init__(self, fragments: Fragments) -> None:
         self._fragments = fragments
         self._nodes = walk(fragments.root)
-        self._numpy_inputs = _find_numpy_inputs(fragments.root)
+        self._numpy_inputs = find_numpy_inputs(fragments.root)
         self._small_sides = {
             node.step.limits.name: node for node in self._nodes if isinstance(node.step, SmallSide)
         }
@@ -227,7 +228,7 @@ class _Lowering:
             binding=binding,
             schema=binding and binding.schema,
             allows_pushdown=allows_pushdown(operator),
-            stacks_vectors=node.is_inferring and node in self._numpy_inputs,
+            unstacked=self._numpy_inputs.get(node) if node.is_inferring else None,
         )
 
     def _step_with_stages(self, node: Node) -> Step:
@@ -335,23 +336,6 @@ class _Lowering:
             shuffles=shuffles,
         )
         return program, leaving
-
-
-def _find_numpy_inputs(root: Node) -> set[Node]:
-    """Return the nodes whose tables reach only batch functions with the format `numpy`.
-
-    Vectors can have a fixed length there. Elsewhere, programs rely on their plain list type.
-    """
-    found: set[Node] = set()
-    for node, readers in reversed(find_consumers(root).items()):
-        if readers and all(
-            getattr(reader.step, "format", "") == "numpy"
-            if isinstance(reader.step, Function)
-            else reader in found
-            for reader in readers
-        ):
-            found.add(node)
-    return found
 
 
 def _sources(fragment: Fragment) -> list[Node]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import reduce
+from functools import partial, reduce
 from itertools import chain
 from typing import Any
 
@@ -24,6 +24,7 @@ from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.tables.json_originals import ReturnedJson
 from peerdisco.dataset.tables.rows import infer_array
 from peerdisco.dataset.tables.schemas import common_column_type
+from peerdisco.dataset.tables.tensors import convert_tensors, has_vectors
 from peerdisco.native import types_of
 
 KEYS_MAX = 4096
@@ -217,6 +218,14 @@ def shape_and_array(name: str, values: Sequence[Any]) -> tuple[Shape, Any]:
             return infer_shape(name, list(ends)), array
     shape = infer_shape(name, values)
     return shape, None if shape.kinds or shape.returned else infer_array(name, values)
+
+
+def shape_and_vectors(name: str, values: Sequence[Any]) -> tuple[Shape, Any]:
+    """Like `shape_and_array`, but the type of NumPy vectors includes their length."""
+    if not (has_vectors(values) and types_of(values) <= {np.ndarray, type(None)}):
+        return shape_and_array(name, values)
+    array = convert_tensors(name, values, partial(infer_array, name))
+    return Shape(others={_encode_type(array.type)}), array
 
 
 def infer_shape(name: str, values: Sequence[Any]) -> Shape:

@@ -143,19 +143,21 @@ def rows_to_chunk(rows: Sequence[Any], wanted: RequiredColumns = None) -> Chunk:
 
 
 def chunk_to_table(
-    chunk: Chunk, likely: Iterable[pa.Field] = (), *, stacks_vectors: bool = False
+    chunk: Chunk,
+    likely: Iterable[pa.Field] = (),
+    stacks_vectors: Callable[[str], bool] = lambda _: False,
 ) -> pa.Table:
     """Convert a chunk of Python values to an Arrow table, inferring the column types.
 
     Types that cannot be inferred, such as maps, are taken from `likely` if the values fit them
-    exactly. With `stacks_vectors`, the type of numeric NumPy vectors includes their length. Raises
-    BadQuery if a column has no common type.
+    exactly. In the columns that `stacks_vectors` accepts, the type of NumPy vectors includes their
+    length. Raises BadQuery if a column has no common type.
     """
     kinds = {field.name: field.type for field in likely if is_never_inferred(field.type)}
     arrays = {}
     for name, values in chunk.columns.items():
         array = exact_array(values, kinds[name]) if name in kinds else None
-        if array is None and stacks_vectors and has_vectors(values):
+        if array is None and stacks_vectors(name) and has_vectors(values):
             array = convert_tensors(name, values, partial(infer_array, name))
         arrays[name] = infer_array(name, values) if array is None else array
     return pa.table(arrays or {FILLER: pa.nulls(len(chunk))})

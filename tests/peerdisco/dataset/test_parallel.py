@@ -190,12 +190,21 @@ def test_vectors_are_stacked_only_if_the_whole_column_has_one_length(tasks):
     def find_types(lengths):
         vectors = from_items(lengths, tasks=tasks).map(lambda n: {"v": np.ones(n, "float32")})
         assert vectors.collect(**INLINE).schema.types == [pa.list_(pa.float32())]
-        kept = vectors.filter("len(v) > 0")
+        kept = vectors.select("v").repartition(2)
         types = kept.map_batches(lambda b: [f"{b['v'].dtype} {b['v'].ndim}"], format="numpy")
         return set(types.collect(**INLINE))
 
     assert find_types([3, 3, 3, 3]) == {"float32 2"}
     assert find_types([3, 3, 3, 2]) == {"object 1"}
+
+
+@pytest.mark.parametrize("file", ["n.parquet", "n.jsonl"])
+def test_vectors_that_sql_uses_stay_lists(file):
+    rows = read(file).map(lambda row: {"v": np.ones(3), "w": np.ones(3), "tags": [row["n"]]})
+    ranks = rows.filter("w <> [1.0]").map_batches(
+        lambda b: [f"{b['v'].ndim} {b['w'].ndim}"], format="numpy"
+    )
+    assert set(ranks.collect(**INLINE)) == {"2 1"}
 
 
 def test_files_can_be_read_exactly():

@@ -12,8 +12,12 @@ import pytest
 
 pytest.importorskip("duckdb")
 
+from msgspec.structs import replace
+
 from peerdisco import JobError, increment_counter, per_process, read
+from peerdisco.client.jobs.progress import Lines
 from peerdisco.functions import Task
+from peerdisco_common.rest.jobs import JobState
 from peerdisco_webui.present import tally
 from tests.peerdisco.end_to_end.conftest import forked_daemons, wait_until
 
@@ -68,7 +72,7 @@ def hang(row):
 
 
 @pytest.mark.ci
-def test_a_model_is_loaded_once_in_each_process_that_calls_it(numbers, tmp_path):
+def test_a_model_is_loaded_once_in_each_process_that_calls_it(numbers, tmp_path, capsys):
     class Model:
         def __init__(self):
             note(tmp_path / "loads", os.getpid())
@@ -83,6 +87,9 @@ def test_a_model_is_loaded_once_in_each_process_that_calls_it(numbers, tmp_path)
     stages = rows.jobs[0].status().stages
     assert [stage.done for stage in stages] == [1, ROWS, 1]
     assert "50 of 50 rows, " in tally(stages[1])
+    halfway = replace(stages[1], running=1, rows_done=20, rows_per_s=2.0)
+    Lines().update(replace(rows.jobs[0].status(), state=JobState.ACTIVE, stages=(halfway,)))
+    assert "20 of 50 rows, 2.0/s, 15 s left" in capsys.readouterr().err
 
 
 @pytest.mark.ci
