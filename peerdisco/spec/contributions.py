@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 from peerdisco_common.codec import Message
 
+INFERRED_TYPES = "dataset-columns:"
+"""Begins the keys under which a query's tasks store column types. A hash of the types follows."""
 MARK = "+"
 """The prefix of a contribution's key. The keys of users' side results never have it."""
 VERSION_BYTES = 16

@@ -102,6 +102,7 @@ def exceptions(version):
     listed = tomllib.loads(EXCEPTIONS.read_text(encoding="utf-8"))
     reasons = [(one, f"corrected: {one['wrong']}") for one in listed.get("corrected", ())]
     reasons += [(one, f"changed by {one['by']}: {one['what']}") for one in listed["changed"]]
+    reasons += [(one, f"not promised: {one['what']}") for one in listed.get("unpromised", ())]
     return {
         test: Listed(reason, one.get("raises", ["AssertionError"]), not one.get("sometimes"))
         for one, reason in reasons

@@ -43,6 +43,7 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.functions.findings import findings, report_finding
 from peerdisco.functions.task import Task, put
+from peerdisco.spec.contributions import INFERRED_TYPES
 
 SCHEMAS_MAX = 32
 """The number of inferred schemas that each process caches."""
@@ -185,7 +186,7 @@ def apply_inferred_schema(table: pa.Table, schema: pa.Schema) -> Iterator[pa.Tab
 
 
 def _prefix(node: Operator) -> str:
-    return f"dataset-columns:{node.number}:"
+    return f"{INFERRED_TYPES}{node.number}:"
 
 
 def _publish(node: Operator, note: bytes) -> None:

@@ -41,8 +41,10 @@ def plan_divisions(root: Node) -> dict[Node, Divide]:
         if parallel is None or node in stopped:
             continue
         own = _get_batch_rows(node)
-        later = 1 if parallel.task_rows else _find_later_batch_rows(node, consumers)
-        batch_rows = own * -(-later // own)
+        # With `concurrency`, a task needs enough rows for its calls to overlap.
+        calls = node.limits.concurrency if node.limits else 0
+        batches = max(calls, -(-_find_later_batch_rows(node, consumers) // own))
+        batch_rows = own if parallel.task_rows else own * batches
         divisions[node] = Divide("", None, batch_rows=batch_rows, task_rows=parallel.task_rows)
     return divisions
 

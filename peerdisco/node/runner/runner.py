@@ -60,7 +60,7 @@ from peerdisco.node.runner.stamps import SIDE_RESULTS_MAX, Dependencies, hash_of
 from peerdisco.node.runner.totals import ByteTotals
 from peerdisco.spec.call_limits import CallRequest, CallResponse
 from peerdisco.spec.call_marks import MarkedCall
-from peerdisco.spec.contributions import MARK
+from peerdisco.spec.contributions import INFERRED_TYPES, MARK
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
 from peerdisco.spec.task_messages import (
@@ -715,7 +715,8 @@ class Runner:
             found = SideResultFound(records)
         except Exception as error:  # any error of coordination or storage
             found = SideResultFound(None, f"cannot read the side result {key!r}: {error}")
-        is_in_key = key.startswith(MARK)  # the task's key covers it, so no stamp does
+        # The task's cache key covers these values, so no stamp does.
+        is_in_key = key.startswith((MARK, INFERRED_TYPES))
         if not is_in_key and len(staging.dependencies.side_results.by_url) <= SIDE_RESULTS_MAX:
             version = "" if found.error else hash_of(found.records)
             staging.dependencies.side_results.note(key, version)

@@ -1,6 +1,7 @@
 """Slow functions on real nodes: parallel steps, their crashes, and the hint to declare them."""
 
 import faulthandler
+import json
 import os
 import random
 import resource
@@ -199,6 +200,21 @@ def test_resume_and_cache_reuse_the_small_tasks(cluster, tmp_path):
     add_folder("a", [18, 19])
     assert run(cache="v1") == list(range(18, 30))
     assert noted(tmp_path / "calls") == [18, 19]
+
+
+@pytest.mark.ci
+def test_cached_batches_outlast_a_new_bad_record_but_not_a_new_type(cluster, tmp_path):
+    def add_and_run(folder, text):
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "file").write_text(text)
+        parsed = read(tmp_path, "text", peer=cluster).map(json.loads)
+        shown = parsed.map_batches(lambda rows: list(map(repr, rows)), format="rows", parallel=True)
+        rows = shown.collect(cache=True, max_bad_records=1)
+        return list(rows), rows.jobs[0].status().stages[1].reused
+
+    assert add_and_run("a", "1") == (["1"], 0)
+    assert add_and_run("b", "2\nbad") == (["1", "2"], 1)
+    assert add_and_run("c", "2.5") == (["1.0", "2.0", "2.5"], 0)
 
 
 @pytest.mark.slow

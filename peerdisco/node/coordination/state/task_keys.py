@@ -21,7 +21,8 @@ from peerdisco.node.coordination.state.kept_outputs import output_address
 from peerdisco.node.coordination.state.repetition import collect_findings
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKey
-from peerdisco.spec.counters import name_counters, unpack_counters
+from peerdisco.spec.contributions import INFERRED_TYPES
+from peerdisco.spec.counters import ROWS_DIVIDED, name_counters, unpack_counters
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.task_messages import WHOLE, Finished, StoredTask
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
@@ -136,8 +137,7 @@ def _hash_common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
     """
     if stage in state.cached.common_inputs:
         return state.cached.common_inputs[stage]
-    writers = (state.task(key) for key in sorted(state.with_side_results) if key[0] < stage)
-    side_results = [task.side_results.url for task in writers if task.side_results]
+    side_results = _list_side_result_versions(state, stage)
     # Drop duplicates, so that another task may store the same side results without a miss.
     if supports(state.wire, Feature.DATASETS):
         side_results = list(dict.fromkeys(reversed(side_results)))
@@ -151,6 +151,24 @@ def _hash_common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
     for_others = _hash_versions([*side_results, *outputs, *parameters])
     state.cached.common_inputs[stage] = (for_scans, for_others)
     return for_scans, for_others
+
+
+def _list_side_result_versions(state: JobState, stage: int) -> list[str]:
+    """Return strings that identify the values which the stages before `stage` have stored."""
+    writers = (state.task(key) for key in sorted(state.with_side_results) if key[0] < stage)
+    stored = [task.side_results for task in writers if task.side_results]
+    if not any(ROWS_DIVIDED in earlier.counter_names for earlier in state.stages[:stage]):
+        return [results.url for results in stored]
+    # A blob also lists its task's bad records. One new bad file must not repeat all calls of a
+    # parallel step, so column types are identified by their keys instead.
+    types: set[str] = set()
+    urls = []
+    for results in stored:
+        if results.contributed or not all(key.startswith(INFERRED_TYPES) for key in results.keys):
+            urls.append(results.url)
+        else:
+            types.update(results.keys)
+    return [*sorted(types), *urls]
 
 
 def _iterate_parameter_versions(state: JobState, stage: int) -> Iterator[str]:
