@@ -918,8 +918,13 @@ class Groups:
         A key may have the same name as an input column. As in SQL, the aggregates must then see the
         input column.
         """
-        hidden = {HIDDEN + name: key for name, key in self._named.items()}
-        shown = {name: replace(column(HIDDEN + name), shown=name) for name in self._named}
+        # The results of aggregates have hidden names such as "aggregate 0" too.
+        aliases = {
+            name: HIDDEN + name + " " * name.lower().startswith("aggregate ")
+            for name in self._named
+        }
+        hidden = {aliases[name]: key for name, key in self._named.items()}
+        shown = {name: replace(column(aliases[name]), shown=name) for name in self._named}
         steps = (
             Project(hidden, keeps_others=True),
             Aggregate((*self._keys, *hidden), {**shown, **results}, None),

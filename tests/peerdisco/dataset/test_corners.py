@@ -115,3 +115,9 @@ def test_less_common_clock_functions_are_refused(text):
     given.select(a="age(t, t)", b="t.age(t)")
     with pytest.raises(BadQuery, match="its own clock"):
         given.select(x=text)
+
+
+@pytest.mark.ci
+def test_a_computed_key_may_be_named_like_a_hidden_aggregate():
+    groups = from_items([{"aggregate 0": 1, "k": 7}] * 2).group_by(**{"aggregate 0": "k"})
+    assert groups.agg(n="count(*)").take(2, runner="inline") == [{"aggregate 0": 7, "n": 2}]
