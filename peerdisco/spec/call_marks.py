@@ -1,7 +1,7 @@
 """The file in which a dataset's task marks the call that it is making. This module is pure.
 
 A process that crashes can report nothing, so its node reads this file afterwards. The worker maps
-the file into memory (`worker/call_marks.py`), and so needs no system call to update it.
+the file into memory (`worker/process/call_marks.py`), so an update needs no system call.
 
 The file consists of blocks. Block 0 begins with two numbers: the block of the function that is
 running, or 0, and the number of blocks. Every other block describes the latest call of one

@@ -22,8 +22,8 @@ from peerdisco.functions.task import Task
 from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.call_marks import ROW_NUMBER
 from peerdisco.spec.masking import Mask
-from peerdisco.worker.call_marks import CallMarks
 from peerdisco.worker.failure import blame_record
+from peerdisco.worker.process.call_marks import CallMarks
 from peerdisco_common.places import file_place
 
 FIELDS_MAX = 3

@@ -41,7 +41,6 @@ from peerdisco.spec.masking import Mask
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.timing import Phase
 from peerdisco.worker import call_warnings
-from peerdisco.worker.call_marks import CallMarks
 from peerdisco.worker.foreign.task import ForeignTask
 from peerdisco.worker.items.files import files_below
 from peerdisco.worker.loading import FunctionCache
@@ -61,6 +60,7 @@ from peerdisco.worker.messages import (
     encode,
 )
 from peerdisco.worker.process.allocators import slack_bytes
+from peerdisco.worker.process.call_marks import CallMarks
 from peerdisco.worker.process.call_resources import exempt_stack_bytes
 from peerdisco.worker.process.children import adopt_orphans
 from peerdisco.worker.process.environment import given_variables
