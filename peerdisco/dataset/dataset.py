@@ -918,11 +918,8 @@ class Groups:
         A key may have the same name as an input column. As in SQL, the aggregates must then see the
         input column.
         """
-        # The results of aggregates have hidden names such as "aggregate 0" too.
-        aliases = {
-            name: HIDDEN + name + " " * name.lower().startswith("aggregate ")
-            for name in self._named
-        }
+        # The hidden columns of aggregates end with a number, as in "part 0", so these must not.
+        aliases = {name: HIDDEN + name + " " * name[-1:].isdigit() for name in self._named}
         hidden = {aliases[name]: key for name, key in self._named.items()}
         shown = {name: replace(column(aliases[name]), shown=name) for name in self._named}
         steps = (
