@@ -95,6 +95,7 @@ class Feature(enum.Enum):
 
     PARALLEL_STEPS = 8, "A dataset's rows can be divided into small tasks, and gathered again."
     EXACT_FILES = 8, "Datasets can read whole files without decompressing them."
+    WAIVERS = 8, "Garbage collection can free the blobs of permanently deleted tags at once."
     SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."
     WEBHOOK_FORMATS = 8, "Notifications can have the format of a chat program or a watchdog."
 

@@ -14,8 +14,10 @@ from typing import Annotated
 import msgspec
 
 from peerdisco.node.joining.joining import CLOCKS_DIFFER_S
+from peerdisco.node.joining.members import list_successors
 from peerdisco.node.peers import Peers
 from peerdisco.node.status.facts import CLOCK_KEY, NodeClock, clock_of, name_of
+from peerdisco.security.names import CERTIFICATES_BEGIN
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.display import few
 from peerdisco_common.units import span
@@ -57,8 +59,12 @@ class ClockCheck:
         """
         announced = 0
         while True:
-            differences = [await self._measure_lead(node) for node in self._choose_peers()]
+            nodes = list_successors(self._membership, self._me, PEERS_MAX)
+            differences = [await self._measure_lead(node) for node in nodes]
             ahead_s = round(median_difference(differences))
+            if not any(differences):
+                # A clock that rejects all certificates prevents the comparison, but is surely slow.
+                ahead_s = min(0, round(self._wall_time()) - CERTIFICATES_BEGIN)
             if abs(ahead_s) < CLOCKS_DIFFER_S:
                 ahead_s = 0
             if abs(ahead_s - announced) >= STEP_S:
@@ -66,19 +72,6 @@ class ClockCheck:
                 self._membership.set_metadata(CLOCK_KEY, encode(NodeClock(announced)))
                 logger.warning("clock_differs ahead_s=%d", announced)
             await asyncio.sleep(INTERVAL_S)
-
-    def _choose_peers(self) -> list[str]:
-        """Choose the nodes with which to compare clocks.
-
-        These are the next few live, permanent nodes after this node, in the order of their IDs.
-
-        The choice rarely changes, so connections can be reused.
-        """
-        alive = self._membership.permanent()
-        return [
-            *(node for node in alive if node > self._me),
-            *(node for node in alive if node < self._me),
-        ][:PEERS_MAX]
 
     async def _measure_lead(self, node: str) -> float | None:
         """Return the seconds by which this clock is ahead of a node's clock, or None if unknown."""
