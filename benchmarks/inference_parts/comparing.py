@@ -13,7 +13,7 @@ import numpy as np
 from common_parts.system import SystemFailed
 from inference_parts.work import download_model, read_vectors, write_images, write_texts
 
-TEXTS = 7000
+TEXTS = 8000
 IMAGES = 20_000
 TOLERANCE = 1e-4
 """Systems form different batches, and the padding of a batch changes the last digits."""

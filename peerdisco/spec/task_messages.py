@@ -54,6 +54,7 @@ class Assignment(Message, frozen=True, array_like=True):
         pack: The ID of the job pack. It is a blob ID, unless the pack is stored in the job's log.
         stage, task: The stage's index in the pipeline, and the task's index in the stage.
         attempt: A number that is unique within the job, so that a repeated message is harmless.
+        is_retry: True if an earlier attempt of the task has failed.
         label: The label that a grouped task works on, or else 0.
     Input, which is one of `inputs`, `bundled` (after a large stage) and `batch` (of items):
         missing: The unfinished tasks of the previous stage. Their outputs follow in `MoreInputs`.
@@ -124,6 +125,7 @@ class Assignment(Message, frozen=True, array_like=True):
     secrets: tuple[tuple[str, str], ...] = ()
     is_alone: bool = False
     stage_tasks: int = 1
+    is_retry: bool = False
 
     @property
     def reads_job_inputs(self) -> bool:

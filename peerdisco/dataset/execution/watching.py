@@ -80,7 +80,8 @@ class Watch:
         """Mark only the number of each row, which is cheap enough for the fastest functions."""
         source = self._places.describe_input()
         self._describe(0, 1, f"at row {ROW_NUMBER} of those that it received from {source}")
-        return self._marks.count(self._block, rows)
+        assert Task.unasked is not None
+        return self._marks.count(self._block, rows, is_last_try=Task.unasked.retries == 0)
 
     def wait_for_calls(self, results: Iterable[Any]) -> Iterator[Any]:
         """Mark only the step while the task waits for calls that other threads make."""

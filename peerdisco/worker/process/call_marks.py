@@ -8,12 +8,19 @@ from __future__ import annotations
 import faulthandler
 import mmap
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain, islice
 from typing import Any, BinaryIO, ClassVar
 
 from peerdisco.spec.call_marks import BLOCK, BLOCK_BYTES, MarkedCall
 from peerdisco.spec.counters import BUSY, Counters
+
+QUICK_ROW_S = 20e-6
+TIMED_ROWS = 256
+UNMARKED_ROWS = 8192
+"""After timed rows that were quick, this many pass without marks, whose cost would show."""
 
 
 class CallMarks:
@@ -27,7 +34,10 @@ class CallMarks:
     current: ClassVar[CallMarks | None] = None
     """The marks of the running task, if this is the worker process of a node."""
 
-    def __init__(self, path: str = "", crashes: Sequence[MarkedCall] = ()) -> None:
+    def __init__(
+        self, path: str = "", crashes: Sequence[MarkedCall] = (), *, is_retry: bool = False
+    ) -> None:
+        self._is_retry = is_retry
         self.crashes = crashes
         self.sampled: dict[int, str] = {}
         self._path = path
@@ -88,14 +98,31 @@ class CallMarks:
                 faulthandler.cancel_dump_traceback_later()
             self._numbers[0] = outer
 
-    def count(self, block: int, rows: Iterable[Any]) -> Iterator[Any]:
+    def count(self, block: int, rows: Iterable[Any], *, is_last_try: bool) -> Iterator[Any]:
         """Pass rows on to a function, and mark each row until the next one is requested.
 
-        This is much cheaper than `run`, but the mark also covers the use of the call's result.
+        This is cheaper than `run`, but the mark also covers the use of the call's result. Most rows
+        of a very quick function stay unmarked, unless a crash would fail the job or has happened.
         """
+        remaining = iter(rows)
+
+        def split() -> Iterator[Iterable[Any]]:
+            first = 0
+            for row in remaining:
+                began = time.monotonic()
+                yield self._mark_each(block, chain([row], islice(remaining, TIMED_ROWS - 1)), first)
+                first += TIMED_ROWS
+                is_quick = time.monotonic() - began < TIMED_ROWS * QUICK_ROW_S
+                if is_quick and not (is_last_try or self._is_retry):
+                    yield islice(remaining, UNMARKED_ROWS)
+                    first += UNMARKED_ROWS
+
+        return chain.from_iterable(split())
+
+    def _mark_each(self, block: int, rows: Iterable[Any], first: int) -> Iterator[Any]:
         numbers = self._numbers
         position = block * BLOCK_BYTES // numbers.itemsize
-        for numbers[position], row in enumerate(rows):
+        for numbers[position], row in enumerate(rows, first):
             outer = numbers[0]
             numbers[0] = block
             yield row

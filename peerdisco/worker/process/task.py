@@ -234,7 +234,9 @@ class _TaskProcess:
             given_variables.update(request.variables)
             Mask.current = Mask(request.masked)
             marks_path = request.marks_path and f"{self._root}/{request.marks_path}"
-            CallMarks.current = CallMarks(marks_path, request.crashes)
+            CallMarks.current = CallMarks(
+                marks_path, request.crashes, is_retry=request.assignment.is_retry
+            )
             _limit_memory(request.assignment.memory_bytes)
             settings = process_settings() if self._service.persistent is None else None
             WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))

@@ -15,7 +15,7 @@ pytest.importorskip("duckdb")
 
 from msgspec.structs import replace
 
-from peerdisco import JobError, increment_counter, per_process, read
+from peerdisco import JobError, from_items, increment_counter, per_process, read
 from peerdisco.client.jobs.progress import Lines
 from peerdisco.functions import Task
 from peerdisco_common.rest.jobs import JobState
@@ -151,6 +151,14 @@ def test_only_the_row_that_ends_its_process_is_skipped(numbers, path, name):
 def test_an_error_names_the_call_in_progress(numbers, name, parallel, message):
     with pytest.raises(JobError, match=message):
         STEPS[name](numbers, parallel=parallel).collect(retries=0)
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_an_error_names_the_row_of_a_very_quick_function(cluster, retries):
+    rows = from_items([20_000], peer=cluster).flat_map(range)
+    assert list(rows.map(abs).collect(retries=retries)) == list(range(20_000))
+    with pytest.raises(JobError, match="'map <lambda>' was at row 15,001 "):
+        rows.map(lambda n: n != 15_000 or end_process()).count(retries=retries)
 
 
 def test_a_task_that_times_out_names_its_row_and_skips_nothing(numbers):

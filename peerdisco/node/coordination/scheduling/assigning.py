@@ -198,6 +198,7 @@ def _build_assignment(
         is_scan=task.is_scan,
         is_alone=is_only_reader(draft, key),
         stage_tasks=len(draft.stages[stage].tasks),
+        is_retry=bool(task.failures),
         share=task.share,
         contributed=describe_contributions(draft, stage),
         env=spec.options.env,
