@@ -1,6 +1,6 @@
 """Measures models and other slow functions in datasets, beside Daft and Ray Data.
 
-    make bench NAME=inference                       everything, about twenty minutes
+    make bench NAME=inference                       everything, about 25 minutes
     make bench NAME=inference ARGS="--size 0.02"    a quick run
 
 The first run installs the other systems and downloads MiniLM (90 MB). The last line of output is a

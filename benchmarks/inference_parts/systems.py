@@ -118,7 +118,8 @@ def run_ray(source: Path, target: Path) -> None:
     with ray_cluster(), timed():
         if source.is_file():
             # One file would be too few blocks, and whole CPUs would leave none for reading.
-            rows = ray.data.read_parquet(str(source), override_num_blocks=32).map_batches(
+            blocks = ray.data.read_parquet(str(source)).repartition(32).materialize()
+            rows = blocks.map_batches(
                 OnColumns,
                 fn_constructor_args=(Embed, "id", "text"),
                 batch_size=BATCH_ROWS,
