@@ -497,6 +497,7 @@ class Node:
             on_forgetting=self.storage.on_forgetting,
             admit=self._variables.admit,
             end_run=lambda *args: self.coordination.end_run(*args),
+            is_recovering=lambda: self._survivors.is_recovering(),
         )
 
     def _find_weakest_groups(self) -> Weakest:

@@ -129,7 +129,6 @@ class Api:
     ) -> None:
         self._routes: list[Route] = []
         add = self._add
-        jobs = coordination.jobs
         submissions = Submissions(machine.wall_time, machine.entropy, storage)
         cluster = ClusterApi(
             identity=identity,
@@ -142,7 +141,7 @@ class Api:
             join_after_s=layout_group.join_after_s,
             since=feed.since,
             build=machine.build,
-            default_failed_inputs=jobs.default_failed_inputs,
+            default_failed_inputs=coordination.jobs.default_failed_inputs,
             former_address=former_address,
         )
 
@@ -160,7 +159,7 @@ class Api:
         self._add_data(machine, storage, peers, name_of)
         wires = scheduler.ports.members.wires
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of, wires))
-        self.jobs = add(JobsApi(jobs, name_of, submissions.pack, coordination.items))
+        self.jobs = add(JobsApi(coordination.jobs, name_of, submissions.pack, coordination.items))
         self.runs = add(RunsApi(self.jobs, storage, identity.secret.cluster_id))
         self.space = add(SpaceApi(storage.tree, retention, self.tags))
         self._add_job_details(coordination, storage, entries, name_of)

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from peerdisco.node.coordination.calls import HEARTBEAT, J, unpack_body
+from peerdisco.node.coordination.calls import HEARTBEAT, KILL, J, unpack_body
 from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords
 from peerdisco.node.coordination.errors import (
     JobLost,
@@ -138,7 +138,7 @@ class LeaderClient:
                 return unpack_body(body, method)
             await self._look_up(job, route)
             if loop.time() + backoff.pause_s > deadline or self.is_lost(route.voters):
-                raise self.unreachable(job, route)
+                raise self.unreachable(job, route, is_kill=method.name == KILL.name)
             await asyncio.sleep(backoff.next())
 
     def is_lost(self, voters: Sequence[str]) -> bool:
@@ -158,9 +158,12 @@ class LeaderClient:
         removed = members.removed()
         return [node for node in absent if node in removed or node not in recently_seen]
 
-    def unreachable(self, job: str, route: Route) -> JobUnreachable:
+    def unreachable(self, job: str, route: Route, *, is_kill: bool = False) -> JobUnreachable:
         """Build the error that explains why no coordinator responds, as far as this node knows."""
         if self.is_lost(route.voters):
+            if self._ports.is_recovering() and not is_kill:
+                # JobLost would end the programs that are waiting for this job.
+                return JobUnreachable(f"job {job!r} is waiting for `peerdisco recover` to finish")
             return JobLost(self._describe_loss(job, route.voters))
         if route.reason:
             return JobUnreachable(f"job {job!r}: {route.reason}")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Callable, Iterable, Sequence
 
 from peerdisco.machine import Disk, MetadataStore
@@ -33,6 +34,8 @@ PAUSE = "recovery/pause-schedules"
 PAUSE_ROW = b"recovery/pause-schedules"
 TIMEOUT_S = 3.0
 RETRY_S = 1.0
+RECOVERING_S = 60.0
+"""A recovery counts as running for this long after its last request."""
 
 
 class Report(Message, frozen=True, array_like=True):
@@ -67,6 +70,7 @@ class Survivors:
         self._peers = peers
         self._groups = groups
         self._list_voterless = list_voterless
+        self._asked_at = -math.inf
         self._must_pause = asyncio.Event()
         if log.get(PAUSE_ROW) is not None:
             self._must_pause.set()
@@ -106,6 +110,9 @@ class Survivors:
 
         await each(nodes, ask)
 
+    def is_recovering(self) -> bool:
+        return asyncio.get_running_loop().time() - self._asked_at < RECOVERING_S
+
     def is_pausing(self) -> bool:
         return self._must_pause.is_set()
 
@@ -130,6 +137,7 @@ class Survivors:
         return b""
 
     async def _on_report(self, _peer: str, _body: bytes) -> bytes:
+        self._asked_at = asyncio.get_running_loop().time()
         groups = {name: self._groups.get(name) for name in self._groups.names()}
         report = Report(
             groups=tuple(report_of(group) for group in groups.values() if group is not None),

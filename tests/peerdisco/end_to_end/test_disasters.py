@@ -4,6 +4,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import time
 from io import BytesIO
 
 import pytest
@@ -12,9 +13,16 @@ from peerdisco import DDFS, Job, result_iterator
 from peerdisco.demo.nodes import join_token_of
 from peerdisco.host.free_ports import free_ports
 from tests.peerdisco.end_to_end.conftest import forked_daemons, wait_until
-from tests.peerdisco.end_to_end.test_recovery import TASKS, held, total
 
 pytestmark = pytest.mark.slow
+
+TASKS = 6
+
+
+def wait_for_gate(line, gate):
+    while line != "0" and not gate.exists():
+        time.sleep(0.1)
+    yield line, 1
 
 
 @pytest.fixture
@@ -91,7 +99,7 @@ def test_one_command_continues_a_job_and_repeats_no_forgotten_run(
     runs = tmp_path / "runs"
     (program := tmp_path / "load.py").write_text(f"open({str(runs)!r}, 'a').write('run ')")
     inputs = [f"raw://{number}" for number in range(TASKS)]
-    job = Job("kept", cluster).run(input=inputs, map=held, reduce=total, params=gate, max_cores=1)
+    job = Job("kept", cluster).run(input=inputs, map=wait_for_gate, params=gate, max_cores=1)
     wait_until(lambda: job.status().stages[0].done >= 1, "the first map is done")
     cluster.schedules.add("load", program, when="orders")
     cluster.schedules.trigger("load", wait=True)
@@ -114,7 +122,7 @@ def test_one_command_continues_a_job_and_repeats_no_forgotten_run(
     assert job.name in peerdisco.json(*command, "--yes", peer=survivor.http)["continued_jobs"]
     assert "majority" not in peerdisco("status", "--check", peer=survivor.http).stdout
     gate.touch()
-    assert [("total", TASKS)] == list(result_iterator(job.wait(timeout=60)))
+    assert sorted(result_iterator(job.wait(timeout=60))) == [(str(n), 1) for n in range(TASKS)]
 
     for node in lost:
         follow_advice(start_refused(node), node, survivor, peerdisco)

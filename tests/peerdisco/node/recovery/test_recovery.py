@@ -2,8 +2,11 @@
 
 import pytest
 
+from peerdisco.node.coordination.errors import JobLost, JobUnreachable
+from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco_common.rest.errors import Conflict, NotFound
 from peerdisco_dht import SetReplicas
+from peerdisco_sim.measure.small_job import small_pack
 
 pytestmark = pytest.mark.ci
 
@@ -126,3 +129,24 @@ def test_a_survivor_has_the_tags_from_its_earlier_outage(site, outage):
     site.stop("ab")
     site.recover("c", "ab")
     assert (site.read("c"), site.read("c", "late")) == ("tuesday", "new")
+
+
+@pytest.mark.parametrize("has_log", [True, False])
+def test_a_job_is_not_reported_as_lost_between_the_steps(site, has_log):
+    for name in "abc":
+        site.do("c", site.node("c").api.nodes.pause(name, "the job must stay active"))
+    jobs = site.node("c").coordination.jobs
+    site.do("c", jobs.submit(small_pack("small@1")))
+    site.world.run_for(3.0)
+    site.stop("ab")
+    if not has_log:
+        site.do("c", site.node("c").coordination.groups._leave("small@1"))
+    site.world.run_for(40.0)
+    plan = site.advance("c", "ab")
+    assert (plan.continued_jobs if has_log else plan.killed_jobs) == ("small@1",)
+    with pytest.raises(JobUnreachable) as raised:
+        site.do("c", jobs.status("small@1"))
+    assert not isinstance(raised.value, JobLost)
+    site.recover("c", "ab")
+    phase = site.do("c", jobs.status("small@1")).status
+    assert phase is (JobPhase.ACTIVE if has_log else JobPhase.KILLED)
