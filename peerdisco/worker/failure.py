@@ -158,7 +158,7 @@ def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:
 def is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
     """Return True if retrying may succeed, as after a network error or an error in `retry_on`."""
     is_system_error = isinstance(error, OSError) and not isinstance(error, PERMANENT_OS_ERRORS)
-    return (is_system_error and not _is_damaged_image(error)) or isinstance(error, retry_on)
+    return (is_system_error and not is_damaged_image(error)) or isinstance(error, retry_on)
 
 
 def retry_pause_s(retry: int) -> float:
@@ -186,7 +186,7 @@ def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) 
         return bool(vars(error).pop(_IS_BAD_RECORD))
     if isinstance(error, BadRow):
         return True
-    if type(error).__name__ in BAD_CONTENT or _is_damaged_image(error):
+    if type(error).__name__ in BAD_CONTENT or is_damaged_image(error):
         return not isinstance(error, retry_on)
     of_job = ImportError | BadFunctions | OverLimit | TooManyBadRecords
     if isinstance(error, of_job | DataError | TimedOut) or _follows_outage(error):
@@ -198,7 +198,7 @@ def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) 
     return _kind_of(error) is ErrorKind.USER and not is_transient(error, retry_on)
 
 
-def _is_damaged_image(error: BaseException) -> bool:
+def is_damaged_image(error: BaseException) -> bool:
     """Return True for an OSError with which Pillow itself rejects an image, such as a partial one.
 
     An error of the system has an `errno`, and one of a remote file is raised outside of Pillow.

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import copy
 import enum
+import functools
 import re
 import sys
 from collections.abc import Mapping
@@ -25,6 +26,7 @@ MASK = "***"
 DEPTH_MAX = 100
 """Values that are nested more deeply in an exception are dropped."""
 PLAIN_BODY_BYTES_MAX = 2000
+NAMES_MAX = 256
 SECRET_LENGTH_MIN = 8
 """Masking a shorter header value wherever it occurs would garble the message."""
 
@@ -57,6 +59,12 @@ def mask_credentials(text: str, error: BaseException | None = None) -> str:
     If `error` is given, the credentials that its HTTP request has sent are masked too.
     """
     return _mask(text, _sent_secrets(error))
+
+
+@functools.lru_cache(NAMES_MAX)
+def is_sensitive_name(name: str) -> bool:
+    """Return True if a field's name suggests that its value is a credential."""
+    return re.search(f"(?:{_SENSITIVE_WORDS}|authorization|cookie)$", name.lower()) is not None
 
 
 def without_credentials(error: BaseException, *, as_plain_data: bool = False) -> BaseException:

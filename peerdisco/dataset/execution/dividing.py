@@ -13,11 +13,12 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from peerdisco.dataset.plan.python_steps import Reject
 from peerdisco.dataset.plan.sql_steps import Step
 from peerdisco.dataset.tables.rows import OBJECTS_MAX, PICKLES
 from peerdisco.errors import BadQuery
 from peerdisco.program import enums
-from peerdisco.worker.failure import last_line
+from peerdisco.worker.failure import is_damaged_image, last_line
 from peerdisco.worker.inputs.position import Place
 from peerdisco.worker.messages import escape_surrogates
 
@@ -27,7 +28,7 @@ PICKLED_BYTES_MAX = 4 << 20
 
 
 def pickle_each_row(
-    rows: Iterable[Any], locate: Callable[[], Place], step: Step
+    rows: Iterable[Any], locate: Callable[[], Place], step: Step, reject: Reject
 ) -> Iterator[pa.Table]:
     """Convert the Python rows that `step` produces to tables with places. Raises BadQuery."""
     pickles: list[bytes] = []
@@ -39,6 +40,9 @@ def pickle_each_row(
         except MemoryError:
             raise
         except Exception as error:
+            if is_damaged_image(error):  # Pillow decodes an opened image only when it is pickled.
+                reject(error, row)
+                continue
             raise BadQuery(
                 f"a row from the step '{step}' cannot be pickled, so it cannot move to the tasks "
                 f"of the parallel step after it ({last_line(error)}). Return plain data, such as "

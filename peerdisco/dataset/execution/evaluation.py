@@ -134,7 +134,8 @@ class Evaluation:
         is_divided = isinstance(exchange.step, Divide)
         tables = self._read(node)
         if node.gives_rows and is_divided:
-            tables = pickle_each_row(tables, partial(self._row_places.of_output, node), node.step)
+            locate = partial(self._row_places.of_output, node)
+            tables = pickle_each_row(tables, locate, node.step, partial(self._reject, node))
         elif node.gives_rows:
             tables = pickle_rows(tables)
         elif node.is_typed:

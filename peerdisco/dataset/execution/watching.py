@@ -7,10 +7,11 @@ called one by one. A row that ends the process a second time becomes a bad recor
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import islice
-from typing import Any
+from typing import Any, ClassVar
 
 import pyarrow as pa
 
@@ -20,17 +21,21 @@ from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task
 from peerdisco.program.per_process import resolve_per_process
-from peerdisco.spec.call_marks import ROW_NUMBER
+from peerdisco.spec.call_marks import ROW_NUMBER, MarkedCall
 from peerdisco.spec.masking import Mask
 from peerdisco.worker.failure import blame_record
 from peerdisco.worker.process.call_marks import CallMarks
+from peerdisco.worker.stored_errors import MASK, is_sensitive_name
 from peerdisco_common.places import file_place
 
 FIELDS_MAX = 3
 FIELD_CHARACTERS_MAX = 80
 """A row is described by the beginnings of its first few strings and integers."""
+FIRST_CALL_FACTOR = 5
+"""A process's first call may take this many times its timeout, because many models warm up then."""
 
 _END = object()
+_CUT_URL = re.compile(r"(?<=://)[^/?#\s]*$")
 
 
 class CrashedCall(Exception):
@@ -62,6 +67,9 @@ def _could_be_parallel(step: Function) -> bool:
 class Watch:
     """Marks the calls of one step in one task."""
 
+    _warm_steps: ClassVar[set[str]] = set()
+    """The steps with a timeout that have completed a call in this process."""
+
     def __init__(self, marks: CallMarks, block: int, node: Operator, places: RowPlaces) -> None:
         step = node.step
         assert isinstance(step, Function)
@@ -72,6 +80,7 @@ class Watch:
         self._node = node
         self._places = places
         self._timeout_s = step.parallel.call_timeout_s if step.parallel else 0.0
+        self._limit_s = self._timeout_s
         self._may_skip = step.parallel is not None and are_allowed()
         self._function: Callable[[Any], Any] | None = None
         self._rows = 0
@@ -118,7 +127,12 @@ class Watch:
         described = self._describe(first, rows, text)
         if self._marks.crashes:
             self._check_crashes(first, rows, described)
-        return self._marks.run(self._block, self._timeout_s, self._function, argument)
+        is_first = bool(self._timeout_s) and self._name not in self._warm_steps
+        self._limit_s = self._timeout_s * (FIRST_CALL_FACTOR if is_first else 1)
+        result = self._marks.run(self._block, self._limit_s, self._function, argument)
+        if is_first:
+            self._warm_steps.add(self._name)
+        return result
 
     def _describe(self, first: int, rows: int, where: str) -> bytes:
         text = f"{self._name} was {where}".encode(errors="backslashreplace")
@@ -135,14 +149,22 @@ class Watch:
         # If an earlier step is not deterministic, another row may have this index by now.
         own = [crash for crash in crashes if crash.rows > 1 or text.startswith(crash.text.encode())]
         is_confirmed = len(own) > 1 and own[-1].rows == 1
-        if is_confirmed or (crashes and rows > 1):
+        if is_confirmed or (rows > 1 and not all(map(self._is_explained, crashes))):
             error = CrashedCall(f"{crashes[-1].reason} in {self._name}")
             blame_record(error, is_bad_record=True)
             raise error
 
+    def _is_explained(self, batch: MarkedCall) -> bool:
+        """Return True if a batch's crash was traced to a row, so its other rows can share calls."""
+        return batch.rows > 1 and any(
+            (crash.block, crash.rows) == (batch.block, 1)
+            and batch.first <= crash.first < batch.first + batch.rows
+            for crash in self._marks.crashes
+        )
+
     def _iterate(self, results: Iterator[Any]) -> Iterator[Any]:
         run = self._marks.run
-        while (result := run(self._block, self._timeout_s, next, results, _END)) is not _END:
+        while (result := run(self._block, self._limit_s, next, results, _END)) is not _END:
             yield result
 
 
@@ -158,10 +180,18 @@ def _get_first_values(batch: pa.Table) -> dict[str, Any]:
 def _summarize(row: Any) -> str:
     fields = row.items() if type(row) is dict else [("value", row)]
     shown = (
-        f"{name}={Mask.current.apply(value)[:FIELD_CHARACTERS_MAX]!r}"
-        if type(value) is str
-        else f"{name}={value}"
+        f"{name}={_shorten(str(name), value)!r}" if type(value) is str else f"{name}={value}"
         for name, value in fields
         if type(value) is str or (type(value) is int and value.bit_length() <= 64)
     )
     return ", ".join(islice(shown, FIELDS_MAX))
+
+
+def _shorten(name: str, value: str) -> str:
+    """Return the start of a value, without any credential that the node could not mask later."""
+    if is_sensitive_name(name):
+        return MASK
+    value = Mask.current.apply(value)
+    if len(value) <= FIELD_CHARACTERS_MAX:
+        return value
+    return _CUT_URL.sub(MASK, value[:FIELD_CHARACTERS_MAX])

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from peerdisco.dataset.plan.dividing import Divide, Parallel
+from peerdisco.dataset.plan.dividing import LARGE_TASK_ROWS, Divide, Parallel
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.nodes import Node, find_consumers
 from peerdisco.dataset.plan.python_steps import BatchFunction, Function, Limit
@@ -99,12 +99,16 @@ def _get_batch_rows(node: Node) -> int:
 
 
 def _find_later_batch_rows(node: Node, consumers: Consumers) -> int:
-    """Return the largest batch size of the parallel steps that receive a step's small tasks."""
+    """Return the largest batch size of the parallel steps that receive a step's small tasks.
+
+    Very large batches, such as the default ones, are ignored. They would leave too few tasks.
+    """
     rows = 1
     while len(consumers[node]) == 1 and not is_flat_map(node):
         (node,) = consumers[node]
         is_serial = isinstance(node.step, Function) and not node.step.parallel
         if is_serial or len(node.inputs) > 1 or node.step.shuffle_keys(0) is not None:
             break
-        rows = max(rows, _get_batch_rows(node))
+        if _get_batch_rows(node) <= LARGE_TASK_ROWS:
+            rows = max(rows, _get_batch_rows(node))
     return rows

@@ -236,3 +236,23 @@ def test_a_truncated_image_is_a_bad_record_but_an_interrupted_download_is_not(ou
         images.open(Download(whole.getvalue()[:1500])).load()
     assert is_fault_of_record(raised.value, ()) == (outage is None)
     assert is_transient(raised.value, ()) == (outage is not None)
+
+
+@pytest.mark.filterwarnings("ignore:.*bad record")
+def test_an_opened_image_that_is_truncated_is_a_bad_record():
+    images = pytest.importorskip("PIL.Image")
+    Path("images").mkdir()
+    images.effect_noise((64, 64), 50).save("images/good.jpg")
+    Path("images/cut.jpg").write_bytes(Path("images/good.jpg").read_bytes()[:-500])
+    opened = read("images", "files").map(lambda row: images.open(io.BytesIO(row["content"])))
+    widths = opened.map(lambda image: image.width, parallel=True)
+    rows = widths.collect(max_bad_records=1, **INLINE)
+    assert list(rows) == [64]
+    assert [bad.file for bad in rows.jobs[0].bad_records()] == ["images/cut.jpg"]
+
+
+def test_later_batches_of_the_default_size_do_not_make_one_task(numbers):
+    step = numbers.map(counted, parallel=True).map_batches(lambda batch: batch, parallel=True)
+    rows = step.collect(**INLINE)
+    assert list(rows["n"]) == list(range(ROWS))
+    assert count_tasks(rows)[1] == ROWS

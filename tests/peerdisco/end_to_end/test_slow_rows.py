@@ -265,3 +265,41 @@ def test_repartition_gives_that_many_tasks_however_few_the_bytes(numbers):
     rows = numbers.repartition(5).collect()
     assert sorted(row["n"] for row in rows) == ALL
     assert [stage.done for stage in rows.jobs[0].status().stages] == [1, 5]
+
+
+@pytest.mark.ci
+def test_the_error_of_a_crash_shows_no_credentials(cluster):
+    rows = from_items(
+        [{"api_key": "hidden", "url": f"https://ann:{'hidden' * 20}@host/"}], peer=cluster
+    )
+    with pytest.raises(JobError, match="api_key=") as raised:
+        rows.map(lambda _: end_process(), parallel=True).collect(retries=0)
+    assert "hidden" not in str(raised.value)
+
+
+@pytest.mark.ci
+@pytest.mark.filterwarnings("ignore:.*bad record")
+def test_the_other_rows_of_a_crashed_batch_share_calls_again(numbers):
+    def measure(batch):
+        if 40 in batch["n"]:
+            end_process()
+        return {"n": batch["n"], "size": [len(batch["n"])] * len(batch["n"])}
+
+    step = numbers.map_batches(measure, rows=ROWS, format="numpy", parallel=True)
+    rows = step.collect(max_bad_records=1)
+    assert list(rows["n"]) == GOOD
+    assert list(rows["size"]).count(1) <= 1
+
+
+@pytest.mark.ci
+def test_a_slow_first_call_is_no_bad_record(cluster):
+    class Model:
+        delay_s = 1.5
+
+        def __call__(self, row):
+            time.sleep(self.delay_s)
+            self.delay_s = 0
+            return row
+
+    step = from_items([1], peer=cluster).map(per_process(Model), parallel=True, call_timeout=1)
+    assert list(step.collect(max_bad_records=1)) == [1]
