@@ -255,8 +255,11 @@ def test_only_an_undeclared_slow_step_causes_a_warning(numbers, capsys):
     def serial(row):
         return undeclared(row)
 
-    numbers.map(dict).map(undeclared).map(serial, parallel=False).map(dict).count(backups=False)
-    (warning,) = (line for line in capsys.readouterr().err.splitlines() if "idle" in line)
+    steps = numbers.map(dict).map(undeclared).map(serial, parallel=False).map(dict)
+    events = steps.collect(backups=False).jobs[0].events()
+    assert sum("idle" in text for _, (_, _, text) in events) == 1
+    warning, *others = (line for line in capsys.readouterr().err.splitlines() if "idle" in line)
+    assert not others
     assert "'map undeclared'" in warning
     assert "parallel=True" in warning
 

@@ -111,6 +111,7 @@ class CoordinatorCore:
         name_of: Callable[[str], str] = str,
     ) -> None:
         context = Context(job, draft, locate, config, name_of)
+        self._slow_steps: set[str] = set()
         self._context = context
         self._heartbeats = HeartbeatQueue(context.peers)
         self._liveness = Liveness(context, now)
@@ -153,10 +154,9 @@ class CoordinatorCore:
 
     def warn_of_slow_step(self, step: str) -> None:
         """Suggest `parallel=True` for a step of a query, unless the job has done so already."""
-        text = SLOW_STEP_ADVICE.format(step=step)
-        is_new = not any(event.message.endswith(text) for event in self.draft.history.warnings)
-        if is_new and not self.has_ended:
-            self._context.record_forecasts([text])
+        if step not in self._slow_steps and not self.has_ended:
+            self._slow_steps.add(step)
+            self._context.record_forecasts([SLOW_STEP_ADVICE.format(step=step)])
 
     def turn(
         self,

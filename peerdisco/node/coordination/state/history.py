@@ -135,10 +135,11 @@ class JobHistory:
 
         Such warnings are rare, so they are recorded even if the list of warnings is full.
         """
-        if not self.is_muted:
+        if text.startswith(SLOW_STEP):
             # Clients hide a forecast once its job has succeeded, but a slow step remains slow.
-            prefix = "WARNING: " if text.startswith(SLOW_STEP) else FORECAST
-            self._append_warning(at, "", prefix + text)
+            self.warn(at, [text], "")
+        elif not self.is_muted:
+            self._append_warning(at, "", FORECAST + text)
 
     def add_check(self, event: NodeChecked) -> None:
         """Record the result of checking a node's libraries or environment.
