@@ -267,7 +267,7 @@ def remove_quota(kind: str, name: str, cluster: Cluster, output: Printer) -> Non
 @click.option("--status", "action", flag_value="status", help="Show the latest collection.")
 @client_command
 def gc(dry_run: bool, now: bool, action: str | None, cluster: Cluster, output: Printer) -> None:
-    """Delete blobs that have been unreferenced for a day, and explain what is kept."""
+    """Delete blobs that have been unreferenced for a day."""
     from peerdisco_common.rest.upkeep import CollectionAction
 
     if now and (dry_run or action):

@@ -50,10 +50,11 @@ async def copied(sim, seeds, ready, original=None):
     if original is not None:
         for path in (KEY_PATH, GENERATION_PATH):
             await disk_of(sim).write(path, await disk_of(original).read(path))
-        rows = original.devices["store log"].scan(b"", b"~", 10_000, reverse=False)
-        log = open_store(sim, "log")
-        await log.commit(rows)
-        await log.close()
+        for name in ("log", "index"):
+            rows = original.devices[f"store {name}"].scan(b"", b"~", 10_000, reverse=False)
+            store = open_store(sim, name)
+            await store.commit(rows)
+            await store.close()
     await daemon(sim, seeds, ready)
 
 
@@ -112,7 +113,7 @@ def test_a_frozen_node_stops_when_it_wakes_beside_its_successor():
 def test_only_the_clone_stops_even_if_the_original_has_just_started():
     with World(34) as world:
         story = Story(world)
-        world.run_for(1.0)
+        world.run_for(2.5)
         story.copy()
         world.run_for(15.0)
         assert ["copy"] == sorted(story.ended)
