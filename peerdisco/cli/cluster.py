@@ -32,7 +32,7 @@ STATUS_RETRY_S = 2.0
 @client_command
 def status(check: bool, cluster: Cluster, output: Printer) -> None:
     """Show the cluster's health and which failures it can survive."""
-    cluster.session.retry_timeout_s = STATUS_RETRY_S
+    cluster.session.limit_retries(STATUS_RETRY_S)
     view = cluster.status()
     verdict = view.verdict
     lines = [line for line in (verdict.headline, verdict.detail, verdict.caution) if line]

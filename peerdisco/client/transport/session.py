@@ -124,7 +124,7 @@ class Session:
 
     def __init__(self, target: Target, *, retry_timeout_s: float = RETRY_TIMEOUT_S) -> None:
         self.target = target
-        self.retry_timeout_s = retry_timeout_s
+        self._retry_timeout_s = retry_timeout_s
         self._addresses = list(dict.fromkeys((*target.addresses, *known_nodes.load(target))))
         self._idle: list[Connection] = []
         self._context: ssl.SSLContext | None = None
@@ -237,6 +237,10 @@ class Session:
         with self._response(request) as response:
             yield response
 
+    def limit_retries(self, seconds: float) -> None:
+        """Stop retrying later requests after this time, instead of waiting for an outage to end."""
+        self._retry_timeout_s = min(self._retry_timeout_s, seconds)
+
     def close(self) -> None:
         """Close all idle connections. The session can still be used."""
         with self._lock:
@@ -314,7 +318,7 @@ class Session:
             self.is_replaced = _OtherCluster in kinds
             if kinds == {_OtherCluster} and busy is None:
                 raise WrongCluster(f"{reason}. A new Job, DDFS or connect() will use that cluster.")
-            retry_s = self.retry_timeout_s
+            retry_s = self._retry_timeout_s
             if not self._cluster and busy is None:
                 retry_s = min(retry_s, FIRST_CONTACT_TIMEOUT_S)
             now = time.monotonic()
