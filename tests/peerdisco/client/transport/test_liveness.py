@@ -138,7 +138,6 @@ def test_an_upload_restarts_at_another_node(both, cable):
     assert not cable.plugged.is_set()
 
 
-@pytest.mark.ci
 def test_a_file_is_sent_about_once_however_often_the_connection_breaks(cable, puts):
     cable.breaks = [len(DATA) // 4, len(DATA) // 2, len(DATA) // 2 + 100_000, len(DATA)]
     alone = Cluster(Session(parse_target(cable.address)))
