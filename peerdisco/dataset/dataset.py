@@ -919,7 +919,10 @@ class Groups:
         input column.
         """
         # The hidden columns of aggregates end with a number, as in "part 0", so these must not.
-        aliases = {name: HIDDEN + name + " " * name[-1:].isdigit() for name in self._named}
+        aliases = {
+            name: HIDDEN + name + (" " if name.rstrip(" ")[-1:].isdigit() else "")
+            for name in self._named
+        }
         hidden = {aliases[name]: key for name, key in self._named.items()}
         shown = {name: replace(column(aliases[name]), shown=name) for name in self._named}
         steps = (

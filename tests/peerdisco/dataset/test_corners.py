@@ -121,3 +121,10 @@ def test_less_common_clock_functions_are_refused(text):
 def test_a_computed_key_may_be_named_like_a_hidden_aggregate():
     groups = from_items([{"aggregate 0": 1, "k": 7}] * 2).group_by(**{"aggregate 0": "k"})
     assert groups.agg(n="count(*)").take(2, runner="inline") == [{"aggregate 0": 7, "n": 2}]
+
+
+@pytest.mark.ci
+def test_computed_keys_that_differ_by_a_final_space_stay_apart():
+    groups = from_items([{"k1": 1}]).group_by(**{"k1": "k1 + 1", "k1 ": "k1 + 2"})
+    rows = groups.agg(total="sum(k1)").collect(runner="inline")
+    assert list(rows) == [{"k1": 2, "k1 ": 3, "total": 1}]
