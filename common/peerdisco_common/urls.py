@@ -21,7 +21,7 @@ from __future__ import annotations
 import re
 from urllib.parse import quote, unquote
 
-from peerdisco_common.local_paths import from_url_path, is_windows
+from peerdisco_common.local_paths import from_url_path, is_windows, with_slashes
 
 BLOB = "blob:"
 TAG = "tag://"
@@ -40,6 +40,9 @@ S3 = ("s3", "s3a")
 AZURE = ("abfs", "abfss", "az")
 OBJECT_STORES = (*S3, "gs", "gcs", *AZURE)
 """The URL schemes of the object stores that fsspec opens."""
+
+FILE_VERSION = "?peerdisco-version="
+"""Precedes the version that a `file://` input must have. Only an embedded node receives this."""
 
 JOB_TAG = "disco:job:"
 """The prefix of the tags that archive ended jobs."""
@@ -139,7 +142,12 @@ def raw_text(url: str) -> str:
 
 def file_path(url: str) -> str:
     """The path in a `file://` URL."""
-    return from_url_path(unquote(url.removeprefix(FILE)))
+    return from_url_path(unquote(url.removeprefix(FILE).partition(FILE_VERSION)[0]))
+
+
+def file_url(path: str) -> str:
+    """The URL of an absolute path. Raises UnicodeError if the path is not valid UTF-8."""
+    return f"{FILE}/{quote(with_slashes(path).removeprefix('/'), safe='/=:')}"
 
 
 def split_token(url: str) -> tuple[str, str | None]:

@@ -6,7 +6,8 @@ Three parts of a job check this, in different ways:
   as a log, is accepted if checksums show that the bytes already read are the same.
 
 - All splits of a file must read the version that the client saw. That version is identified by its
-  `checksum` and its validator, which is an identifier from the server, such as an ETag.
+  `checksum` and its validator, which is an identifier from the server, such as an ETag. A file
+  that a dataset reads in place has its version in its URL (`check_named_version`).
 
 - Stored outputs are valid only for the input versions that were read (`InputVersions`). A version
   is a string that is equal only if the bytes are equal. An empty string means unknown, and matches
@@ -33,8 +34,9 @@ from typing import IO, TYPE_CHECKING, Any, BinaryIO
 from zlib import crc32
 
 from peerdisco.spec.splits import footer_size
+from peerdisco_common.local_paths import is_windows
 from peerdisco_common.range_file import ReadAt
-from peerdisco_common.urls import split_chain
+from peerdisco_common.urls import FILE_VERSION, split_chain
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -48,6 +50,8 @@ FOOTER_BYTES_MAX = 16 << 20
 """Only this much of a footer is in a file's checksum."""
 TICK_S, COARSE_TICK_S = 0.05, 2.0
 """The resolution of file modification times. The coarse one applies to whole seconds."""
+COARSE_TIME_NS = 10_000_000
+"""File systems whose times are multiples of this, such as FAT and SSHFS, have no change time."""
 
 ID_KEYS = ("ETag", "etag", "generation", "version")
 TIME_KEYS = ("mtime", "modify")
@@ -202,6 +206,24 @@ def _is_stored(status: os.stat_result) -> bool:
     return stat.S_ISREG(status.st_mode) and getattr(status, "st_blocks", status.st_size) > 0
 
 
+def version_of_file(status: os.stat_result, separator: str = " ") -> str:
+    """Return a string that changes with a local file, provided that it `has_change_time`."""
+    parts = status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino
+    return separator.join(map(str, parts))
+
+
+def has_change_time(status: os.stat_result) -> bool:
+    """Return True if a file's ctime reveals every change. On Windows, it is the creation time."""
+    return not is_windows() and status.st_ctime_ns % COARSE_TIME_NS != 0
+
+
+def check_named_version(url: str, file: BinaryIO, name: str) -> None:
+    """Raise FileChanged if a `file://` URL names a version that the open file does not have."""
+    version = url.partition(FILE_VERSION)[2]
+    if version and version != version_of_file(os.fstat(file.fileno()), "-"):
+        raise FileChanged(name, "changed")
+
+
 def info_differs(before: Mapping[str, Any], now: Mapping[str, Any]) -> bool:
     """Return True if two readings of fsspec's metadata show that a file changed between them."""
     keys = ("size", "created", *ID_KEYS, *TIME_KEYS)
@@ -284,7 +306,7 @@ class InputVersions:
         with suppress(OSError, ValueError):  # it has no descriptor, or was closed
             now = os.fstat(file.fileno())
             if _is_stored(now) and self._is_past(now.st_ctime):
-                version = f"{now.st_size} {now.st_mtime_ns} {now.st_ctime_ns} {now.st_ino}"
+                version = version_of_file(now)
         self.note(url, version)
 
     def note_info(self, url: str, info: Mapping[str, Any]) -> None:

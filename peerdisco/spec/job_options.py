@@ -465,6 +465,12 @@ _TABLE = (
         internal=True,
     ),
     Option(
+        "in_place",
+        "Whether the tasks of a dataset run on this machine, and read its files without a copy.",
+        Destination.CLIENT,
+        internal=True,
+    ),
+    Option(
         "query_times",
         "The constants that stand for the clock in a dataset's SQL, which a resumed query keeps.",
         Destination.CLIENT,

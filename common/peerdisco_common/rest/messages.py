@@ -364,6 +364,16 @@ class BlobList(View, frozen=True, kw_only=True):
     blobs: tuple[BlobView, ...]
 
 
+PINNED_BLOBS_MAX = 1000
+"""The maximum number of ids in one request for `POST /api/v1/pins`."""
+
+
+class BlobIds(View, frozen=True, kw_only=True):
+    """The request and the response of `POST /api/v1/pins`."""
+
+    ids: tuple[str, ...]
+
+
 class UploadView(View, frozen=True, kw_only=True):
     """How many bytes of an upload have arrived."""
 

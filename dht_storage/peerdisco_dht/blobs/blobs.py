@@ -136,6 +136,10 @@ class Blobs:
         """
         await self._pinner.pin(blobs, owner)
 
+    async def pin_existing(self, blobs: Sequence[str], *, owner: str) -> list[str]:
+        """Like `pin`, but skip the blobs that need an upload, and return the other blobs."""
+        return await self._pinner.pin_existing(blobs, owner)
+
     @contextmanager
     def reading(self, job: str, list_urls: Callable[[], Iterable[str]]) -> Iterator[None]:
         """Keep immediate garbage collections from deleting a job's inputs during a `with` block.

@@ -154,6 +154,35 @@ class Pinner:
             return
         raise Unavailable("the storage layout changes too often; retry later")
 
+    async def pin_existing(self, blobs: Sequence[str], owner: str) -> list[str]:
+        """Pin blobs on their live replicas, and return those that are as safe as a new upload.
+
+        This neither searches for other copies nor waits for repair, since the caller has the data.
+        """
+        began = asyncio.get_running_loop().time()
+        alive = self._context.members.alive()
+        replica_sets = {
+            blob: self._context.layouts.replica_set(partition_of_blob(check_id(blob)))
+            for blob in blobs
+        }
+        live_replicas = {
+            blob: tuple(node for node in nodes if node in alive)
+            for blob, nodes in replica_sets.items()
+        }
+        name = pin(owner, self._context.make_unique_name())
+        try:
+            held, _ = await self._pin_on_nodes(live_replicas, name, lone_copy_counts=1)
+        except StaleEpoch:
+            return []
+        pinned = [
+            blob
+            for blob, copies in held.items()
+            if copies >= min(QUORUM_COPIES, len(replica_sets[blob]))
+        ]
+        for blob in pinned:
+            self.note_put(blob, owner, began)
+        return pinned
+
     async def _pin(self, blobs: Sequence[str], name: str, *, missing_ok: bool) -> None:
         replica_sets = {
             blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
@@ -207,12 +236,17 @@ class Pinner:
             await asyncio.sleep(self._context.config.retry_s)
 
     async def _pin_on_nodes(
-        self, nodes_by_blob: dict[str, tuple[NodeId, ...]], name: str, *, read: bool = False
+        self,
+        nodes_by_blob: dict[str, tuple[NodeId, ...]],
+        name: str,
+        *,
+        read: bool = False,
+        lone_copy_counts: int = QUORUM_COPIES,
     ) -> tuple[dict[str, int], list[NodeId]]:
         """Ask the given nodes to protect blobs from garbage collection.
 
         Returns the number of protected copies of each blob, and the nodes that did not respond. If
-        only one copy of a blob was requested, that copy is counted as a whole quorum.
+        only one copy of a blob was requested, that copy is counted as `lone_copy_counts` copies.
         """
         blobs_by_node: dict[NodeId, list[str]] = {}
         for blob, nodes in nodes_by_blob.items():
@@ -231,7 +265,7 @@ class Pinner:
                 silent.append(node)
                 continue
             for blob, replicas in response:
-                held[blob] = held.get(blob, 0) + (QUORUM_COPIES if replicas == 1 else 1)
+                held[blob] = held.get(blob, 0) + (lone_copy_counts if replicas == 1 else 1)
         return held, silent
 
     async def _pin_on_node(

@@ -1,15 +1,14 @@
 """Resolves the inputs of a job, and uploads those that are local files.
 
 A name without a scheme is a file on this machine, which is uploaded under a tag of the job, or else
-a tag of the cluster, or a pattern such as `logs/*.gz`. `file://` is a file on each node. A list
-contains the replicas of one input.
+a tag of the cluster, or a pattern such as `logs/*.gz`. `file://` names files that every node sees.
+A list contains the replicas of one input.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from glob import glob
@@ -24,13 +23,14 @@ from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
 from peerdisco.client.jobs.output import check_ended, is_external, only_committed, written_table
 from peerdisco.client.jobs.remote_files import remote_files
+from peerdisco.client.jobs.shared_files import match_shared, shared_url
+from peerdisco.client.local_files.uploader import Uploader
 from peerdisco.client.results import Replicas
 from peerdisco.client.runs.current import current_run, read_recorded
 from peerdisco.client.runs.rewrites import note_reads
 from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
 from peerdisco.client.storage.folders import local_table
-from peerdisco.client.storage.sources import FILES_AT_ONCE, is_plain, sources_of
-from peerdisco.client.storage.upload import upload
+from peerdisco.client.storage.sources import is_plain
 from peerdisco.client.table_ids import table_id
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
@@ -41,8 +41,7 @@ from peerdisco.spec.table_folders import name_in_table
 from peerdisco.spec.written_output import SUCCESS, WRITES, is_part
 from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.rest.disco_urls import blob_of
-from peerdisco_common.rest.file_names import Part, file_name, printable_name, readable
-from peerdisco_common.rest.messages import BlobView
+from peerdisco_common.rest.file_names import file_name, printable_name, readable
 from peerdisco_common.urls import (
     BLOB,
     DIR,
@@ -55,6 +54,7 @@ from peerdisco_common.urls import (
 )
 
 if TYPE_CHECKING:
+    from peerdisco.client.storage.chunk_contents import Chunking
     from peerdisco.dataflow.reader_kinds import Dialect
 
 Input = str | Path | Sequence[str]
@@ -234,7 +234,8 @@ def push_inputs(
     encoding: str | None = None,
     in_tables: Container[str] = (),
     cut: Cut = UNCUT,
-    known: Container[str] = (),
+    uploader: Uploader | None = None,
+    in_place: Mapping[Path, str] = {},
 ) -> PackInputs:
     """Upload a job's local input files, and return all inputs in their original order.
 
@@ -242,27 +243,25 @@ def push_inputs(
     between lines or between CSV rows in the dialect `rows`, and each chunk becomes a task.
     Otherwise, the job's reader receives whole files. Files in `in_tables` get names that include
     their partition columns. The chunk size comes from `cut`, or else is chosen to suit the cluster.
-    Chunks whose URLs are in `known` are not uploaded again.
+    The inputs of one job share an `uploader`. A whole file with a URL in `in_place` is not sent.
     """
     paths = [entry for entry in locations if isinstance(entry, Path)]
     if paths and split and cut.chunk_bytes is None:
         cut = replace(
             cut, chunk_bytes=_choose_chunk_bytes(cluster, paths, has_rows=rows is not None)
         )
-    if paths and split and cut.chunk_bytes:
-        blobs = _upload_chunks(
-            cluster, job, paths, encoding=encoding, rows=rows, cut=cut, known=known
-        )
-    else:
-        blobs = _upload_whole_files(cluster, job, paths)
-    pushed = iter(blobs)
+    chunking = _choose_chunking(cut, encoding, rows) if paths and split else None
+    sent = [path for path in paths if chunking or path not in in_place]
+    blobs = (uploader or Uploader(cluster, job)).store(sent, chunking)
     resolved: list[tuple[tuple[str, ...], str]] = []
     files: list[tuple[str, ...]] = []
     for entry in locations:
         if isinstance(entry, Path):
             name = name_location(entry)
             name = name_in_table(name) if name in in_tables else name
-            for blob, part in next(pushed):
+            if entry not in blobs:
+                resolved.append(((in_place[entry],), printable_name(name)))
+            for blob, part in blobs.get(entry, ()):
                 resolved.append(((blob.url,), f"{part or ''}{printable_name(name)}"))
                 files.append(tuple(entry_of(blob, entry.name, part)))
         elif entry[0] in in_tables:
@@ -273,41 +272,18 @@ def push_inputs(
     return PackInputs(inputs, origins if any(origins) else (), tuple(files), cut)
 
 
-Pushed = list[list[tuple[BlobView, Part | None]]]
-"""For each file, its blobs and the part of the file in each blob (None for the whole file)."""
-
-
 def _choose_chunk_bytes(cluster: Cluster, paths: Sequence[Path], *, has_rows: bool) -> int:
     if has_rows and len(paths) >= FILES_PER_SLOT * cluster.slots():
         return 0  # there are enough tasks, and finding the ends of rows is slow
     return cluster.chunk_bytes(sum(path.stat().st_size for path in paths))
 
 
-def _upload_whole_files(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
-    blobs: list[BlobView] = []
-    for start in range(0, len(paths), FILES_AT_ONCE):
-        sources = sources_of(paths[start : start + FILES_AT_ONCE])
-        with ExitStack() as spools:
-            pieces = [spools.enter_context(source.piece(cluster)) for source in sources]
-            blobs += upload(cluster, pieces, owner=job)
-    return [[(blob, None)] for blob in blobs]
+def _choose_chunking(cut: Cut, encoding: str | None, rows: Dialect | None) -> Chunking | None:
+    if not cut.chunk_bytes:
+        return None
+    from peerdisco.client.storage.chunk_contents import Chunking  # It loads zstandard.
 
-
-def _upload_chunks(
-    cluster: Cluster,
-    job: str,
-    paths: Sequence[Path],
-    *,
-    encoding: str | None,
-    rows: Dialect | None,
-    cut: Cut,
-    known: Container[str],
-) -> Pushed:
-    from peerdisco.client.storage.chunk_contents import Chunking  # these load zstandard
-    from peerdisco.client.storage.chunking import store
-
-    assert cut.chunk_bytes
-    chunking = Chunking(
+    return Chunking(
         chunk_bytes=cut.chunk_bytes,
         is_growing=cut.is_growing,
         encoding=None if encoding == BYTES else encoding,
@@ -316,8 +292,6 @@ def _upload_chunks(
         for_job=True,
         is_raw=encoding == BYTES,
     )
-    stored = store(cluster, sources_of(paths), chunking, owner=job, known=known)
-    return [[(chunk.blob, chunk.part) for chunk in chunks] for chunks in stored]
 
 
 def _check_schemes(urls: Mapping[str, str], custom: tuple[str, ...]) -> None:
@@ -373,7 +347,9 @@ def _resolve_input(
     if isinstance(entry, TableFile):
         entry = str(entry)
         in_table(entry)
-        if is_foreign(entry):  # no pattern, whatever its folders are called
+        if is_foreign(entry) or entry.startswith(
+            FILE
+        ):  # no pattern, whatever its folders are called
             return [(entry,)]
     if isinstance(entry, Path):
         return _local_files(entry, in_table)
@@ -392,29 +368,43 @@ def _resolve_input(
         return [(_readable_by_nodes(cluster, url),) for _, url, _ in read_index(cluster, entry)]
     if is_foreign(entry):
         return [(url,) for url in remote_files(entry, in_table)]
-    if entry.startswith(FILE) and os.path.isfile(f"{file_path(entry)}/{SUCCESS}"):
-        parts = sorted(filter(is_part, os.listdir(file_path(entry))))  # the output of a job
-        return [(f"{entry.rstrip('/')}/{name}",) for name in parts] or [(entry,)]
-    if entry.startswith(FILE) and os.path.isdir(file_path(entry)):
-        check_ended(entry)
+    if entry.startswith(FILE):
+        return _shared_files(entry, in_table)
     if has_scheme(entry):
         return [(_readable_by_nodes(cluster, entry),)]
     if Path(entry).exists():
         return _local_files(Path(entry), in_table)
     if "/" not in entry and _tag_exists(cluster, entry):
         return _find_tag(cluster, entry, protected)
-    if matches := sorted(map(with_slashes, glob(entry, recursive=True))):
-        matches = [
-            match for match in matches if not (Path(match).name == WRITES and Path(match).is_dir())
-        ]
-        # `**` matches both a folder and its files, so duplicates are dropped.
-        return list(
-            dict.fromkeys(file for match in matches for file in _local_files(Path(match), in_table))
-        )
+    if matches := glob(entry, recursive=True):
+        return _matched_files(matches, in_table)
     raise BadInput(
         f"input {entry!r} not found: neither a file on this machine "
         f"({Path(entry).absolute()}) nor a tag of the cluster. For a file that exists on "
         "every node, use file:///path."
+    )
+
+
+def _shared_files(url: str, in_table: OnTableFile) -> list[Location]:
+    """Expand a `file://` URL by the same rules as a local path."""
+    is_output = os.path.isfile(f"{file_path(url)}/{SUCCESS}")
+    if is_output and (parts := sorted(filter(is_part, os.listdir(file_path(url))))):
+        return [(f"{url.rstrip('/')}/{name}",) for name in parts]
+    matches = match_shared(url)
+    if not matches:
+        return [(url,)]
+    files = _matched_files(matches, lambda path: in_table(shared_url(path)), shared_url)
+    return [(shared_url(str(file)),) for file in files]
+
+
+def _matched_files(
+    matches: Iterable[str], in_table: OnTableFile, show: Callable[[Path], str] = str
+) -> list[Location]:
+    paths = map(Path, sorted(map(with_slashes, matches)))
+    wanted = (path for path in paths if not (path.name == WRITES and path.is_dir()))
+    # `**` matches both a folder and its files, so duplicates are dropped.
+    return list(
+        dict.fromkeys(file for path in wanted for file in _local_files(path, in_table, show))
     )
 
 
@@ -439,10 +429,13 @@ def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Lo
     return [tuple(entry) for entry in expand(cluster, [TAG + ref.name], token=token)]
 
 
-def _local_files(path: Path, in_table: OnTableFile) -> list[Location]:
+def _local_files(
+    path: Path, in_table: OnTableFile, show: Callable[[Path], str] = str
+) -> list[Location]:
     """Expand a local path to a list of input files.
 
-    A file yields itself, and a table's folder yields the table's files.
+    A file yields itself, and a table's folder yields the table's files. `show` converts a folder's
+    path to the form that the user has used.
     """
     try:
         if path.is_dir():
@@ -450,7 +443,8 @@ def _local_files(path: Path, in_table: OnTableFile) -> list[Location]:
                 for name in names:
                     in_table(with_slashes(path / name))
                 return [file for name in names for file in _local_files(path / name, in_table)]
-            raise BadInput(f"{path} is a directory; pass the files in it, as in '{path}/*'")
+            folder = show(path)
+            raise BadInput(f"{folder} is a directory; pass the files in it, as in '{folder}/*'")
         is_plain(path)
     except OSError as error:
         raise BadInput(f"cannot read {path}: {error.strerror}") from None

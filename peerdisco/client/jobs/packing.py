@@ -8,9 +8,9 @@ from __future__ import annotations
 import math
 import os
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
@@ -39,6 +39,8 @@ from peerdisco.client.jobs.inputs import (
 )
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.jobs.traits import compute_traits
+from peerdisco.client.local_files.in_place import find_urls
+from peerdisco.client.local_files.uploader import Uploader
 from peerdisco.client.names import default_owner, input_tag, owner
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.results import ResultUrls
@@ -286,11 +288,21 @@ def _push_all(
 
     Small inputs are uploaded concurrently, so that their round trips overlap.
     """
-    uploads = [partial(_push, cluster, job, source, resumed, cuts) for source in sources]
+    values = sources[0].plan.values
     paths = [[entry for entry in source.locations if isinstance(entry, Path)] for source in sources]
-    # A run must repeat its requests in the same order, and a thread cannot be interrupted.
-    if sum(map(bool, paths)) < 2 or current_run() or not _are_small(chain.from_iterable(paths)):
-        return [upload() for upload in uploads]
+    in_place = find_urls(chain.from_iterable(paths)) if values.get("in_place") else {}
+    known = resumed.uploaded if resumed is not None else ()
+    with closing(Uploader(cluster, job, known, is_inline="runner" in values)) as uploader:
+        uploads = [
+            partial(_push, cluster, job, source, cuts, uploader, in_place) for source in sources
+        ]
+        # A run must repeat its requests in the same order, and a thread cannot be interrupted.
+        if sum(map(bool, paths)) < 2 or current_run() or not _are_small(chain.from_iterable(paths)):
+            return [upload() for upload in uploads]
+        return _push_concurrently(uploads)
+
+
+def _push_concurrently(uploads: Sequence[Callable[[], PackInputs]]) -> list[PackInputs]:
     with deferred_warnings() as warnings, ThreadPoolExecutor(INPUTS_AT_ONCE) as pool:
         futures = [pool.submit(copy_context().run, upload) for upload in uploads]
     for message in warnings:
@@ -305,7 +317,12 @@ def _are_small(paths: Iterable[Path]) -> bool:
 
 
 def _push(
-    cluster: Cluster, job: str, source: _Source, resumed: ResumedJob | None, cuts: Sequence[Cut]
+    cluster: Cluster,
+    job: str,
+    source: _Source,
+    cuts: Sequence[Cut],
+    uploader: Uploader,
+    in_place: Mapping[Path, str],
 ) -> PackInputs:
     plan = source.plan
     return push_inputs(
@@ -317,7 +334,8 @@ def _push(
         encoding=plan.values.get("encoding"),
         in_tables=source.in_tables,
         cut=_choose_cut(source, cuts),
-        known=resumed.uploaded if resumed is not None else (),
+        uploader=uploader,
+        in_place=in_place,
     )
 
 

@@ -32,6 +32,7 @@ from peerdisco.client.storage.chunk_contents import (
 from peerdisco.client.storage.chunk_writers import Format
 from peerdisco.client.storage.chunks import Piece, Stopped, chunk_sizes, cut, whole
 from peerdisco.client.storage.sources import COPY_BYTES, UploadSource
+from peerdisco.client.storage.upload import identify_blob
 from peerdisco.client.waiting import wait_for_result
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, NoText
@@ -84,7 +85,7 @@ def store(
         blob = _identify_blob(body)
         return blob if blob.url in known else put(body)
 
-    return _chunk_and_put(cluster, sources, chunking, put_unknown if known else put)
+    return chunk_and_put(cluster, sources, chunking, put_unknown if known else put)
 
 
 def former_urls(cluster: Cluster, source: UploadSource, chunking: Chunking) -> list[str]:
@@ -93,27 +94,19 @@ def former_urls(cluster: Cluster, source: UploadSource, chunking: Chunking) -> l
     Nothing is uploaded.
     """
     former = replace(chunking, encoding=None, rows=False, for_job=True, former=True)
-    [chunks] = _chunk_and_put(cluster, [source], former, _identify_blob)
+    [chunks] = chunk_and_put(cluster, [source], former, _identify_blob)
     return [chunk.blob.url for chunk in chunks]
 
 
 def _identify_blob(body: Callable[[], BinaryIO]) -> BlobView:
-    """Compute a blob's id and size locally, as a node would when storing it."""
-    from peerdisco_dht.blobs.identity import Chunker  # loads all of DDFS
-
-    hashes = Chunker()
     with body() as file:
-        while piece := file.read(COPY_BYTES):
-            for _ in hashes.push(piece):
-                pass
-    hashes.finish()
-    chunk_list = hashes.chunk_list()
-    return BlobView(id=chunk_list.id, size=chunk_list.size)
+        return identify_blob(file)
 
 
-def _chunk_and_put(
+def chunk_and_put(
     cluster: Cluster, sources: Sequence[UploadSource], chunking: Chunking, put: Put
 ) -> list[list[Chunk]]:
+    """Like `store`, but pass each chunk to `put`, which is called from several threads."""
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-") as directory,
         ThreadPoolExecutor(UPLOADS_MAX, "peerdisco-upload") as uploads,

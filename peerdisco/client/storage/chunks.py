@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import io
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from itertools import repeat
@@ -38,6 +38,7 @@ class Piece:
 
     Attributes:
         read: Checksums of what was read of the file so far, shared by all pieces cut from it.
+        on_read: Receives the number of bytes of each read, for a progress display.
     """
 
     path: Path
@@ -45,6 +46,7 @@ class Piece:
     start: int
     stop: int
     read: list[Checksums] = field(default_factory=list, compare=False)
+    on_read: Callable[[int], None] | None = field(default=None, compare=False)
 
     def open(self, stopped: Event | None = None) -> BinaryIO:
         """Open the piece as a file of its own; reading raises Stopped once `stopped` is set.
@@ -151,6 +153,7 @@ class _Window(RangeFile):
         self._start = piece.start
         self.size = piece.stop - piece.start
         self._stopped = stopped
+        self._on_read = piece.on_read
         self._checksums = Checksums()
         piece.read.append(self._checksums)
 
@@ -169,6 +172,8 @@ class _Window(RangeFile):
                 self._version.check(self._file.fileno(), str(self._path), [self._checksums])
             if is_short:
                 raise FileChanged(str(self._path), "truncated")
+        if self._on_read is not None:
+            self._on_read(count)
         return count
 
     def close(self) -> None:

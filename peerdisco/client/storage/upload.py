@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from functools import partial
 from threading import Event
+from typing import BinaryIO
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.storage.chunks import Piece
@@ -13,6 +14,23 @@ from peerdisco.client.waiting import SLICE_S
 from peerdisco_common.rest.messages import BlobView
 
 UPLOADS_MAX = 4
+HASHED_BYTES = 1 << 20
+
+
+def identify_blob(file: BinaryIO) -> BlobView:
+    """Compute the ID and size that a node would give to the contents of a buffered file.
+
+    This repeats the rule of `peerdisco_dht.blobs.identity`, whose import would load all of DDFS.
+    """
+    from blake3 import blake3  # Programs without local files do not need it.
+
+    hashes = blake3()
+    size = 0
+    while chunk := file.read(HASHED_BYTES):
+        hashes.update(blake3(chunk).digest())
+        size += len(chunk)
+    hashes.update(size.to_bytes(8, "big"))
+    return BlobView(id=f"b3-{hashes.hexdigest()}", size=size)
 
 
 def upload(

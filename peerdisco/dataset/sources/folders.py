@@ -1,4 +1,4 @@
-"""Listing of local folders that are not tables, such as a folder of CSV files.
+"""Listing of local and `file://` folders that are not tables, such as a folder of CSV files.
 
 Jobs refuse such folders, because they cannot know which files are meant. `read` accepts a folder if
 all its files have one format.
@@ -12,21 +12,30 @@ from pathlib import Path
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.jobs.shared_files import shared_path, shared_url
+from peerdisco.client.runs.current import read_recorded
 from peerdisco.client.storage.folders import local_table
 from peerdisco.spec.written_output import SUCCESS, TEMPORARY, WRITES
+from peerdisco_common.urls import FILE
 
 _CLUTTER = ("desktop.ini", "thumbs.db", "__macosx")
 _CLUTTER_PREFIXES = (".", "~$")
 """Names that desktops add. Excel keeps a file such as `~$sales.xlsx` beside an open workbook."""
 
 
+def path_of(entry: Input) -> str:
+    """Return the path that a plain path or a `file://` URL names on this machine."""
+    return shared_path(str(entry)) if str(entry).startswith(FILE) else str(entry)
+
+
 def is_plain_folder(entry: Input) -> bool:
-    """Return True for a local folder that is neither a Parquet table nor the output of a job."""
-    if not isinstance(entry, str | Path) or not os.path.isdir(entry):
+    """Return True for a folder that is neither a Parquet table nor the output of a job."""
+    if not isinstance(entry, str | Path) or not os.path.isdir(path_of(entry)):
         return False
-    has_marker = any(Path(entry, name).exists() for name in (SUCCESS, TEMPORARY, WRITES))
+    folder = Path(path_of(entry))
+    has_marker = any((folder / name).exists() for name in (SUCCESS, TEMPORARY, WRITES))
     try:
-        return not (has_marker or local_table(Path(entry)))
+        return not (has_marker or local_table(folder))
     except OSError as error:
         raise BadInput(f"cannot read {entry}: {error.strerror}") from None
 
@@ -38,14 +47,22 @@ def expand_folders(inputs: Sequence[Input]) -> list[Input]:
     """
     expanded: list[Input] = []
     for entry in inputs:
-        found = list(_walk(Path(str(entry)), ())) if is_plain_folder(entry) else [entry]
+        found = _list_folder(str(entry)) if is_plain_folder(entry) else [entry]
         if not found:
             raise BadInput(f"the folder {entry} has no files")
         expanded += found
     return expanded
 
 
-def _walk(folder: Path, ancestors: tuple[Path, ...]) -> Iterator[Input]:
+def _list_folder(folder: str) -> list[Input]:
+    paths = _walk(Path(path_of(folder)), ())
+    if not folder.startswith(FILE):
+        return list(paths)
+    # A run must see the same files after a restart.
+    return read_recorded(f"list {folder}", folder, lambda: [shared_url(path) for path in paths])
+
+
+def _walk(folder: Path, ancestors: tuple[Path, ...]) -> Iterator[Path]:
     if folder.resolve() in ancestors:  # a link to a folder above
         return
     for path in sorted(folder.iterdir()):

@@ -30,7 +30,7 @@ from peerdisco.dataflow.columns.folders import decode_note
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run, pin_listings
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv, walk
-from peerdisco.dataset.sources.folders import is_plain_folder
+from peerdisco.dataset.sources.folders import is_plain_folder, path_of
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes import notices, repeating
 from peerdisco.dataset.writes.committing import (
@@ -133,7 +133,7 @@ def _check_outside_sources(rows: Node, target: str) -> None:
     for folder in (entry for source in sources for entry in source.anchored_inputs):
         if (
             is_plain_folder(folder)
-            and Path(str(folder)).resolve() in Path(target).resolve().parents
+            and Path(path_of(folder)).resolve() in Path(target).resolve().parents
         ):
             raise BadJob(
                 f"cannot write {target}: the query reads all files in {folder}, so its next run "

@@ -48,7 +48,7 @@ from peerdisco.spec.task_messages import Assignment
 from peerdisco.worker.messages import InputKind, LocalInput, Stream
 from peerdisco_common.background import each
 from peerdisco_common.codec import decode
-from peerdisco_common.urls import BLOB, FILE, RAW, SEGMENT, WEB, blob_id, raw_text
+from peerdisco_common.urls import BLOB, FILE, FILE_VERSION, RAW, SEGMENT, WEB, blob_id, raw_text
 from peerdisco_dht import Blobs, NoSuchBlob
 
 STAGED = (BLOB, SEGMENT, *WEB, RAW)
@@ -399,6 +399,7 @@ def prefix_of(url: str) -> str:
 
 
 def _file_path(url: str) -> str:
+    url = url.partition(FILE_VERSION)[0]
     parts = urlsplit(url)
     if parts.netloc not in ("", "localhost"):
         raise ValueError(f"a file URL must not have a host; got {parts.netloc}")

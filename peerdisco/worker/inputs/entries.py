@@ -60,7 +60,14 @@ from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.streams import READ_BYTES, measure_size
 from peerdisco.functions.commands import feeds_command
 from peerdisco.program.per_process import resolve_per_process
-from peerdisco.spec.input_versions import CHANGED, FileChanged, InputVersions, checksum, unchanged
+from peerdisco.spec.input_versions import (
+    CHANGED,
+    FileChanged,
+    InputVersions,
+    check_named_version,
+    checksum,
+    unchanged,
+)
 from peerdisco.spec.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.inputs.early_ends import watch_early_end
@@ -573,6 +580,7 @@ def _one_version(
     """Yield the file to read, and raise InputError if it changes before or during the block."""
     try:
         if is_local := local.url.startswith(FILE):
+            check_named_version(local.url, file, _name(local))
             versions.note_file(local.url, file)
         watched_file = unchanged(file, _name(local), may_grow=may_grow)
         with watched_file if is_local else nullcontext(file) as checked:
@@ -584,6 +592,7 @@ def _one_version(
             yield checked
         check_whole(file)
         if is_local:
+            check_named_version(local.url, file, _name(local))
             versions.note_file(local.url, file)
     except FileChanged as error:
         raise InputError(str(error)) from None

@@ -61,7 +61,7 @@ from peerdisco_common.rest.jobs import (
 )
 from peerdisco_common.rest.space import PURGES_MAX, JobNames
 from peerdisco_common.rest.tasks import TimingView
-from peerdisco_common.urls import SEGMENT
+from peerdisco_common.urls import FILE_VERSION, SEGMENT
 from peerdisco_webui.events import PRINTED, EventFilter
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
@@ -586,7 +586,8 @@ def _describe_failed_input(error: TaskError) -> str:
     # The task has read a split of this input, and the origin already names the input.
     if error.input and f" of {error.input}" in error.origin:
         return error.origin
-    return f"{error.origin} ({error.input})" if error.origin else error.input
+    url = error.input.partition(FILE_VERSION)[0]
+    return f"{error.origin} ({url})" if error.origin else url
 
 
 @contextlib.contextmanager

@@ -33,8 +33,10 @@ from peerdisco_common.rest.exports import TagCopies
 from peerdisco_common.rest.file_names import printable_name
 from peerdisco_common.rest.messages import (
     LISTED_BLOBS_MAX,
+    PINNED_BLOBS_MAX,
     RELAY_PATH,
     UPLOAD_HEADER,
+    BlobIds,
     BlobList,
     BlobView,
     UploadView,
@@ -52,6 +54,7 @@ from peerdisco_webui.http.wire import (
     json_response,
     query_durability,
     query_int,
+    read_json,
     slices,
 )
 
@@ -85,6 +88,7 @@ class BlobsApi:
             Route("POST", "/api/v1/blobs", self._handle_upload, Access.WRITE),
             Route("GET", "/api/v1/blobs", self._handle_list, Access.READ),
             Route("GET", "/api/v1/blobs/{id}", self._handle_download, Access.READ),
+            Route("POST", "/api/v1/pins", self._handle_pin, Access.WRITE),
             Route("GET", RELAY_PATH, self._handle_relay, Access.WRITE),
             Route("POST", upload, self._handle_interrupt, Access.WRITE),
             Route("PUT", upload, self._handle_resume, Access.WRITE),
@@ -102,11 +106,7 @@ class BlobsApi:
         With a name in the header `X-Peerdisco-Upload`, the upload can be resumed (`uploads.py`).
         """
         replicas = query_int(request, "replicas", 0, most=COUNT_MAX)
-        owner = request.query.get("owner", "")
-        if _OWNER.fullmatch(owner) is None:
-            raise BadRequest(
-                f"invalid owner: use at most {OWNER_MAX} characters from A-Z a-z 0-9 _ . : @ -"
-            )
+        owner = _parse_owner(request)
         durability = query_durability(request)
         caller = caller_of(request)
 
@@ -126,6 +126,16 @@ class BlobsApi:
             async with self.body(request) as body:
                 return json_response(await put(body), status=201)
         return json_response(await self.uploads.begin(name, request, put), status=201)
+
+    async def _handle_pin(self, request: web.Request) -> web.Response:
+        """Protect existing blobs as if `owner` had uploaded them, and list the protected blobs."""
+        owner = _parse_owner(request) or TAG_OWNER
+        ids = (await read_json(request, BlobIds)).ids
+        if len(ids) > PINNED_BLOBS_MAX:
+            raise BadRequest(f"too many ids: pin at most {PINNED_BLOBS_MAX} blobs at a time")
+        with translate_storage_errors("the blobs"):
+            pinned = await self._storage.blobs.pin_existing(ids, owner=owner)
+        return json_response(BlobIds(ids=tuple(pinned)))
 
     async def _handle_relay(self, request: web.Request) -> web.Response:
         """Prepare a large upload, by passing the TLS connection to a data transfer process."""
@@ -342,6 +352,15 @@ class BlobsApi:
         with translate_storage_errors(f"the blob {blob}"):
             async with self._storage.blobs.get(blob, offset=offset, size=size) as pieces:
                 yield pieces
+
+
+def _parse_owner(request: web.Request) -> str:
+    owner = request.query.get("owner", "")
+    if _OWNER.fullmatch(owner) is None:
+        raise BadRequest(
+            f"invalid owner: use at most {OWNER_MAX} characters from A-Z a-z 0-9 _ . : @ -"
+        )
+    return owner
 
 
 def _require_utf8(text: bytes) -> bytes:

@@ -1,0 +1,168 @@
+"""`Uploader`: sends those local files of a job whose contents the cluster lacks.
+
+The client never assumes that a blob still exists. It asks the cluster to pin the blob for the job,
+which protects the blob exactly as an upload would, and sends whatever could not be pinned.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Container, Iterable, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+import msgspec
+
+from peerdisco import __version__
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput, Refused
+from peerdisco.client.local_files.progress import UploadProgress
+from peerdisco.client.storage.sources import FILES_AT_ONCE, sources_of
+from peerdisco.client.storage.upload import UPLOADS_MAX, identify_blob, upload
+from peerdisco.client.warnings import deferred_warnings, warn
+from peerdisco_common.rest.file_names import Part
+from peerdisco_common.rest.messages import PINNED_BLOBS_MAX, BlobIds, BlobView
+
+if TYPE_CHECKING:
+    from peerdisco.client.local_files.hashing import Hashed
+    from peerdisco.client.storage.chunk_contents import Chunking
+
+ASKED_BYTES_MIN = 16 << 10
+"""Sending fewer bytes costs no more than asking whether the cluster has them."""
+
+Blobs = list[tuple[BlobView, Part | None]]
+"""The blobs of one file, each with the part of the file that it holds (None for the whole file)."""
+
+
+class Uploader:
+    """Stores the local files of one job as blobs. Several threads may use it at once.
+
+    Args:
+        known: The URLs of chunks that a resumed job keeps, which older nodes could not confirm.
+        is_inline: Whether `cluster` only copies files for a job that runs in this process.
+    """
+
+    def __init__(
+        self, cluster: Cluster, job: str, known: Container[str] = (), *, is_inline: bool = False
+    ) -> None:
+        self._cluster = cluster
+        self._job = job
+        self._known = known
+        self._can_pin = not is_inline
+        self._stored: dict[Chunking | None, dict[Path, Blobs]] = {}
+        self._locks: dict[Path, threading.Lock] = {}
+        self._progress = UploadProgress(is_shown=not is_inline)
+
+    def store(self, paths: Sequence[Path], chunking: Chunking | None) -> dict[Path, Blobs]:
+        """Store files whole or as chunks, and return their blobs. Raises OSError or BadInput."""
+        if not paths:
+            return {}
+        # Several scans of one source may arrive together. The later scans wait for the first.
+        with self._locks.setdefault(paths[0], threading.Lock()):
+            stored = self._stored.setdefault(chunking, {})
+            new = [path for path in dict.fromkeys(paths) if path not in stored]
+            stored.update(self._store_chunks(new, chunking) if chunking else self._store_whole(new))
+            return {path: stored[path] for path in paths}
+
+    def close(self) -> None:
+        self._progress.close()
+
+    def _store_whole(self, paths: Sequence[Path]) -> dict[Path, Blobs]:
+        hashed = self._hash(paths)
+        pinned = self._pin(file.blob for file in hashed.values())
+        blobs = {path: file.blob for path, file in hashed.items() if file.blob.id in pinned}
+        missing = [path for path in paths if path not in blobs]
+        self._progress.expect(sum(path.stat().st_size for path in missing))
+        for start in range(0, len(missing), FILES_AT_ONCE):
+            batch = missing[start : start + FILES_AT_ONCE]
+            with ExitStack() as spools:
+                sources = sources_of(batch)
+                pieces = [spools.enter_context(source.piece(self._cluster)) for source in sources]
+                counted = [replace(piece, on_read=self._progress.add_sent) for piece in pieces]
+                sent = upload(self._cluster, counted, owner=self._job)
+            blobs.update(zip(batch, sent, strict=True))
+        return {path: [(blob, None)] for path, blob in blobs.items()}
+
+    def _store_chunks(self, paths: Sequence[Path], chunking: Chunking) -> dict[Path, Blobs]:
+        """Store text files, without splitting a file again if the cluster has all its chunks."""
+        hashed = self._hash(paths)
+        if not hashed:
+            return self._split_and_send(paths, chunking)[0]
+        from peerdisco.client.local_files import hash_cache  # It loads SQLite.
+
+        method = repr(chunking), __version__
+        keys = {
+            path: hash_cache.make_key(file.blob.id, path.name, method)
+            for path, file in hashed.items()
+        }
+        entries = hash_cache.load(keys.values())
+        decode = msgspec.msgpack.Decoder(Blobs).decode
+        remembered = {path: decode(entries[key]) for path, key in keys.items() if key in entries}
+        pinned = self._pin(blob for blobs in remembered.values() for blob, _ in blobs)
+        reused = {
+            path: blobs
+            for path, blobs in remembered.items()
+            if all(blob.id in pinned for blob, _ in blobs)
+        }
+        missing = [path for path in paths if path not in reused]
+        sent, warnings = self._split_and_send(missing, chunking)
+        with suppress(OSError, BadInput):  # A log may be rotated once it has been read.
+            # A file that caused a warning is split again, so that every job repeats the warning.
+            again = self._hash([path for path in missing if str(path) not in warnings])
+            unchanged = [path for path, file in again.items() if file == hashed.get(path)]
+            hash_cache.save({keys[path]: msgspec.msgpack.encode(sent[path]) for path in unchanged})
+        return reused | sent
+
+    def _split_and_send(
+        self, paths: Sequence[Path], chunking: Chunking
+    ) -> tuple[dict[Path, Blobs], str]:
+        """Return the chunks of each file, and the text of the warnings that were issued."""
+        if not paths:
+            return {}, ""
+        from peerdisco.client.storage.chunking import chunk_and_put  # It loads zstandard.
+
+        with deferred_warnings() as warnings:
+            files = chunk_and_put(self._cluster, sources_of(paths), chunking, self._put_chunk)
+        for message in warnings:
+            warn(message)
+        blobs: list[Blobs] = [[(chunk.blob, chunk.part) for chunk in chunks] for chunks in files]
+        return dict(zip(paths, blobs, strict=True)), "\n".join(warnings)
+
+    def _put_chunk(self, body: Callable[[], BinaryIO]) -> BlobView:
+        with body() as file:
+            blob = identify_blob(file)
+        if blob.url in self._known or (blob.size >= ASKED_BYTES_MIN and self._pin([blob])):
+            return blob
+        blob = self._cluster.put_blob(body, owner=self._job)
+        self._progress.add_sent(blob.size)
+        return blob
+
+    def _hash(self, paths: Sequence[Path]) -> dict[Path, Hashed]:
+        """Hash files, unless that could not save any work."""
+        is_tiny = (
+            len(paths) <= UPLOADS_MAX
+            and sum(path.stat().st_size for path in paths) < ASKED_BYTES_MIN
+        )
+        if is_tiny or not self._can_pin or not find_spec("_sqlite3"):  # Some Pythons lack SQLite.
+            return {}
+        from peerdisco.client.local_files.hashing import hash_files  # It loads SQLite.
+
+        return hash_files(paths, self._progress.add_hashed)
+
+    def _pin(self, blobs: Iterable[BlobView]) -> set[str]:
+        """Protect those blobs that the cluster has, and return their IDs."""
+        ids = tuple(dict.fromkeys(blob.id for blob in blobs)) if self._can_pin else ()
+        pinned: set[str] = set()
+        try:
+            for start in range(0, len(ids), PINNED_BLOBS_MAX):
+                request = BlobIds(ids=ids[start : start + PINNED_BLOBS_MAX])
+                response = self._cluster.session.call(
+                    "POST", "/api/v1/pins", BlobIds, query={"owner": self._job}, value=request
+                )
+                pinned.update(response.ids)
+        except Refused:  # Nodes before 0.8.0 lack the route. An upload reports any other refusal.
+            self._can_pin = False
+        return pinned

@@ -1,0 +1,119 @@
+"""Datasets read local files in place on an embedded node, and `file://` folders on any node."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+import pyarrow as pa
+from pyarrow import parquet
+
+import peerdisco
+from peerdisco import Job, read
+from peerdisco.client import Cluster
+from peerdisco.client.errors import BadInput, BadJob, JobError
+
+pytestmark = pytest.mark.ci
+
+
+@pytest.fixture
+def embedded(addresses, monkeypatch, tmp_path):
+    """Nodes that count as embedded, and to which nothing may be uploaded."""
+    cluster = peerdisco.connect(addresses[0])
+    monkeypatch.setattr(cluster.session, "is_embedded", True)
+    monkeypatch.setattr(Cluster, "put_blob", lambda *_, **__: pytest.fail("a file was sent"))
+    monkeypatch.chdir(tmp_path)
+    return cluster
+
+
+def write(path, *numbers):
+    Path(path).parent.mkdir(parents=True, exist_ok=True)
+    parquet.write_table(pa.table({"n": numbers}), path)
+
+
+def test_files_keep_their_names_and_results_outlive_the_files(embedded):
+    name = "sales/city=a%20b/x #?é.parquet"
+    write(name, 1)
+    rows = read("sales", filename=True, peer=embedded).collect()
+    os.remove(name)
+    assert list(rows) == [{"n": 1, "city": "a b", "filename": name}]
+
+
+def test_a_query_writes_over_its_own_input(embedded, tmp_path):
+    write("a.parquet", 1, 2)
+    table = (tmp_path / "table").as_uri()
+    for source, target in [("a.parquet", "a.parquet"), ("a.parquet", table), ("table", table)]:
+        read(source, peer=embedded).select(n="n * 2").write(target, "parquet")
+    assert sorted(row["n"] for row in read("table", peer=embedded).collect()) == [8, 16]
+
+
+@pytest.mark.parametrize("when", ["before", "during"])
+def test_a_changed_file_fails_the_query_before_it_commits(embedded, monkeypatch, tmp_path, when):
+    path = tmp_path / "a.parquet"
+    write(path, 1, 2)
+    before, submit = path.stat(), Cluster.submit
+
+    def rewrite(value):
+        path.write_bytes(path.read_bytes())
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+        return value
+
+    rows = read(path, peer=embedded)
+    if when == "before":
+        monkeypatch.setattr(Cluster, "submit", lambda self, pack: submit(self, rewrite(pack)))
+    else:
+        rows = rows.map(rewrite, schema={"n": int})
+    with pytest.raises(JobError, match=r"a\.parquet was changed while") as error:
+        rows.write("tag://out", "parquet", retries=0)
+    assert "peerdisco-version" not in str(error.value)
+    assert not peerdisco.DDFS(embedded).exists("out")
+
+
+def test_a_resumed_query_reads_only_changed_files_again(embedded):
+    for number in range(3):
+        write(f"in/{number}.parquet", number)
+
+    def compute(**options):
+        total = read("in", peer=embedded).agg(n="sum(n)")
+        return total.select(n="if(n = 3, error('three'), n)").collect(retries=0, **options)
+
+    with pytest.raises(peerdisco.PeerdiscoError, match="three"):
+        compute()
+    write("in/0.parquet", 10)
+    rows = compute(resume=embedded.jobs().jobs[0].name)
+    assert list(rows) == [{"n": 13}]
+    assert rows.jobs[0].status().stages[0].reused == 2
+
+
+@pytest.mark.parametrize(
+    "name", ["table", "table/", "table/year=*", "texts/", "texts/**/*.csv", "texts/[ab].cs?"]
+)
+def test_a_url_finds_the_same_rows_as_its_path(tmp_path, monkeypatch, name):
+    root = tmp_path / "shared [1] 100%"
+    write(root / "table/year=2025/a.parquet", 1)
+    write(root / "table/year=2026/a.parquet", 2)
+    (root / "table/_SUCCESS").touch()
+    (root / "texts/more").mkdir(parents=True)
+    for number, file in enumerate(["a.csv", ".hidden.csv", "more/c [*].csv"]):
+        (root / "texts" / file).write_text(f"n,m\n{number},x\n")
+    monkeypatch.chdir(root)
+    expected = list(read(name if "/" in name else Path(name)).collect(runner="inline"))
+    assert expected == list(read(f"{root.as_uri()}/{name}").collect(runner="inline")) != []
+
+
+def test_the_advice_for_a_shared_folder_works(tmp_path):
+    (tmp_path / "a.csv").write_text("n,m\n1,2\n")
+    url = tmp_path.as_uri()
+    options = {"map": lambda line, _: [(line, 1)], "runner": "inline"}
+    with pytest.raises(BadInput, match="is a directory") as error:
+        Job().run(input=[url], **options)
+    pattern = str(error.value).split("'")[1]
+    assert pattern == f"{url}/*"
+    assert len(list(Job().run(input=[pattern], **options).result())) == 2
+    with pytest.raises(BadJob, match="its next run"):
+        read(url).write(tmp_path / "out.csv", runner="inline")
+    for missing in ("*.parquet", "absent/"):
+        with pytest.raises(BadInput, match="pass the URL of each file"):
+            read(f"{url}/{missing}")
