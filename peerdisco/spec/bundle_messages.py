@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 
+from peerdisco.spec.sides import Share
 from peerdisco_common.codec import Message
 
 
@@ -63,12 +64,15 @@ class Bundled(Message, frozen=True, array_like=True):
     Attributes:
         bundles: An encoded tuple of Bundles, since it is the same for thousands of tasks.
         labels: The first and the last label that the task reads; None for all.
-        records: The total number of records that the task reads.
+        records: The total number of records that the task reads. It is an estimate if
+            `share` is set.
+        share: The outputs that the task reads, if it does not read all that have these labels.
     """
 
     bundles: bytes
     labels: tuple[int, int] | None
     records: int
+    share: Share | None = None
 
 
 class Sums(Message, frozen=True, array_like=True):

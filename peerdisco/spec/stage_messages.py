@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 
 from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.sides import Side
 from peerdisco_common.codec import Message
 
 
@@ -115,6 +116,8 @@ class StageSpec(Message, frozen=True, array_like=True):
         prunings: The inputs that later stages may skip, depending on this stage's contributions.
         gathered_bytes: If not 0, a task of a `split` stage reads consecutive outputs up to this
             total size.
+        sides: The inputs of joins that the previous stage shuffles to this stage. Jobs of older
+            wire versions ignore them; see `spec/sides.py`.
     """
 
     name: str
@@ -135,3 +138,4 @@ class StageSpec(Message, frozen=True, array_like=True):
     plan: tuple[PlanStep, ...] = ()
     prunings: tuple[Pruning, ...] = ()
     gathered_bytes: int = 0
+    sides: tuple[Side, ...] = ()

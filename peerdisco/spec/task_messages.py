@@ -19,6 +19,7 @@ from peerdisco.spec.contributions import Contributed
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.findings import Findings
+from peerdisco.spec.sides import Side
 from peerdisco.spec.timing import Timing
 from peerdisco_common.codec import Message
 
@@ -70,6 +71,7 @@ class Assignment(Message, frozen=True, array_like=True):
         sample_keys: If not 0, the job is still sampling, and a map writes at most this many keys.
         ranges: The URL of the blob with the key ranges by which a map partitions, if any.
         stage_tasks: The number of tasks in the stage, which limits how finely rows are divided.
+        sides: How to shuffle the tables that the next stage joins; see `spec/sides.py`.
     Output:
         final: True if the outputs go to DDFS. Otherwise they stay on the node as segments.
         indexed: True if the segments need an index (`output_index.py`).
@@ -126,6 +128,7 @@ class Assignment(Message, frozen=True, array_like=True):
     is_alone: bool = False
     stage_tasks: int = 1
     is_retry: bool = False
+    sides: tuple[Side, ...] = ()
 
     @property
     def reads_job_inputs(self) -> bool:

@@ -94,6 +94,7 @@ class Feature(enum.Enum):
     PARTIAL_VARIANCES = 7, "A dataset's tasks aggregate variances before the shuffle."
 
     PARALLEL_STEPS = 8, "A dataset's rows can be divided into small tasks, and gathered again."
+    SIDES = 8, "Each side of a join has its own labels, so a task can read a share of one side."
     EXACT_FILES = 8, "Datasets can read whole files without decompressing them."
     WAIVERS = 8, "Garbage collection can free the blobs of permanently deleted tags at once."
     SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."

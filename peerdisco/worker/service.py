@@ -226,7 +226,7 @@ class Service:
 def _check_bundles(request: RunTask, files: InputStreams) -> None:
     """Raise OSError unless the task has received as many records as the coordinator expects."""
     bundled = request.assignment.bundled
-    if bundled is not None and files.bundled_records != bundled.records:
+    if bundled is not None and not bundled.share and files.bundled_records != bundled.records:
         raise OSError(f"the task got {files.bundled_records} records instead of {bundled.records}")
 
 

@@ -39,6 +39,7 @@ from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
 from peerdisco.functions import task as current
+from peerdisco.spec.sides import PARTITIONS_MAX, Side
 from peerdisco.spec.timing import Phase
 from peerdisco.spec.written_output import COMMIT
 from peerdisco.worker.checking import CheckTask
@@ -189,7 +190,7 @@ class StageTask(Task):
         if self._added_count >= self.chunk_records:
             self._flush()
 
-    def _by_key(self, partitions: int, sparse: bool) -> Callable[..., None]:
+    def _by_key(self, partitions: int, sparse: bool, side: Side | None) -> Callable[..., None]:
         """Return the `add` function of a `partitioned_output`, which partitions by key.
 
         Raises BadFunctions if `partitions` differs from the number that a resumed job has used.
@@ -202,18 +203,27 @@ class StageTask(Task):
                     f"same, or pass recompute_from={self._assignment.stage_name!r}"
                 )
             self.partitioned_into = -1 if self.partitioned_into else partitions
-        return partial(self._add_by_key, partitions, sparse)
+        if side and side.label:
+            partitions = min(partitions, PARTITIONS_MAX // len(self._assignment.sides))
+        return partial(self._add_by_key, partitions, sparse, side)
 
-    def _add_by_key(self, partitions: int, sparse: bool, key: Any, value: Any = _NoValue) -> None:
+    def _add_by_key(
+        self, partitions: int, sparse: bool, side: Side | None, key: Any, value: Any = _NoValue
+    ) -> None:
         if value is _NoValue:
-            self._add_table(key, partitions=partitions, sparse=sparse)
+            self._add_table(key, partitions, side.label if side else 0, sparse, side)
             self._keyed = self._keyed or HeavyKeys()
             self._keyed.add([key], 0)
         else:
             self._add(default_partition(key, partitions), key, value)
 
     def _add_table(
-        self, table: Any, partitions: int = 0, label: int = 0, sparse: bool = False
+        self,
+        table: Any,
+        partitions: int = 0,
+        label: int = 0,
+        sparse: bool = False,
+        side: Side | None = None,
     ) -> None:
         if not isinstance(table, ManyRecords):
             given = f"a {type(table).__qualname__}" if is_table(table) else shown(table)
@@ -226,7 +236,7 @@ class StageTask(Task):
             if self.records_out or self._added:
                 raise BadRecord(f"{EITHER}; got {table!r} after pairs")
             self._tables = self._table_collector()
-        self._tables.aim(RowTarget(partitions, label, is_sparse=sparse))
+        self._tables.aim(RowTarget(partitions, label, is_sparse=sparse, side=side))
         with Phase.WRITING:
             self._tables.add(self.named.named([table]))
         self.records_out += len(table)
@@ -290,16 +300,17 @@ class Interface:
         partitions: The number of labels that the job's option `partitions` stands for; else 0.
         memory_bytes: The task's `memory`; 0 without one.
         buffer_bytes: How much the task holds of its records before it spills them.
-        share: Its number among the tasks that all get the same records, and how many these are.
+        share: Its number among the tasks that divide the same partition, and how many these are.
         is_alone: For datasets, whether this task receives all records of its stage.
         stage_tasks: For datasets, the number of tasks in this stage.
+        sides: For datasets, the inputs of the next stage's joins, by name.
         enter: For datasets, begins a folder of the job's output; see `Parts.enter`.
     """
 
     def __init__(
         self,
         add: Callable[..., None],
-        by_key: Callable[[int, bool], Callable[..., None]],
+        by_key: Callable[[int, bool, Side | None], Callable[..., None]],
         request: RunTask,
         enter: Callable[[str, bytes], None],
     ) -> None:
@@ -310,6 +321,7 @@ class Interface:
         self.share = request.assignment.share
         self.stage_tasks = request.assignment.stage_tasks
         self.is_alone = request.assignment.is_alone
+        self.sides = {side.name: side for side in request.assignment.sides}
         self._add = add
         self._by_key = by_key
         self._outputs: dict[int, LabelOutput] = {}
@@ -337,7 +349,11 @@ class Interface:
             )
         if not isinstance(partitions, Integral) or partitions < 1:
             raise BadRecord(f"partitions must be an integer of 1 or more; got {shown(partitions)}")
-        return LabelOutput(self._by_key(int(partitions), sparse))
+        return LabelOutput(self._by_key(int(partitions), sparse, None))
+
+    def side_output(self, side: Side | None) -> LabelOutput:
+        """For datasets, return a sparse `partitioned_output`, optionally for one of `sides`."""
+        return LabelOutput(self._by_key(self.partitions, True, side))
 
 
 class LabelOutput:

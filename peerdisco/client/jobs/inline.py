@@ -49,6 +49,7 @@ from peerdisco.spec.counters import sum_user_counters
 from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
+from peerdisco.spec.sides import Share
 from peerdisco.spec.splits import split_inputs
 from peerdisco.spec.stage_inputs import decided, read_later, scanned_by
 from peerdisco.spec.stage_messages import Grouping
@@ -391,7 +392,11 @@ def _reconstruct_task(
         inputs = [Input((url,), address.label, producer=address.task) for address, url in addresses]
         if task_view is not None and has_ranges:
             first, last = task_view.labels or (0, -1)
-            inputs = [entry for entry in inputs if first <= entry.label <= last]
+            share = Share.of((first, last), task_view.share or WHOLE)
+            low, high = share.labels if share else (first, last)
+            inputs = [entry for entry in inputs if low <= entry.label <= high]
+            if share:
+                inputs = [entry for entry in inputs if share.includes(entry.producer, entry.label)]
             return _LocalTask(first, inputs, share=task_view.share or WHOLE)
         if stage_spec.gathered_bytes:
             raise BadJob(

@@ -17,6 +17,7 @@ from peerdisco.dataflow.collect import CHUNK_BYTES
 from peerdisco.dataflow.columns.categories import KeyCategories, is_ordered
 from peerdisco.dataflow.columns.columns import Columns, uncopied
 from peerdisco.dataflow.columns.hashing import group_rows, partitions_of
+from peerdisco.dataflow.columns.pieces import PieceCutter, spread_null_keys
 from peerdisco.dataflow.columns.ranges import key_table, table_labels
 from peerdisco.dataflow.columns.stored import encode_table
 from peerdisco.dataflow.errors import BadRecord, shown
@@ -24,6 +25,7 @@ from peerdisco.dataflow.record_stream import TABLES_MAGIC, Framed
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.spec.column_orders import ORDERS_MAX, order_of
 from peerdisco.spec.limits import check_outputs
+from peerdisco.spec.sides import Side
 
 PART_BYTES = 1 << 17
 """Tables are buffered until each partition would get about this many bytes."""
@@ -46,6 +48,7 @@ class RowTarget:
         salt: A different salt redistributes the rows of one partition.
         bounds: The bounds of the partitions, if these are ranges of keys (`ranges.py`).
         is_sparse: Whether only `label` receives an empty table with the schema, not all labels.
+        side: The input of a join to which the rows belong, if any.
     """
 
     partitions: int = 0
@@ -53,6 +56,7 @@ class RowTarget:
     salt: int = 0
     bounds: Any = field(default=None, compare=False)
     is_sparse: bool = False
+    side: Side | None = None
 
     def labels(self) -> Sequence[int]:
         return (
@@ -88,6 +92,7 @@ class TableCollector:
         self._frames_bytes = 0
         self._shapes: dict[tuple[RowTarget, str], list[_Shape]] = {}
         self._without_rows: dict[tuple[RowTarget, str], Columns] = {}
+        self._cutter = PieceCutter()
         self.orders: dict[str, int] = {}
         self.aim(target)
 
@@ -164,10 +169,15 @@ class TableCollector:
             return
         first = self._gathered[0]
         table = pa.concat_tables([columns.table for columns in self._gathered]).combine_chunks()
+        parts = self._parts(first.keys, table)
+        if (side := self._target.side) and side.label:
+            mean_rows = len(table) / self._target.partitions
+            row_bytes = self._gathered_bytes // len(table)
+            parts = self._cutter.cut(side, first.keys, list(parts), mean_rows, row_bytes)
         self._gathered = []
         self._gathered_bytes = 0
         written = set()
-        for label, part in self._parts(first.keys, table):
+        for label, part in parts:
             self._keep(_with_table(first, part), [label])
             written.add(label)
         shapes = self._shapes.setdefault((self._target, first.name), [])
@@ -191,6 +201,8 @@ class TableCollector:
             labels = partitions_of(table, keys, count, self._target.salt)
         else:
             labels = table_labels(self._target.bounds, key_table(table, keys))
+        if self._target.side and self._target.side.spreads_nulls:
+            spread_null_keys(labels, table, keys, count)
         order, ends = group_rows(labels, count)
         table = table.take(order)
         for label, (start, end) in enumerate(pairwise([0, *ends])):

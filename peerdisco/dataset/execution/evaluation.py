@@ -38,6 +38,7 @@ from peerdisco.dataset.execution.watching import watch_functions
 from peerdisco.dataset.plan.binding import Binding, bind
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, SmallSide
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import (
@@ -448,8 +449,9 @@ class Evaluation:
         if not node.allows_pushdown:
             inputs = list(map(self._without_scan, node.inputs, inputs))
         # DuckDB holds the second side in memory, and cannot know the sizes of streams.
-        is_mirrored = binding.mirrored and inputs[0].size < inputs[1].size
-        statement = binding.mirrored if is_mirrored else binding.statement
+        sizes = (query.size for query in inputs)
+        is_mirrored = isinstance(node.step, Join) and node.step.builds_on_left(*sizes)
+        statement = (is_mirrored and binding.mirrored) or binding.statement
         text = substitute_inputs(statement, [query.as_input for query in inputs])
         streams = {name: stream for query in inputs for name, stream in query.streams.items()}
         return Query(binding.schema, text, streams, any(query.has_scan for query in inputs))
@@ -493,6 +495,8 @@ class Evaluation:
             stream = stream._replace(size=table.nbytes)
         elif node in self._spools.sizes:
             stream = stream._replace(size=self._spools.sizes[node])
+        elif node not in self._running:
+            stream = stream._replace(size=0)
         return Query(schema, f"FROM {name}", {name: stream})
 
     def _for_sql(self, node: Operator, schema: pa.Schema) -> Iterable[pa.Table]:

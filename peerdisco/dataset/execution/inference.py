@@ -11,6 +11,7 @@ no row contains is an error, not a column of nulls.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
@@ -22,6 +23,7 @@ from peerdisco.dataset.plan.binding import Binding, bind
 from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Tabulate
+from peerdisco.dataset.plan.sql_steps import Step
 from peerdisco.dataset.sql.engine import Engine
 from peerdisco.dataset.tables.former_json import settle_results, unify_results
 from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array, shape_and_vectors
@@ -82,7 +84,7 @@ class Bindings:
 
     def of(self, node: Operator) -> Binding | None:
         """Return an operator's schema and SQL, or None if its rows have no common schema."""
-        if node.binding is not None and not self._is_revised:
+        if node.binding is not None and not self._is_revised and node not in self._known:
             return node.binding
         if node not in self._known:
             step = node.step
@@ -92,6 +94,10 @@ class Bindings:
             else:
                 self._known[node] = bind(node, self._engine, self.schema)
         return self._known[node]
+
+    def substitute(self, node: Operator, step: Step) -> None:
+        """Make an operator run another step, which must produce the same columns."""
+        self._known[node] = bind(replace(node, step=step), self._engine, self.schema)
 
     def schema(self, node: Operator) -> pa.Schema | None:
         binding = self.of(node)

@@ -97,6 +97,7 @@ class JobArguments:
                 "tasks_min": max(self._tasks_min(stage), stage.tasks_asked_for),
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
+                "sides": tuple(stage.sides),
                 "subject": self.label.subject if is_first else "",
                 "plan": description.steps(self.label.sql) if is_first else (),
                 "calls": tuple(self.limits[number] for number in _limited_steps(stage)),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
+from random import Random
 
 import numpy as np
 import pyarrow as pa
@@ -33,20 +34,26 @@ WEIGHT = "weight"
 
 
 def sample_sort_keys(step: Ranges, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Pass non-empty tables through, and publish an evenly spaced sample of their sort keys.
+    """Pass non-empty tables through, and publish a sample of their sort keys.
 
-    Each sampled key is weighted by the number of bytes that it represents.
+    The sample has one random row of each stride, because evenly spaced rows of periodic data would
+    all be alike. The data seeds the choice, so that a repeated task chooses the same rows. Each
+    sampled key is weighted by the number of bytes that it represents.
     """
+    random = None
     keys: list[bytes] = []
     stride = 1
     rows = 0
     size = 0
     for table in tables:
+        random = random or Random(table[KEY][-1].as_py())
         keys_max = min(SAMPLE_KEYS, SAMPLE_BYTES / min(KEY_BYTES, table[KEY].nbytes / len(table)))
         while (rows + len(table)) // stride > keys_max:
-            keys = keys[::2]
+            keys = [random.choice(keys[start : start + 2]) for start in range(0, len(keys), 2)]
             stride = 2 * stride
-        picked = table[KEY].take(np.arange(-rows % stride, len(table), stride))
+        starts = range(-rows % stride, len(table), stride)
+        places = [(start + random.randrange(stride)) % len(table) for start in starts]
+        picked = table[KEY].take(np.array(places, np.int64))
         keys += compute.binary_slice(picked, 0, KEY_BYTES).to_pylist()
         rows += len(table)
         size += table.nbytes

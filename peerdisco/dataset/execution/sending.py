@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
+from msgspec.structs import replace
 
 from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataflow.columns.frames import NULLABLE
@@ -32,6 +33,7 @@ from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.tables.schemas import conformed, empty_table, unify_schemas, visible_schema
 from peerdisco.functions.task import Task
 from peerdisco.spec.counters import ROWS_DIVIDED
+from peerdisco.spec.sides import Divisible
 
 Tables = Iterable[pa.Table]
 
@@ -138,10 +140,15 @@ class Sender:
         elif label is not None:
             self._interface.output(label).add(uncopied(as_table(table), (), step.name, step.name))
         else:
+            side = self._interface.sides.get(step.name)
+            width = table.num_columns
             table, keys = add_shuffle_keys(table, step.keys)
+            # Nested keys are replaced by their hashes, which cannot prove that a key repeats.
+            if side and table.num_columns > width and side.divisible is not Divisible.ALL:
+                side = replace(side, divisible=Divisible.NONE)
             table = drop_null_keys(table, keys) if step.drops_nulls else table
             columns = uncopied(as_table(table), keys, step.name, step.name)
-            self._interface.partitioned_output(sparse=True).add(columns)
+            self._interface.side_output(side).add(columns)
 
     def _in_folders(self, table: pa.Table) -> Tables:
         """Split a table by partition folder, and yield one table for each folder.

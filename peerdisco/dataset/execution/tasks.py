@@ -31,6 +31,7 @@ from peerdisco.dataset.execution.small_sides import contributed_tables, is_broad
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Sharing, SmallSide
+from peerdisco.dataset.plan.join_step import Join, JoinOfShare
 from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program, find_reachable
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import EVERY, describe_keys
@@ -39,7 +40,9 @@ from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import values_with
 from peerdisco.spec.counters import ROWS_TAKEN
+from peerdisco.spec.sides import find_side, is_divided
 from peerdisco.spec.stage_inputs import HAND_OVER
+from peerdisco.spec.task_messages import WHOLE
 
 SPOOL_FRACTION = 1 / 2
 """The fraction of a task's buffer memory that may be used for buffered tables."""
@@ -93,7 +96,7 @@ class Process:
         pruned = [(name, limits.name, pairs) for name, limits, pairs in program.pruned]
         return (whole, pruned) if pruned else whole
 
-    def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
+    def __call__(self, interface: Any, _state: None, label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes)
         finish = (as_part if self.is_written else as_result) if self.is_last else None
         is_whole_query = bool(self.program.rounds) and not self.program.number
@@ -109,16 +112,23 @@ class Process:
                     rounds.take_over(name)
                 rounds.run(evaluation)
             else:
-                task = DatasetTask(self.program, records, sender, spools, session)
-                task.run(interface.share, evaluation, is_alone=interface.is_alone)
+                task = DatasetTask(self.program, records, sender, spools, session, bindings)
+                task.run(label, interface.share, evaluation, is_alone=interface.is_alone)
 
 
 class DatasetTask:
     """Reads the input of one query task, runs the operators, and sends their output."""
 
     def __init__(
-        self, program: Program, records: Any, sender: Sender, spools: Spools, session: Session
+        self,
+        program: Program,
+        records: Any,
+        sender: Sender,
+        spools: Spools,
+        session: Session,
+        bindings: Bindings,
     ) -> None:
+        self._bindings = bindings
         self._find_bounds = partial(find_published_bounds, session)
         self._program = program
         self._records = records
@@ -132,12 +142,13 @@ class DatasetTask:
 
     def run(
         self,
+        label: int,
         share: tuple[int, int],
         evaluation: Callable[..., Evaluation],
         *,
         is_alone: bool = False,
     ) -> None:
-        """Run the task.
+        """Run the task, whose first input label is `label`.
 
         If a skewed partition is split among tasks, `share` is this task's index and the number of
         those tasks. Otherwise it is `(0, 1)`. `is_alone` is True if the stage has no other task.
@@ -146,9 +157,21 @@ class DatasetTask:
         names = dict.fromkeys(self._records.source_files.names)
         for name in names:  # A team of scans has several names.
             self._run_from(self._open_input(name), name, evaluation)
-        if not names:
+        if is_divided(label, share):  # Only the task's own share arrives.
+            sides = self._receive(WHOLE, is_alone=False)
+            if share[0]:
+                self._omit_unmatched_copies(sides, find_side(label))
+            self._run_from(sides, "", evaluation)
+        elif not names:
             self._run_from(self._receive(share, is_alone), "", evaluation)
         self._sender.divide()
+
+    def _omit_unmatched_copies(self, sides: list[Operator], divided: int) -> None:
+        for node in self._program.operators:
+            step = node.step
+            is_outer = isinstance(step, Join) and step.keeps_unmatched(1 - divided)
+            if is_outer and any(side in node.inputs for side in sides):
+                self._bindings.substitute(node, JoinOfShare(**vars(step), divided=divided))
 
     def _run_from(
         self, entry_nodes: list[Operator], name: str, evaluation: Callable[..., Evaluation]

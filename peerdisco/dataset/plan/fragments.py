@@ -22,6 +22,7 @@ from peerdisco.dataset.plan.parallel import is_flat_map, plan_divisions
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function, Settle
 from peerdisco.dataset.plan.repartitioning import Repartition, RoundRobin
+from peerdisco.dataset.plan.skew import find_fixed_nodes, has_frequent_key
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     KEY,
@@ -80,12 +81,13 @@ class Fragments:
         self._numbers = count(1)
         ordered = find_order_dependent_nodes(root)
         divisions = plan_divisions(root)
+        fixed = find_fixed_nodes(root)
 
         def cut(node: Node, inputs: tuple[Node, ...]) -> Node:
             if node in divisions:
                 division = replace(divisions[node], keeps_order=node in ordered)
                 return self._divide(node.over(*inputs), division)
-            return self._cut(node.over(*inputs), node in ordered)
+            return self._cut(node.over(*inputs), node in ordered, node in fixed)
 
         last = rewrite_plan(root, cut)
         if self.of[last].division:  # Otherwise each small task would write a part of the result.
@@ -111,7 +113,7 @@ class Fragments:
             visit(fragment)
         return list(visited)
 
-    def _cut(self, node: Node, keeps_order: bool = False) -> Node:
+    def _cut(self, node: Node, keeps_order: bool = False, is_fixed: bool = False) -> Node:
         step = node.step
         if isinstance(step, Sort) and step.count is None and not self._is_in_place(node, 0):
             wanted = None if node.wanted is None else [*node.wanted, KEY]
@@ -120,7 +122,7 @@ class Fragments:
             return self._add(sort, [Ranges(self._next_name(), (KEY,))])
         if isinstance(step, Repartition):
             return self._add(node, [RoundRobin(self._next_name(), (), tasks=step.tasks)])
-        in_place = self._mergeable_inputs(node)
+        in_place = self._mergeable_inputs(node, is_fixed)
         if isinstance(step, Join):
             return self._add(node, self.joins.exchanges(node, in_place, self._next_name()))
         if isinstance(step, Partition) and not in_place[0]:
@@ -177,10 +179,18 @@ class Fragments:
         columns = (names - {*EVERY} for names in partitioning)
         return all(names if keys == EVERY else names & lowercase_names(keys) for names in columns)
 
-    def _mergeable_inputs(self, node: Node) -> list[bool]:
+    def _prevents_division(self, node: Node, side: int) -> bool:
+        """Return True if reusing an input's partitions would keep a frequent key in one task."""
+        steps = [node, *self.of[node.inputs[side]].nodes]
+        return bool(node.step.shuffle_keys(side)) and any(map(has_frequent_key, steps))
+
+    def _mergeable_inputs(self, node: Node, is_fixed: bool) -> list[bool]:
         """Return a flag for each input that says whether it can be read without an exchange."""
         fragments = [self.of[child] for child in node.inputs]
-        in_place = [self._is_in_place(node, side) for side in range(len(fragments))]
+        in_place = [
+            self._is_in_place(node, side) and (is_fixed or not self._prevents_division(node, side))
+            for side in range(len(fragments))
+        ]
         if len(fragments) < 2:
             return in_place
         # No fragment can have both ends of an exchange, nor two kinds of resources.

@@ -39,6 +39,16 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.errors import BadQuery
 
+STREAMED_BYTES_MIN = 4 << 20
+"""A left, semi or anti join is mirrored only if that saves this much, as it reorders the rows."""
+
+_MIRRORED = {
+    "left": "right JOIN",
+    "right": "left JOIN",
+    "semi": "JOIN BY (TYPE right_semi)",
+    "anti": "JOIN BY (TYPE right_anti)",
+}
+
 
 @dataclass(frozen=True)
 class Join(SqlStep):
@@ -79,7 +89,17 @@ class Join(SqlStep):
     @property
     def is_symmetric(self) -> bool:
         """Whether DuckDB can build its hash table from either side of the join."""
-        return self.how in ("inner", "full", "right") and not self.asof
+        return not self.asof and (bool(self.keys[0]) or not self.only_filters)
+
+    @property
+    def sql_type(self) -> str:
+        """The type of the join in its SQL statement."""
+        return self.how
+
+    def builds_on_left(self, left_bytes: float, right_bytes: float) -> bool:
+        """Return True if the hash table of a symmetric join should hold the left side."""
+        margin = STREAMED_BYTES_MIN if self.how == "left" or self.only_filters else 0
+        return left_bytes + margin < right_bytes
 
     def keeps_unmatched(self, side: int) -> bool:
         return self.how in (("full", "right") if side else ("full", "left", "anti"))
@@ -176,11 +196,11 @@ class Join(SqlStep):
         if UNKNOWN in right.names and UNKNOWN not in left.names and self.how != "anti":
             columns.append(f"NULL AS {quoted(UNKNOWN)}")
         sides = [FIRST, self._right_side(right, added)]
-        how = self.how
+        operator = f"{'ASOF ' if self.asof else ''}{self.sql_type} JOIN"
         if is_mirrored:
             sides.reverse()
-            how = how.replace("right", "left")
-        joined = f" {'ASOF ' if self.asof else ''}{how} JOIN ".join(sides)
+            operator = _MIRRORED.get(self.sql_type, operator)
+        joined = f" {operator} ".join(sides)
         return f"SELECT {', '.join(columns)} FROM {joined} ON {self._condition(engine, *schemas)}"
 
     def _left_column(self, name: str) -> str:
@@ -227,6 +247,20 @@ class Join(SqlStep):
             text = f"({self.where.text})"
             tests.append(f"coalesce({text}::BOOLEAN, false)" if is_unsafe else text)
         return " AND ".join(tests) or "true"
+
+
+@dataclass(frozen=True)
+class JoinOfShare(Join):
+    """An outer join in a task that has only a share of the side `divided`.
+
+    It omits the other side's unmatched rows, which the partition's first task produces.
+    """
+
+    divided: int = 0
+
+    @property
+    def sql_type(self) -> str:
+        return ("left", "right")[self.divided] if self.how == "full" else "inner"
 
 
 def _right_key(position: int) -> str:

@@ -48,8 +48,10 @@ from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
+from peerdisco.dataset.plan.skew import find_fixed_nodes, list_sides
 from peerdisco.dataset.plan.sql_steps import Step
 from peerdisco.dataset.plan.vectors import find_numpy_inputs
+from peerdisco.spec.sides import Side
 from peerdisco.spec.stage_messages import Pruning, StageInput
 
 
@@ -65,6 +67,7 @@ class Stage:
         inputs: The job inputs that the stage reads, possibly depending on broadcast decisions.
         beside: The stages that run other branches of the same unions. See `_link_branches`.
         prunings: The files that later stages may skip, depending on the stage's join sides.
+        sides: The shuffled inputs of the stage's joins; see `skew.py`.
     """
 
     nodes: list[Operator] = field(default_factory=list)
@@ -74,6 +77,7 @@ class Stage:
     beside: set[int] = field(default_factory=set)
     prunings: list[Pruning] = field(default_factory=list)
     is_gathered: bool = False
+    sides: list[Side] = field(default_factory=list)
     program: Program = field(init=False)
 
     @property
@@ -143,6 +147,7 @@ class _Lowering:
                 self._stages[number].inputs.append(listed)
             if isinstance(node.step, Union):
                 self._link_branches(node)
+        self._declare_sides()
         arriving: list[Node] = []
         for number, stage in enumerate(self._stages):
             stage.program, arriving = self._program(number, arriving)
@@ -172,6 +177,13 @@ class _Lowering:
         return stages[::-1], {
             fragment: len(stages) - 1 - height for fragment, height in heights.items()
         }
+
+    def _declare_sides(self) -> None:
+        fixed = set(map(self._stage_number, find_fixed_nodes(self._fragments.root)))
+        for fragment, number in self._stage_of.items():
+            sides = self._stages[number].sides
+            for node in () if number in fixed else fragment.nodes:
+                sides += list_sides(node, len(sides), keeps_partitions=fragment.keeps_partitions)
 
     def _link_branches(self, union: Node) -> None:
         """Make the branches of a union count their bad records together.

@@ -24,6 +24,7 @@ from peerdisco.client.runs.current import current_run
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, inspect_files
+from peerdisco.dataset.sources.frequent_values import FrequentValues
 from peerdisco.dataset.sources.versions import find_version
 from peerdisco.dataset.tables.schemas import RequiredColumns
 from peerdisco_common.urls import is_foreign
@@ -41,6 +42,8 @@ DISTINCT_BYTES_MIN = 4
 """The minimum stored size per row of a dictionary-encoded column with all-distinct values."""
 PARSED_FOOTER_FACTOR = 4
 """The estimated ratio of a parsed footer's size in memory to its stored size."""
+SKEWED_ROWS_MIN = 500_000
+"""A source with fewer rows is not sampled for frequent values."""
 OTHERS = ""
 """A placeholder name for all columns whose names are unknown."""
 
@@ -82,6 +85,14 @@ class Statistics:
     columns: Mapping[str, Column] = field(default_factory=lambda: {OTHERS: Column(ROW_BYTES)})
     is_counted: bool = False
     file_bytes: float = math.inf
+    frequent_values: FrequentValues | None = field(default=None, compare=False)
+
+    def has_frequent_value(self, name: str, counts_nulls: bool) -> bool:
+        """Return True if a sample shows that one value of a column would overload a task."""
+        column = self.columns.get(name)
+        if self.frequent_values is None or column is None or self.rows < SKEWED_ROWS_MIN:
+            return False
+        return self.frequent_values(name, counts_nulls)
 
     def size(self, wanted: RequiredColumns) -> float:
         """Return the estimated size of the `wanted` columns, with at least one byte per row."""
@@ -163,7 +174,10 @@ def statistics_from_footers(
         columns[name] = _column(data_type, stored, values.get(name, ()))._replace(repeats=repeats)
     rows = sum(footer.num_rows for footer in footers) * len(files) / max(1, len(sample))
     file_bytes = sum(size for _, size in inspected) * len(files) / max(1, len(sample))
-    return Statistics(rows, columns, is_counted=True, file_bytes=file_bytes)
+    frequent = FrequentValues(cluster, sample, footers)
+    return Statistics(
+        rows, columns, is_counted=True, file_bytes=file_bytes, frequent_values=frequent
+    )
 
 
 def _read_footers(cluster: Cluster, files: Sequence[File]) -> list[tuple[Any, int]] | Exception:

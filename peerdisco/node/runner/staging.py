@@ -220,7 +220,11 @@ class Stager:
 
         async def stage(bundle: Bundle) -> None:
             selection = OutputSelection(
-                job=assignment.job, stage=assignment.stage, bundle=bundle.id, labels=bundled.labels
+                job=assignment.job,
+                stage=assignment.stage,
+                bundle=bundle.id,
+                labels=bundled.labels,
+                share=bundled.share,
             )
             blame = partial(self._blame_bundle, bundle, selection)
             try:

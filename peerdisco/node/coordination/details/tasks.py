@@ -19,6 +19,7 @@ from peerdisco.node.coordination.state.status_messages import AttemptState, Task
 from peerdisco.node.coordination.state.task_keys import compute_cache_key, has_cache_keys
 from peerdisco.node.coordination.state.tasks import BY_NODE, READING_ALL, Attempt, JobTask
 from peerdisco.node.coordination.state.view import has_task_failed
+from peerdisco.spec.sides import find_partition
 from peerdisco.spec.stage_messages import Grouping
 from peerdisco.spec.task_messages import WHOLE
 from peerdisco_common.urls import SEGMENT
@@ -126,9 +127,12 @@ def _describe_inputs(state: JobState, stage: int, task: JobTask) -> tuple[str, i
         description = f"{previous_name} {task.sources[0][0]}" if count else ""
         return description, count
     has_label = grouping in (Grouping.GROUP_LABEL, Grouping.GROUP_NODE_LABEL)
-    part = f"partition {task.label} of" if has_label else "all of"
-    if task.last_label not in (None, task.label):
-        part = f"partitions {task.label} to {task.last_label} of"
+    first, last = task.label_range
+    if state.stage_specs[stage].sides:
+        first, last = find_partition(first), find_partition(last)
+    part = f"partition {first} of" if has_label else "all of"
+    if last != first:
+        part = f"partitions {first} to {last} of"
     if task.share != WHOLE:
         index, shares = task.share
         part = f"share {index + 1}/{shares} of {part}"

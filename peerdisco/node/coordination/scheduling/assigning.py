@@ -18,6 +18,7 @@ from peerdisco.node.coordination.state.bundled_inputs import (
     can_bundle_outputs,
     describe_bundled_inputs,
     get_bundles,
+    list_sent_sides,
 )
 from peerdisco.node.coordination.state.bundles import OUTPUTS_LISTED_MAX
 from peerdisco.node.coordination.state.contributions import describe_contributions
@@ -200,6 +201,7 @@ def _build_assignment(
         stage_tasks=len(draft.stages[stage].tasks),
         is_retry=bool(task.failures),
         share=task.share,
+        sides=list_sent_sides(draft, stage),
         contributed=describe_contributions(draft, stage),
         env=spec.options.env,
         secrets=spec.options.secrets,

@@ -270,7 +270,7 @@ class Speculator:
         task = state.task(key)
         if state.reads_bundles(stage):
             size, _ = state.stages[stage - 1].sums.between(*task.label_range)
-            return size
+            return size // task.share[1]
         if state.grouping(stage) is Grouping.GROUP_LABEL:
             return sum(self._locality.get_bytes_by_node(state, stage - 1, task.label).values())
         return sum(task_input.size for task_input in list_inputs(state, key))

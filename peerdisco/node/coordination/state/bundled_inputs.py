@@ -5,10 +5,13 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from peerdisco.node.coordination.state.bundles import Bundles
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, TaskKey
 from peerdisco.spec.bundle_messages import Bundled
+from peerdisco.spec.sides import Share, Side
 from peerdisco.spec.stage_messages import Grouping
 from peerdisco.spec.wire_versions import Feature, supports
 
@@ -20,6 +23,17 @@ def can_bundle_outputs(state: JobState, stage: int) -> bool:
     if is_last or state.is_final(stage) or not supports(state.wire, Feature.BUNDLES):
         return False
     return state.grouping(stage + 1) in READING_ALL and not state.is_concurrent(stage + 1)
+
+
+def list_sent_sides(state: JobState, stage: int) -> tuple[Side, ...]:
+    """Return the inputs of joins that a stage shuffles to the next stage."""
+    following = state.stage_specs[stage + 1 : stage + 2]
+    if not following or not supports(state.wire, Feature.SIDES):
+        return ()
+    if state.has_auto_partitions and can_bundle_outputs(state, stage):
+        return following[0].sides
+    # Each label becomes a task, so both sides of a join must use the same labels.
+    return tuple(replace(side, label=0) for side in following[0].sides)
 
 
 def prepare_bundles(state: JobState) -> bool:
@@ -61,6 +75,8 @@ def describe_bundled_inputs(state: JobState, key: TaskKey) -> Bundled | None:
     encoded = get_bundles(state, stage).encoded
     if state.grouping(stage) is Grouping.GROUP_LABEL:
         _, records = previous.sums.between(*task.label_range)
+        if share := Share.of(task.label_range, task.share):
+            return Bundled(encoded, share.labels, records // share.tasks, share)
         return Bundled(encoded, task.label_range, records)
     records = sum(output.records for producer in previous.tasks for output in producer.outputs)
     return Bundled(encoded, None, records)

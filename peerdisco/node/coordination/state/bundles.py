@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from peerdisco.node.coordination.state.tasks import JobTask, StageState
 from peerdisco.spec.bundle_messages import Bundle, BundleContents, Member
+from peerdisco.spec.sides import Share
 from peerdisco_common.codec import encode
 
 OUTPUTS_LISTED_MAX = 16
@@ -45,6 +46,11 @@ BundleKey = tuple[str, bool]
 
 def _make_key(task: JobTask, opened_version: int) -> BundleKey:
     return task.holder, task.finished_version > opened_version
+
+
+def _find_first_label(reader: JobTask) -> int:
+    share = Share.of(reader.label_range, reader.share)
+    return share.labels[0] if share else reader.label
 
 
 def group_by_holder(
@@ -86,7 +92,7 @@ class Bundles:
     def __init__(self, previous: StageState, stage: StageState) -> None:
         readers = (stage.tasks[number] for number in stage.numbers)
         self._first_labels = tuple(
-            dict.fromkeys(reader.label for reader in readers if not reader.is_scan)
+            dict.fromkeys(_find_first_label(reader) for reader in readers if not reader.is_scan)
         )
         self._labels_hash = blake3(encode(self._first_labels)).digest()
         self._opened_version = stage.opened_version

@@ -141,8 +141,8 @@ class Forecasts:
     def _check_skew(self, size: int, records: int) -> Iterator[str]:
         stage_specs = self._draft.stage_specs
         next_stage = self._stage + 1
-        # A stage with `divides` splits a heavy key among several tasks by itself.
-        if next_stage < len(stage_specs) and stage_specs[next_stage].divides:
+        # A stage with `divides` or `sides` splits a heavy key among several tasks by itself.
+        if any(spec.divides or spec.sides for spec in stage_specs[next_stage : next_stage + 1]):
             return
         if self._sampled_records < max(1, min(SAMPLED_RECORDS_MIN, records // 10)):
             return

@@ -8,7 +8,10 @@ records in few bytes.
 A stage with `tasks_min` may receive more tasks than its data size requires. A stage with `divides`
 receives several tasks for a skewed label. Each of them reads the whole label, and its *share* tells
 its function which part to process. With both options, a label is also considered skewed if it is
-large compared with the total divided by `tasks_min`. This module is pure.
+large compared with the total divided by `tasks_min`.
+
+The tasks that divide a partition of `sides` read only their own shares (`divided_sides.py`). This
+module is pure.
 """
 
 from __future__ import annotations
@@ -16,7 +19,13 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
+from peerdisco.node.coordination.state.divided_sides import (
+    divide_partitions,
+    list_tasks,
+    sum_partitions,
+)
 from peerdisco.spec.bundle_messages import Sums
+from peerdisco.spec.sides import JOIN_LABELS
 from peerdisco.spec.stage_messages import StageSpec
 
 TASK_BYTES = 64 << 20
@@ -42,6 +51,10 @@ def plan_label_ranges(
     Yields (first label, last label, share) for each task. `share` identifies the task's part if
     several tasks divide the same labels.
     """
+    pieces = sums
+    has_sides = bool(spec.sides and sums.labels) and sums.labels[-1] >= JOIN_LABELS
+    if has_sides:
+        sums = sum_partitions(pieces)
     weights = _weigh_labels(sums)
     target = max(SMALLEST_SHARE, min(1.0, sum(weights) / max(1, map_tasks)))
     ranges = list(_split_by_target(weights, target))
@@ -55,7 +68,11 @@ def plan_label_ranges(
         ranges = list(_split_evenly(useful_weights, tasks_wanted))
     if tasks_wanted:
         target = min(target, sum(weights) / spec.tasks_min)
+    divided = divide_partitions(pieces.labels, _weigh_labels(pieces), target) if has_sides else {}
     for indexes in ranges:
+        if has_sides and sums.labels[indexes[-1]] >= JOIN_LABELS:
+            yield from list_tasks(sums.labels[indexes.start : indexes.stop], divided)
+            continue
         skew = max(weights[index] for index in indexes) / target
         is_divided = spec.divides and skew > HEAVY_FACTOR
         shares = min(SHARES_MAX, math.ceil(skew)) if is_divided else 1

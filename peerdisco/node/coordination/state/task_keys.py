@@ -16,6 +16,7 @@ from contextlib import suppress
 from blake3 import blake3
 
 from peerdisco.messages import Input
+from peerdisco.node.coordination.state.bundled_inputs import list_sent_sides
 from peerdisco.node.coordination.state.contributions import collect_contributions
 from peerdisco.node.coordination.state.kept_outputs import output_address
 from peerdisco.node.coordination.state.repetition import collect_findings
@@ -24,6 +25,7 @@ from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKe
 from peerdisco.spec.contributions import INFERRED_TYPES
 from peerdisco.spec.counters import ROWS_DIVIDED, name_counters, unpack_counters
 from peerdisco.spec.output_index import NO_OUTPUTS
+from peerdisco.spec.sides import is_divided
 from peerdisco.spec.task_messages import WHOLE, Finished, StoredTask
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco_common.codec import encode
@@ -146,7 +148,12 @@ def _hash_common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
         previous = state.stages[stage - 1]
         digests = (previous.tasks[number].digest for number in previous.numbers)
         outputs += (digest for digest in digests if digest != NO_OUTPUTS)
+        if any(is_divided(task.label, task.share) for task in state.stages[stage].tasks):
+            # The numbers of the producers decide which share has which outputs.
+            outputs += (task.digest for task in previous.tasks)
     parameters = list(_iterate_parameter_versions(state, stage))
+    if sides := list_sent_sides(state, stage):
+        parameters.append(encode(sides).hex())
     for_scans = _hash_versions([*side_results, *parameters])
     for_others = _hash_versions([*side_results, *outputs, *parameters])
     state.cached.common_inputs[stage] = (for_scans, for_others)

@@ -10,6 +10,7 @@ the message. If the message is a `Head`, the requested bytes follow.
 from __future__ import annotations
 
 from peerdisco.spec.bundle_messages import Member, Sums
+from peerdisco.spec.sides import Share
 from peerdisco.worker.messages import Extent
 from peerdisco_common.codec import Message
 
@@ -31,6 +32,7 @@ class OutputSelection(Message, frozen=True, array_like=True):
         bundle: An alternative to `outputs`: the ID of a bundle, which is this node's shuffle
             outputs for `stage` of `job`.
         labels: The first and last partition to read from the bundle, or None for all.
+        share: If set, selects only some of the outputs with these labels.
     """
 
     outputs: tuple[tuple[str, str], ...] = ()
@@ -38,6 +40,7 @@ class OutputSelection(Message, frozen=True, array_like=True):
     stage: int = 0
     bundle: str = ""
     labels: tuple[int, int] | None = None
+    share: Share | None = None
 
 
 class ReadRequest(Message, frozen=True, array_like=True):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 
@@ -48,6 +48,7 @@ from peerdisco.spec.output_index import (
     section,
     span_of,
 )
+from peerdisco.spec.sides import Share
 from peerdisco.worker.messages import Extent
 from peerdisco_common.background import Spawn, background, set_within
 from peerdisco_common.bounded import BoundedDict
@@ -278,14 +279,16 @@ class ShuffleServer:
             yield
         selected.is_unknown = bundle.groups is None
         for members, merged in bundle.groups or ():
-            # Verification must read the original outputs, so it bypasses the merged file.
-            labels = None if request.verifies else selection.labels
+            # Verification must read the original outputs, so it bypasses the merged file. A share
+            # does so too, because that file has whole partitions.
+            labels = None if request.verifies or selection.share else selection.labels
             if merged and labels and await self._add_merged(bundle, merged, labels[0], selected):
                 continue
             for member in members:
                 part = await self._read_index_part(member, selection.labels, selected.lost)
-                async for _ in self._add(member, part, request, selected):
-                    yield
+                for own in _select_share(part, member.task, selection.share):
+                    async for _ in self._add(member, own, request, selected):
+                        yield
                 yield
         # The reader saw a bad checksum although the originals are intact, so the merged copy may be
         # damaged.
@@ -420,6 +423,17 @@ class ShuffleServer:
                 indexes = []
                 index_bytes = 0
         return groups
+
+
+def _select_share(part: IndexPart, producer: int, share: Share | None) -> Iterator[IndexPart]:
+    """Yield the entries of a producer's output index that belong to a task's share."""
+    if share is None:
+        yield part
+        return
+    for position, (key, *_) in enumerate(ENTRY.iter_unpack(part.entries)):
+        if share.includes(producer, label_of(key)):
+            entry = IndexPart.of(part.entries, range(position, position + 1))
+            yield entry._replace(start=part.start + position)
 
 
 def _frame(message: Head | Summed) -> bytes:
