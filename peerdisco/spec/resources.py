@@ -41,6 +41,7 @@ THREAD_VARIABLES = (
 Variables = tuple[tuple[str, str], ...]
 """Environment variables that a task's process has from its start: libraries read them only once."""
 
+_ASKED_MEMORY = "_peerdisco_asked_memory"
 _LABEL = re.compile(r"[\w./-]+(=[\w./:+-]+)?", re.ASCII)
 
 
@@ -126,6 +127,16 @@ def has_own_memory(spec: JobSpec, stage: int) -> bool:
     """Return True if a stage's tasks have a memory limit other than the cluster's default."""
     is_default = spec.options.has_default_memory and spec.stages[stage].memory_bytes is None
     return memory_limit(spec, stage) > 0 and not is_default
+
+
+def ask_for_memory(error: MemoryError, memory_bytes: int) -> None:
+    """Note in an error that its task may succeed if it runs again with this much memory."""
+    vars(error)[_ASKED_MEMORY] = memory_bytes
+
+
+def get_asked_memory(error: BaseException) -> int:
+    """Return the size that `ask_for_memory` has noted in an error, or 0."""
+    return int(vars(error).get(_ASKED_MEMORY, 0))
 
 
 def task_variables(asked: Resources, devices: Sequence[str]) -> Variables:

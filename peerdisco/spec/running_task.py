@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
+from peerdisco.spec.batch_limits import BatchLimits
 from peerdisco.spec.call_limits import CallGrant, CallLimits, CallRequest
 from peerdisco.spec.contributions import Contributed
 from peerdisco.spec.findings import Findings
@@ -131,9 +132,10 @@ class TaskFacts:
     marks: dict[str, bytes] = field(default_factory=dict)  # likewise
     prefetched: dict[tuple[str, str], bytes] = field(default_factory=dict)  # by name and version
     contributed_records: dict[str, int] = field(default_factory=dict)
-    calls: Mapping[int, CallLimits] = field(default_factory=dict)  # for datasets, like the next two
+    calls: Mapping[int, CallLimits] = field(default_factory=dict)  # for datasets, like the rest
     retries: int | None = None
     retry_on: tuple[type[Exception], ...] = ()
+    batch_limits: BatchLimits = field(default_factory=BatchLimits)
 
 
 Ask = Callable[[str], Mapping[str, bytes]]
@@ -193,6 +195,12 @@ class CurrentTask:
         """
         facts = self._stepping.get()
         return facts.warn if facts and not facts.has_items else None
+
+    @property
+    def batch_limits(self) -> BatchLimits:
+        """The limits on the running task's batches. Outside a `step`, nothing is limited."""
+        facts = self._stepping.get()
+        return facts.batch_limits if facts else BatchLimits()
 
     def enter(self, facts: TaskFacts | None) -> None:
         """Make this the running task."""

@@ -81,6 +81,7 @@ class Assignment(Message, frozen=True, array_like=True):
     Limits, where 0 means no limit:
         timeout_s, memory_bytes: The limits on the attempt's duration and on its process's memory.
         has_own_memory: True if the job set `memory_bytes` itself. The node then never evicts it.
+        grown_bytes: The memory that the stage's tasks receive because some have run out of it.
         queued_s_max: The node returns the attempt if it cannot start within this time.
     Reuse:
         stored: An earlier task's outputs for the same inputs, which the node restores if it can.
@@ -129,6 +130,7 @@ class Assignment(Message, frozen=True, array_like=True):
     stage_tasks: int = 1
     is_retry: bool = False
     sides: tuple[Side, ...] = ()
+    grown_bytes: int = 0
 
     @property
     def reads_job_inputs(self) -> bool:

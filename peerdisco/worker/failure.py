@@ -26,6 +26,7 @@ from peerdisco.program.files import sources_shown
 from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.library_notes import import_note
 from peerdisco.spec.limits import OverLimit
+from peerdisco.spec.resources import get_asked_memory
 from peerdisco.spec.task_messages import ErrorKind, TaskError
 from peerdisco.worker.failed_record import describe_record
 from peerdisco.worker.inputs.ranged_file import InputError
@@ -110,6 +111,7 @@ def explain(
         url,
         record,
         out_of_memory=out_of_memory,
+        reserve_bytes=get_asked_memory(error),
         exception=as_data(error) if is_user_exception else b"",
         is_transient=kind is ErrorKind.USER and is_transient(error, retry_on) and not is_retried,
         is_unloadable=isinstance(error, MissingHere),

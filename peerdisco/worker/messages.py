@@ -154,6 +154,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         masked: The values of secrets, which must not appear in its errors.
         marks_path: The file in which a dataset's task marks its calls; see `spec/call_marks.py`.
         crashes: The calls that have ended earlier processes of this attempt.
+        node_bytes: The memory that the node offers to all its tasks, or 0 if it is unknown.
     """
 
     assignment: Assignment
@@ -175,6 +176,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     masked: tuple[str, ...] = ()
     marks_path: str = ""
     crashes: tuple[MarkedCall, ...] = ()
+    node_bytes: int = 0
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):

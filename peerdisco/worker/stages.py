@@ -304,6 +304,8 @@ class Interface:
         is_alone: For datasets, whether this task receives all records of its stage.
         stage_tasks: For datasets, the number of tasks in this stage.
         sides: For datasets, the inputs of the next stage's joins, by name.
+        grown_bytes: For datasets, the memory that the task has received automatically, or 0.
+        is_retry: For datasets, whether an earlier attempt of the task has failed.
         enter: For datasets, begins a folder of the job's output; see `Parts.enter`.
     """
 
@@ -317,6 +319,9 @@ class Interface:
         self.enter = enter
         self.partitions = request.assignment.partitions
         self.memory_bytes = request.assignment.memory_bytes
+        grown_bytes = request.assignment.grown_bytes
+        self.grown_bytes = min(grown_bytes, request.node_bytes or grown_bytes)
+        self.is_retry = request.assignment.is_retry
         self.buffer_bytes = request.memory_bytes_max
         self.share = request.assignment.share
         self.stage_tasks = request.assignment.stage_tasks

@@ -417,6 +417,8 @@ def _choose_file_groups(
             (rule.length for rule in resumed.spec.file_groups if rule.name == source.name), 1
         )
     sizes = small_files.measure_files(cluster, pushed.inputs)
+    excess = int(max(1, values["sql_inputs"][source.name]))  # The files may decode to far more.
+    sizes = [(url, size and size * excess) for url, size in sizes]
     return small_files.choose_groups(cluster, source.name, sizes, length)
 
 

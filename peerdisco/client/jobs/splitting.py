@@ -59,7 +59,7 @@ def choose_splits(
 
     `size` is the option `split_size`; without it or a `default`, the size suits the cluster. URLs
     with one of `schemes` are not split, since the job's own functions open them. If tasks read
-    only a `fraction` of each file's bytes, the splits are larger.
+    only a `fraction` of each file's bytes, the splits are larger. A value above 1 shrinks them.
     """
     urls: dict[str, None] = {}
     with suppress(PeerdiscoError):  # the coordinator reports a tag that cannot be read

@@ -24,6 +24,8 @@ _STOP, _TRUE, _FALSE, _BYTE, _I16, _I32, _I64, _DOUBLE, _BINARY, _STRUCT = (*ran
 _LONG_LIST = 15
 _SCHEMA, _CHILDREN = 2, 5
 """The numbers of the fields `FileMetaData.schema` and `SchemaElement.num_children`."""
+_PAGE_SIZE, _DICTIONARY_HEADER = 2, 7
+"""The numbers of two fields of a `PageHeader`."""
 _ANNOTATIONS = (6, 7, 8, 10)
 """The fields of a `SchemaElement` that make a decimal of an integer."""
 
@@ -84,6 +86,23 @@ def without_annotations(footer: bytes, columns: Collection[int]) -> bytes:
     return b"".join([*pieces, footer[cursor.at :]])
 
 
+def parse_dictionary_header(header: bytes) -> tuple[int, int]:
+    """Return the decompressed size and the number of values of a dictionary page.
+
+    Raises ValueError or IndexError if the bytes do not start with the header of such a page.
+    """
+    cursor = _Cursor(header)
+    size = 0
+    for number, kind in cursor.fields():
+        if number == _PAGE_SIZE:
+            size = cursor.integer()
+        elif number == _DICTIONARY_HEADER and next(cursor.fields(), None) == (1, _I32):
+            return size, cursor.integer()
+        else:
+            cursor.skip(kind)
+    raise ValueError("the page is not a dictionary")
+
+
 class _Cursor:
     """A read position in data that is encoded in Thrift's compact protocol."""
 
@@ -97,6 +116,10 @@ class _Cursor:
         while (head := self._byte()) != _STOP:
             number = number + (head >> 4) if head >> 4 else self._varint() // 2
             yield number, head & 15
+
+    def integer(self) -> int:
+        """Read an integer that is not negative."""
+        return self._varint() // 2
 
     def list_head(self) -> tuple[int, int]:
         """Read a list header, and return the list's length and element type."""

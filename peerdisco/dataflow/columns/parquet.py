@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, groupby
 from typing import Any, BinaryIO
 
 import pyarrow as pa
@@ -21,11 +21,15 @@ from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.columns.parquet_file import ParquetFile
 from peerdisco.dataflow.columns.range_index import range_index, with_index
 from peerdisco.dataflow.columns.statistics import has_misordered_bounds
+from peerdisco.dataflow.columns.widths import READ_BYTES, estimate_row_bytes, find_leaves
 from peerdisco.dataflow.errors import BadRow
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.warning_texts import COLUMN_LEFT_OUT
 
 BUFFERED_BYTES_MAX = 64 << 20
 """Row groups are read together up to this size, so that small ones need few requests."""
+BUFFERED_BATCHES = 8
+"""A query reads whole columns of a row group up to this multiple of its limit on a batch."""
 
 
 def read_parquet(
@@ -89,14 +93,18 @@ def read_parquet(
     if is_needed is not None and not has_misordered_bounds(file.metadata):
         needed = [group for group in groups if is_needed(file.metadata.row_group(group))]
         groups = groups if has_index and needed else needed  # an index counts the rows in between
+    rows = _choose_batch_rows(fd, file.metadata, groups, stored, batch_rows)
+    if _has_large_groups(file.metadata, groups, stored):
+        opened = partial(ParquetFile, fd, pre_buffer=False, buffer_size=READ_BYTES)
+        file = opened(metadata=file.metadata)
     if is_compact and groups:
         file = CompactFile(file, opened, footer, groups, stored)
     if index and has_index:
         stored = stored and [column for column in stored if column != index.name]
         index = index._replace(values=index.values[first:])
-        batches = with_index(_batches(file, groups, stored, batch_rows), index)
+        batches = with_index(_batches(file, rows, stored), index)
     else:
-        batches = _batches(file, groups, stored, batch_rows)
+        batches = _batches(file, rows, stored)
     for batch in typed_batches(batches):
         extended = _add_constant_columns(batch, added, columns) if added or index else batch
         if not groups and split[0]:
@@ -149,6 +157,30 @@ def row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]:
     return starts[groups[0]] if groups else 0, groups
 
 
+def _choose_batch_rows(
+    fd: BinaryIO, metadata: Any, groups: Sequence[int], columns: Sequence[str] | None, rows: int
+) -> dict[int, int]:
+    """Return the rows per batch for each row group. A query reads wide rows in small batches."""
+    limits = RUNNING.batch_limits
+    if not limits.bytes_max:
+        return dict.fromkeys(groups, rows)
+    leaves = find_leaves(metadata, columns)
+    widths = {group: estimate_row_bytes(fd, metadata, group, leaves) for group in groups}
+    limits.widest_row = max([limits.widest_row, *widths.values()])
+    return {group: limits.fit_rows(rows, width) for group, width in widths.items()}
+
+
+def _has_large_groups(metadata: Any, groups: Sequence[int], columns: Sequence[str] | None) -> bool:
+    """Return True if a query must read page by page, instead of whole columns of a row group."""
+    bytes_max = BUFFERED_BATCHES * RUNNING.batch_limits.bytes_max
+    return any(
+        sum(group.column(leaf).total_compressed_size for leaf in find_leaves(metadata, columns))
+        > bytes_max
+        for group in map(metadata.row_group, groups)
+        if 0 < bytes_max < group.total_byte_size
+    )
+
+
 def _group_reads(metadata: Any, groups: Sequence[int]) -> Iterator[list[int]]:
     """Yield the sets of row groups that should be read in one call.
 
@@ -168,12 +200,12 @@ def _group_reads(metadata: Any, groups: Sequence[int]) -> Iterator[list[int]]:
 
 
 def _batches(
-    file: Any, groups: Sequence[int], columns: Sequence[str] | None, batch_rows: int
+    file: Any, batch_rows: Mapping[int, int], columns: Sequence[str] | None
 ) -> Iterator[Any]:
-    if groups:
-        for run in _group_reads(file.metadata, groups):
-            yield from file.iter_batches(batch_rows, run, columns, use_threads=pa.cpu_count() > 1)
-    else:
+    for rows, groups in groupby(batch_rows, batch_rows.get):
+        for run in _group_reads(file.metadata, list(groups)):
+            yield from file.iter_batches(rows, run, columns, use_threads=pa.cpu_count() > 1)
+    if not batch_rows:
         schema = file.read_row_groups([], columns).schema
         yield pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)
 

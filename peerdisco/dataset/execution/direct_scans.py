@@ -19,9 +19,10 @@ import pyarrow as pa
 from pyarrow import types
 
 from peerdisco.dataflow.columns.footers import footer_of, parse_footer
-from peerdisco.dataflow.columns.parquet import row_groups
+from peerdisco.dataflow.columns.parquet import BUFFERED_BATCHES, row_groups
 from peerdisco.dataflow.columns.statistics import has_misordered_bounds, may_hold
 from peerdisco.dataflow.columns.value_ranges import has_trusted_bounds
+from peerdisco.dataflow.columns.widths import estimate_row_bytes
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
@@ -39,6 +40,8 @@ FILES_MIN = 4
 """A direct scan takes longer to start, so it needs this many rows or this many files."""
 RUNS_MAX = 16
 """The maximum number of separate ranges of rows in a scan's condition."""
+VECTOR_ROWS = 2048
+"""The number of rows that DuckDB decodes at once."""
 DESCRIPTORS = Path("/proc/self/fd")
 ROW_NUMBER = "file_row_number"
 
@@ -78,7 +81,11 @@ def open_direct_scan(
     is_parquet = getattr(reader, "func", None) is parquet_reader and step.decode is decoding.tables
     if not is_parquet or step.guess or step.declared or step.draws:
         return None
-    if not all(map(_is_plain, schema)) or not DESCRIPTORS.is_dir():
+    if (
+        not all(map(_is_plain, schema))
+        or not DESCRIPTORS.is_dir()
+        or RUNNING.batch_limits.is_cautious
+    ):
         return None
     opened = files.entries.open_local(files.name, ending)
     try:
@@ -126,6 +133,8 @@ def _scan(
         size += os.fstat(file.fileno()).st_size // count
         if not needed:
             continue
+        if not _fits_memory(file, metadata, indexes, columns):
+            return None
         needed_files.append((local, file, footer))
         assert not local.split or len(opened) == 1, "a split is never grouped with other files"
         if local.split or (len(opened) == 1 and len(needed) < len(groups)):
@@ -142,6 +151,22 @@ def _scan(
     origins = [local.origin or local.url for local, _, _ in needed_files]
     query = Query(schema, text, {}, has_scan=True)
     return DirectScan(query, rows, size, dict(zip(paths, origins, strict=True)))
+
+
+def _fits_memory(file: BinaryIO, metadata: Any, groups: list[int], columns: list[int]) -> bool:
+    """Return False if rows are too wide for DuckDB, or row groups too large to be read whole."""
+    limits = RUNNING.batch_limits
+    bytes_max = BUFFERED_BATCHES * limits.bytes_max
+    for number in groups if bytes_max else ():
+        width = estimate_row_bytes(file, metadata, number, columns)
+        limits.widest_row = max(limits.widest_row, width)
+        if VECTOR_ROWS * width > limits.bytes_max:
+            return False
+        group = metadata.row_group(number)
+        stored = (group.column(index).total_compressed_size for index in columns)
+        if group.total_byte_size > bytes_max and sum(stored) > bytes_max:
+            return False
+    return True
 
 
 def _select_rows(groups: Sequence[range]) -> str:

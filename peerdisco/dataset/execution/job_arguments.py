@@ -72,7 +72,7 @@ class JobArguments:
             "pipeline": list(self._pipeline(plan, inputs, target, layout)),
             "inputs": {name: source.inputs for name, source in inputs.items()},
             "encoding": {name: source.encoding or None for name, source in inputs.items()},
-            "sql_inputs": find_sql_inputs(plan),
+            "sql_inputs": find_sql_inputs(plan, self.cluster),
         }
         arguments.pop("single_task", None)
         if all(source.stored is None for source in inputs.values()):

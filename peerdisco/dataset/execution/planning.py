@@ -185,14 +185,21 @@ def _is_stored(file: File) -> bool:
     return url.startswith(BLOB) or is_foreign(url)
 
 
-def find_sql_inputs(plan: PhysicalPlan) -> dict[str, float]:
-    """Return the inputs that only SQL reads, each with the fraction of its columns that is used."""
+def find_sql_inputs(plan: PhysicalPlan, cluster: Cluster) -> dict[str, float]:
+    """Return the inputs that only SQL reads, each with the fraction of its columns that is used.
+
+    The value is above 1 if the decoded columns are far larger than the files.
+    """
     fractions = {}
     for name in () if plan.is_single_task else shortcuts.find_combinable_inputs(plan):
         node = plan.reads[name]
         stored = node.source.stored if node.source else None
         used = [is_wanted(field.name, node.wanted) for field in stored or ()]
         fractions[name] = sum(used) / len(used) if used else 1.0
+        if node.source and any(used):
+            statistics = node.source.with_statistics(cluster, ()).statistics or Statistics()
+            if (excess := statistics.find_excess(node.wanted)) > 1:
+                fractions[name] = excess
     return fractions
 
 

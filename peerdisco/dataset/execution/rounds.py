@@ -16,6 +16,7 @@ import pyarrow as pa
 from peerdisco.dataflow.columns.statistics import Bound
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.inference import is_rerun_requested, request_rerun_for_types
+from peerdisco.dataset.execution.memory_advice import explain_lack_of_memory
 from peerdisco.dataset.execution.pruned_scans import derive_bounds, open_source
 from peerdisco.dataset.execution.row_counts import count_joins
 from peerdisco.dataset.execution.sending import Sender
@@ -116,7 +117,9 @@ class Rounds:
                 if not request_rerun_for_types(self._program):
                     raise
             except MemoryError as error:
-                error.add_note("Give the query more memory=, or pass single_task=False.")
+                running, _ = find_reachable(self._program.graph, entering, bypassable)
+                remedy = "pass single_task=False"
+                error.add_note(explain_lack_of_memory(running, self._spools, remedy))
                 raise
             if is_rerun_requested():  # There is only one rerun, so all files must report now.
                 files.drain()

@@ -27,14 +27,18 @@ class Session:
 
     def __init__(self) -> None:
         self._version: Hashable = None
+        self._limit = 0
         self._made: dict[str, Any] = {}
 
-    def __call__(self, memory_bytes: int) -> Session:
+    def __call__(self, memory_bytes: int, reserved_bytes: int = 0) -> Session:
         if not hasattr(self, "engine"):
             self.engine = unused_engine()
             unused_engine.cache_clear()
-            folder = os.path.abspath(os.path.join(RUNNING.temporary_folder, "spill"))
-            self.engine.limit(sql_bytes(memory_bytes), folder)
+            self._folder = os.path.abspath(os.path.join(RUNNING.temporary_folder, "spill"))
+        limit = sql_bytes(memory_bytes, reserved_bytes)
+        if limit != self._limit:
+            self._limit = limit
+            self.engine.limit(limit, self._folder)
         return self
 
     def get_or_compute(self, name: str, make: Callable[[], T]) -> T:

@@ -7,7 +7,7 @@ next exchanges. `evaluation.py` computes the rows, and `sending.py` writes them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
@@ -15,13 +15,10 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any
 
-import pyarrow as pa
-
-from peerdisco.dataflow.columns.columns import uncopied
-from peerdisco.dataflow.heavy_keys import HeavyKeys
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.inference import Bindings, own_notes, request_rerun_for_types
+from peerdisco.dataset.execution.memory_advice import explain_lack_of_memory
 from peerdisco.dataset.execution.pruned_scans import find_published_bounds, open_source
 from peerdisco.dataset.execution.rounds import NamedTables, Rounds, try_hand_over
 from peerdisco.dataset.execution.row_counts import add_to_counter, count_joins
@@ -30,16 +27,15 @@ from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.dividing import Divide
-from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Sharing, SmallSide
+from peerdisco.dataset.plan.exchanges import LargeSide, Sharing, SmallSide
 from peerdisco.dataset.plan.join_step import Join, JoinOfShare
 from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program, find_reachable
 from peerdisco.dataset.plan.python_steps import Function
-from peerdisco.dataset.plan.sql_steps import EVERY, describe_keys
-from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import values_with
 from peerdisco.spec.counters import ROWS_TAKEN
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.sides import find_side, is_divided
 from peerdisco.spec.stage_inputs import HAND_OVER
 from peerdisco.spec.task_messages import WHOLE
@@ -60,7 +56,7 @@ class Process:
     program: Program
     is_last: bool
     is_written: bool
-    session: Callable[[int], Session]
+    session: Callable[[int, int], Session]
     layout: Layout | None = None
     read_options: tuple[tuple[str, str], ...] = ()
 
@@ -97,7 +93,9 @@ class Process:
         return (whole, pruned) if pruned else whole
 
     def __call__(self, interface: Any, _state: None, label: int, records: Any) -> None:
-        session = self.session(interface.memory_bytes)
+        session = self.session(interface.memory_bytes, interface.grown_bytes)
+        is_cautious = interface.is_retry and bool(interface.memory_bytes)
+        RUNNING.batch_limits.enable(interface.memory_bytes, is_cautious=is_cautious)
         finish = (as_part if self.is_written else as_result) if self.is_last else None
         is_whole_query = bool(self.program.rounds) and not self.program.number
         notes = own_notes if is_whole_query else values_with
@@ -191,9 +189,7 @@ class DatasetTask:
                 raise
             files.drain()
         except MemoryError as error:
-            error.add_note(
-                " ".join([*self._heavy_keys(entry_nodes), "Give the query more memory=."])
-            )
+            error.add_note(explain_lack_of_memory(running, self._spools))
             raise
 
     def _open_input(self, name: str) -> list[Operator]:
@@ -234,17 +230,3 @@ class DatasetTask:
             else:
                 self._sender.carry(step, tables)
         return list(entry_nodes)
-
-    def _heavy_keys(self, entry_nodes: Iterable[Operator]) -> Iterator[str]:
-        for node in entry_nodes:
-            keys = node.step.keys if isinstance(node.step, Exchange) else None
-            if keys and keys != EVERY:
-                for key, rows in _heaviest(self._spools.read(node), lowercase_names(keys)):
-                    yield f"About {rows:,} rows of this task have {describe_keys(keys)} = {key}."
-
-
-def _heaviest(tables: Iterable[pa.Table], keys: frozenset[str]) -> Iterable[tuple[str, int]]:
-    sample = HeavyKeys()
-    for table in tables:
-        sample.add([uncopied(table, [n for n in table.column_names if n.lower() in keys], "")], 0)
-    return sample.heaviest()[:1]

@@ -39,6 +39,7 @@ from peerdisco_common.urls import BLOB, FILE, WEB, file_path, has_scheme, is_for
 
 T = TypeVar("T")
 FILES_AT_ONCE = 16
+READ_AHEAD_BYTES = 64 << 10
 
 
 @dataclass(frozen=True)
@@ -84,6 +85,12 @@ class _Ranges(RangeFile):
     def read_at(self, offset: int, size: int) -> bytes:
         size = min(size, self.size - offset)
         return self._read_at(offset, size) if size > 0 else b""
+
+
+def limit_read_ahead(content: Any) -> None:
+    """Prepare an open file for small reads, for which fsspec would download tens of megabytes."""
+    if getattr(getattr(content, "cache", None), "name", "") in ("readahead", "bytes"):
+        content.cache.blocksize = READ_AHEAD_BYTES
 
 
 def pin_files(cluster: Cluster, inputs: Sequence[Input]) -> Sequence[Input]:

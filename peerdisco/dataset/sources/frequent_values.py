@@ -11,7 +11,7 @@ from pyarrow import compute, parquet
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.file_cache import FILE_CACHE
 from peerdisco.client.runs.current import current_run
-from peerdisco.dataset.sources.files import File, inspect_files
+from peerdisco.dataset.sources.files import File, inspect_files, limit_read_ahead
 from peerdisco.dataset.sources.versions import find_version
 
 SAMPLED_GROUPS = 6
@@ -60,6 +60,7 @@ class FrequentValues:
         groups = [groups[number * len(groups) // count] for number in range(count)]
 
         def inspect(content: Any, own: File) -> list[Mapping[str | None, float]]:
+            limit_read_ahead(content)
             return [_count_values(content, *place) for file, *place in groups if file is own]
 
         files = [file for file in self._files if any(file is group[0] for group in groups)]

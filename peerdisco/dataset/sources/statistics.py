@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import math
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -20,10 +21,12 @@ import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.file_cache import FILE_CACHE
+from peerdisco.client.jobs.splitting import SPLIT_BYTES_MIN
 from peerdisco.client.runs.current import current_run
 from peerdisco.dataflow.columns.footers import metadata_of
+from peerdisco.dataflow.columns.widths import SHORT_BYTES, estimate_row_bytes
 from peerdisco.dataflow.formats import text_of
-from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, inspect_files
+from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, inspect_files, limit_read_ahead
 from peerdisco.dataset.sources.frequent_values import FrequentValues
 from peerdisco.dataset.sources.versions import find_version
 from peerdisco.dataset.tables.schemas import RequiredColumns
@@ -44,6 +47,8 @@ PARSED_FOOTER_FACTOR = 4
 """The estimated ratio of a parsed footer's size in memory to its stored size."""
 SKEWED_ROWS_MIN = 500_000
 """A source with fewer rows is not sampled for frequent values."""
+USUAL_EXPANSION = 8
+"""The ratio of decoded to stored bytes up to which file sizes decide the number of tasks."""
 OTHERS = ""
 """A placeholder name for all columns whose names are unknown."""
 
@@ -85,7 +90,20 @@ class Statistics:
     columns: Mapping[str, Column] = field(default_factory=lambda: {OTHERS: Column(ROW_BYTES)})
     is_counted: bool = False
     file_bytes: float = math.inf
+    row_groups: float = 0
     frequent_values: FrequentValues | None = field(default=None, compare=False)
+
+    def find_excess(self, wanted: RequiredColumns) -> int:
+        """Return how many times more tasks the decoded columns need than the file sizes suggest.
+
+        The result is a power of two, so that it rarely changes when a table grows.
+        """
+        if not self.row_groups:
+            return 1
+        excess = self.size(wanted) / self.file_bytes / USUAL_EXPANSION
+        # A split that is smaller than a row group would be empty.
+        excess = min(excess, SPLIT_BYTES_MIN * self.row_groups / self.file_bytes)
+        return 1 << int(math.log2(max(1, excess)))
 
     def has_frequent_value(self, name: str, counts_nulls: bool) -> bool:
         """Return True if a sample shows that one value of a column would overload a task."""
@@ -148,7 +166,11 @@ def statistics_from_footers(
     inspected = _read_footers(cluster, sample)
     if isinstance(inspected, Exception):
         return Statistics()
-    footers = [footer for footer, _ in inspected]
+    footers = [footer for footer, *_ in inspected]
+    decoded = Counter[str]()
+    for _, _, *measured in inspected:  # The journals of runs before 0.8.0 lack these sizes.
+        decoded.update(*measured)
+    rows_inspected = sum(footer.num_rows for footer in footers)
     sizes: dict[str, int] = {}
     values: dict[str, list[Any]] = {}
     rows_seen = 0
@@ -171,20 +193,29 @@ def statistics_from_footers(
     for name, data_type in zip(map(str.lower, schema.names), schema.types, strict=True):
         stored = sizes.get(name, 0) / max(1, rows_seen)
         repeats = name in dictionary_encoded and stored < DISTINCT_BYTES_MIN
-        columns[name] = _column(data_type, stored, values.get(name, ()))._replace(repeats=repeats)
-    rows = sum(footer.num_rows for footer in footers) * len(files) / max(1, len(sample))
-    file_bytes = sum(size for _, size in inspected) * len(files) / max(1, len(sample))
+        width = decoded[name] / max(1, rows_inspected)
+        width = width if width > SHORT_BYTES + stored else stored
+        columns[name] = _column(data_type, width, values.get(name, ()))._replace(repeats=repeats)
+    rows = rows_inspected * len(files) / max(1, len(sample))
+    file_bytes = sum(size for _, size, *_ in inspected) * len(files) / max(1, len(sample))
+    groups = sum(footer.num_row_groups for footer in footers) * len(files) / max(1, len(sample))
     frequent = FrequentValues(cluster, sample, footers)
     return Statistics(
-        rows, columns, is_counted=True, file_bytes=file_bytes, frequent_values=frequent
+        rows,
+        columns,
+        is_counted=True,
+        file_bytes=file_bytes,
+        row_groups=groups,
+        frequent_values=frequent,
     )
 
 
-def _read_footers(cluster: Cluster, files: Sequence[File]) -> list[tuple[Any, int]] | Exception:
-    """Return the metadata and the size of each file, opening only those that may have changed."""
+def _read_footers(cluster: Cluster, files: Sequence[File]) -> list[Any] | Exception:
+    """Return each file's metadata, size and decoded column sizes, from the cache if possible."""
 
-    def read_footer(content: Any, _file: File) -> tuple[Any, int]:
-        return metadata_of(content), content.seek(0, io.SEEK_END)
+    def read_footer(content: Any, _file: File) -> tuple[Any, int, dict[str, int]]:
+        metadata = metadata_of(content)
+        return metadata, content.seek(0, io.SEEK_END), _measure_decoded(content, metadata)
 
     if current_run():  # A restarted run must inspect the same files as before.
         return inspect_files(cluster, files, read_footer)
@@ -196,12 +227,32 @@ def _read_footers(cluster: Cluster, files: Sequence[File]) -> list[tuple[Any, in
     inspected = inspect_files(cluster, [files[number] for number in missing], read_footer)
     if isinstance(inspected, Exception):
         return inspected
-    for number, (metadata, size) in zip(missing, inspected, strict=True):
-        footers[number] = metadata, size
+    for number, footer in zip(missing, inspected, strict=True):
+        footers[number] = footer
         if versions[number] is not None:
-            parsed_bytes = PARSED_FOOTER_FACTOR * metadata.serialized_size
-            FILE_CACHE.put(("footer", versions[number]), (metadata, size), parsed_bytes)
+            parsed_bytes = PARSED_FOOTER_FACTOR * footer[0].serialized_size
+            FILE_CACHE.put(("footer", versions[number]), footer, parsed_bytes)
     return footers
+
+
+def _measure_decoded(content: Any, metadata: Any) -> dict[str, int]:
+    """Estimate the decoded size of each column of a file whose values vary in size."""
+    limit_read_ahead(content)
+    leaves: dict[str, list[int]] = {}
+    for index, column in enumerate(metadata.schema):
+        if column.physical_type.endswith("BYTE_ARRAY") or column.max_repetition_level:
+            leaves.setdefault(column.path.lower().partition(".")[0], []).append(index)
+    groups = _sample_evenly(range(metadata.num_row_groups), ROW_GROUPS_MAX)
+    rows = {group: metadata.row_group(group).num_rows for group in groups}
+    scale = metadata.num_rows / max(1, sum(rows.values()))
+
+    def measure(indexes: list[int]) -> float:
+        return sum(
+            float(count) * estimate_row_bytes(content, metadata, group, indexes)
+            for group, count in rows.items()
+        )
+
+    return {name: int(scale * measure(indexes)) for name, indexes in leaves.items()}
 
 
 def _is_remote(file: File) -> bool:

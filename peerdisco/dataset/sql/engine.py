@@ -33,6 +33,8 @@ from peerdisco.dataset.tables.schemas import conformed, report_invalid_values
 from peerdisco.dataset.task_warnings import warn_in_task
 from peerdisco.errors import BadQuery
 from peerdisco.spec.disk_space import says_no_space
+from peerdisco.spec.resources import ask_for_memory
+from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.bounded import BoundedDict
 
 BATCH_ROWS = 1 << 16
@@ -49,6 +51,8 @@ OTHER_BYTES = 140 << 20
 """The memory that a task needs outside DuckDB: a fraction for buffers, plus a fixed amount."""
 MAPPED_FACTOR = 1.6
 """The ratio of DuckDB's actual memory use to its limit, which omits slack and some strings."""
+GROWTH_FACTOR = 3
+"""A task without `memory=` that reaches the limit runs again with this multiple of it."""
 LIMIT_BYTES_PER_ROW = 4 << 10
 """The memory to allow per row of a batch, so that a small memory limit gives smaller batches."""
 
@@ -143,10 +147,13 @@ def batch_rows(sample: pa.Table) -> int:
     return int(max(1, min(BATCH_ROWS, BATCH_BYTES * len(sample) // size)))
 
 
-def sql_bytes(task_bytes: int) -> int:
-    """Return DuckDB's memory limit for a task with `task_bytes` of memory (0 if unlimited)."""
+def sql_bytes(task_bytes: int, reserved_bytes: int = 0) -> int:
+    """Return DuckDB's memory limit for a task with `task_bytes` of memory (0 if unlimited).
+
+    `reserved_bytes` is the memory that the task has received because earlier attempts lacked it.
+    """
     if not task_bytes:
-        return SQL_BYTES_DEFAULT
+        return max(SQL_BYTES_DEFAULT, int(reserved_bytes / MAPPED_FACTOR))
     left = (task_bytes * (1 - BUFFERED_FRACTION) - OTHER_BYTES) / MAPPED_FACTOR
     return int(max(task_bytes * SQL_FRACTION_MIN, min(left, task_bytes * SQL_FRACTION_MAX)))
 
@@ -166,6 +173,7 @@ class Engine:
             "python_enable_replacements": False,
         }
         self._folder = os.curdir
+        self._limit_bytes = 0
         self._of_thread = threading.local()
         self._rows_max = BATCH_ROWS
         self._known_columns: BoundedDict[Hashable, _Columns] = BoundedDict(STATEMENTS_MAX)
@@ -192,10 +200,12 @@ class Engine:
 
     def limit(self, memory_bytes: int, folder: str) -> None:
         """Set DuckDB's memory limit and spill folder. The folder cannot change after first use."""
-        self._folder = folder
+        self._limit_bytes = memory_bytes
         self._rows_max = max(1, min(BATCH_ROWS, memory_bytes // LIMIT_BYTES_PER_ROW))
         self._database.execute(f"SET memory_limit = '{memory_bytes}B'")
-        self._database.execute("SET temp_directory = ?", [folder])
+        if folder != self._folder:
+            self._folder = folder
+            self._database.execute("SET temp_directory = ?", [folder])
 
     def rows(self, text: str, *parameters: object) -> list[tuple[Any, ...]]:
         """Run a SQL statement that reads no input tables, and return all its rows."""
@@ -256,6 +266,7 @@ class Engine:
             rows = min([rows, *map(batch_rows, first)])
             schema = with_encodings(stream.schema, first[0].schema) if first else stream.schema
             readers[name] = _reader(schema, chain(first, tables), failures)
+        rows = RUNNING.batch_limits.fit_result_rows(rows)
         try:
             with self._cursor() as cursor:
                 for name, reader in readers.items():
@@ -312,7 +323,9 @@ class Engine:
                     "partitions= or memory=",
                 ) from None
             if message.startswith("Out of Memory") or "bad_alloc" in message:
-                raise MemoryError(message.partition("\n")[0]) from None
+                lack = MemoryError(message.partition("\n")[0])
+                ask_for_memory(lack, int(GROWTH_FACTOR * MAPPED_FACTOR * self._limit_bytes))
+                raise lack from None
             raise (OSError if message.startswith("IO Error") else BadQuery)(message) from None
 
 

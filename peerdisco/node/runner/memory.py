@@ -224,3 +224,17 @@ def explain_eviction(
         is_transient=not was_alone,
         reserve_bytes=2 * max(peak_bytes, 0 if was_alone else reserved_bytes),
     )
+
+
+def grant_memory(error: TaskError, assignment: Assignment, memory_bytes: int) -> TaskError:
+    """Return the error to report for a task that may have asked to run again with more memory.
+
+    `memory_bytes` is the node's total memory. While the task can receive more, its error does not
+    count as a lack of memory. A task with a memory limit never receives more.
+    """
+    if not error.reserve_bytes or (0 < memory_bytes <= assignment.grown_bytes):
+        return error
+    if assignment.memory_bytes:
+        return replace(error, reserve_bytes=0)
+    message = f"{error.message}, and runs again with more"
+    return replace(error, message=message, traceback="", out_of_memory=False, is_transient=True)

@@ -36,7 +36,7 @@ from peerdisco.node.runner.downloads import Downloads, SourceFailed
 from peerdisco.node.runner.failures import FailureReporter
 from peerdisco.node.runner.job_blobs import JobBlobs
 from peerdisco.node.runner.job_variables import JobVariables
-from peerdisco.node.runner.memory import MemoryWatch, explain_eviction
+from peerdisco.node.runner.memory import MemoryWatch, explain_eviction, grant_memory
 from peerdisco.node.runner.paths import (
     SEGMENTS,
     SPOOL,
@@ -615,6 +615,7 @@ class Runner:
             variables=running.variables.own + task_variables(assignment.resources, gpus),
             marks_path=f"{work}.calls",
             crashes=tuple(running.crashes),
+            node_bytes=self._offered.memory_bytes,
         )
         running.stopwatch.enter(Phase.LOADING)
         try:
@@ -636,7 +637,8 @@ class Runner:
                 if unreadable := await blame(None):
                     return self._failures.report_unreadable(running.assignment, unreadable)
                 return self._failures.fail(ErrorKind.NODE, completed.outcome.error.message)
-            return self._failures.explain(running.assignment, completed.outcome.error)
+            error = grant_memory(completed.outcome.error, assignment, self._offered.memory_bytes)
+            return self._failures.explain(running.assignment, error)
         if not assignment.final:
             for path in completed.opaque:  # unsynced, a power cut could truncate it unnoticed
                 await self._disk.sync(path)

@@ -201,6 +201,7 @@ def _build_assignment(
         stage_tasks=len(draft.stages[stage].tasks),
         is_retry=bool(task.failures),
         share=task.share,
+        grown_bytes=draft.reservations.by_stage.get(stage, 0),
         sides=list_sent_sides(draft, stage),
         contributed=describe_contributions(draft, stage),
         env=spec.options.env,

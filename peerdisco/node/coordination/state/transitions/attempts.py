@@ -282,6 +282,8 @@ def _on_failure(state: JobState, attempt: Attempt, error: TaskError, at: float) 
         stage_name = state.stage_name(attempt.stage)
         if warning := state.reservations.grow(attempt.stage, stage_name, error.reserve_bytes):
             state.history.add_event(at, "", warning)
+    elif supports(state.wire, Feature.GROWING_MEMORY) and state.spec.stages[0].plan:
+        state.reservations.grow(attempt.stage, "", error.reserve_bytes)  # DuckDB's limit grows.
     may_blame_item = state.items is not None and can_item_cause(error)
     # It is unknown which item caused the failure. Completing the task without results makes the
     # coordinator cut its items into smaller batches.
