@@ -176,3 +176,11 @@ def test_a_sort_of_periodic_rows_is_balanced(cluster, tmp_path):
     rows = read(tmp_path / "readings.parquet").sort("sensor").collect(peer=cluster)
     assert list(rows.rows()) == [(number // 2048,) for number in range(16_384)]
     assert max(task.records_in for task in cluster.tasks(rows.jobs[0].name, 2).tasks) < 4096
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("order", ["k desc", "text", "repeat(text, n % 90) desc", "-k / 7"])
+def test_a_sort_with_frequent_keys_and_nulls_has_the_right_order(database, tables, order):
+    text = f"from zipf order by {order}, n"
+    rows = query(text, **tables).collect(runner="inline", partitions=16)
+    assert list(rows.rows()) == database.sql(text).fetchall()

@@ -57,18 +57,18 @@ class DatasetStage:
     outputs: Sequence[Operator]
     shuffled: Sequence[Operator] | None
     is_written: bool
-    session: Callable[[int], Session]
+    session: Callable[[int, int], Session]
 
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
-        session = self.session(interface.memory_bytes)
+        session = self.session(interface.memory_bytes, interface.grown_bytes)
         program = self._program()
         finish = as_part if self.is_written else lambda table: table
         is_last = isinstance(program.operators[-1].step, Result)
         with closing(Spools(int(interface.buffer_bytes * SPOOL_FRACTION))) as spools:
             sender = Sender(program, interface, session, spools, finish if is_last else None)
-            task = DatasetTask(program, records, sender, spools, session)
             bindings = Bindings(session.engine, program.graph, values_with, findings)
-            task.run((0, 1), partial(_WithTables, bindings, session))
+            task = DatasetTask(program, records, sender, spools, session, bindings)
+            task.run(0, (0, 1), partial(_WithTables, bindings, session))
 
     def _program(self) -> Program:
         converted: dict[Operator, Operator] = {}

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from random import Random
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -30,6 +31,8 @@ RANGES_MIN = 16
 """The target size and the minimum number of ranges, if the job has enough partitions."""
 GATHERED_BYTES = 16 << 20
 """Tables are concatenated to this size before they are split, to avoid tiny pieces."""
+PADDED_BYTES_MAX = 64
+"""Ranges are found by binary search if no boundary is longer than this, and else by sorting."""
 WEIGHT = "weight"
 
 
@@ -84,11 +87,26 @@ def split_into_ranges(
         if not len(table):
             yield 0, table
             continue
-        order, ends = group_rows(table_labels(bounds, table.select([KEY])), len(bounds) + 1)
+        order, ends = group_rows(_find_ranges(bounds, table.select([KEY])), len(bounds) + 1)
         ordered = table.take(order)
         for label, (start, end) in enumerate(pairwise([0, *ends])):
             if start < end:
                 yield label, ordered[start:end]
+
+
+def _find_ranges(bounds: pa.Table, keys: pa.Table) -> Any:
+    """Return a NumPy array with the number of each key's range."""
+    width = compute.max(compute.binary_length(bounds[KEY])).as_py()
+    if not width or width > PADDED_BYTES_MAX:
+        return table_labels(bounds, keys)
+    return np.searchsorted(_pad(bounds[KEY], width), _pad(keys[KEY], width), side="right")
+
+
+def _pad(keys: pa.ChunkedArray, width: int) -> Any:
+    """Cut or pad sort keys to one width. No key is a prefix of another, so their order stays."""
+    prefixes = compute.binary_slice(keys, 0, width).cast(pa.binary()).combine_chunks()
+    padded = compute.ascii_rpad(prefixes.view(pa.string()), width, "\0")
+    return np.frombuffer(padded.buffers()[2], f"S{width}", len(keys))
 
 
 def _coalesce(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:

@@ -127,12 +127,12 @@ def _describe_inputs(state: JobState, stage: int, task: JobTask) -> tuple[str, i
         description = f"{previous_name} {task.sources[0][0]}" if count else ""
         return description, count
     has_label = grouping in (Grouping.GROUP_LABEL, Grouping.GROUP_NODE_LABEL)
-    first, last = task.label_range
+    low, high = task.label_range
     if state.stage_specs[stage].sides:
-        first, last = find_partition(first), find_partition(last)
-    part = f"partition {first} of" if has_label else "all of"
-    if last != first:
-        part = f"partitions {first} to {last} of"
+        low, high = find_partition(low), find_partition(high)
+    part = f"partition {low} of" if has_label else "all of"
+    if high != low:
+        part = f"partitions {low} to {high} of"
     if task.share != WHOLE:
         index, shares = task.share
         part = f"share {index + 1}/{shares} of {part}"

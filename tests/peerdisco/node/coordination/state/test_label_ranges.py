@@ -1,11 +1,14 @@
 """How `tasks_min` and `divides` cut a stage's labels into tasks."""
 
+from collections import Counter
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.node.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, plan_label_ranges
 from peerdisco.spec.bundle_messages import Sums
+from peerdisco.spec.sides import PARTITION_LABELS, Divisible, Share, Side, find_first_label
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 pytestmark = pytest.mark.ci
@@ -36,3 +39,33 @@ def test_only_a_heavy_label_is_divided_by_its_weight():
     assert [(0, 0, (0, 1)), *shared, (2, 2, (0, 1))] == cut([5, 3 * target, 5], divides=True)
     assert SHARES_MAX == len(cut([100 * target], divides=True))
     assert 1 == len(cut([100 * target]))
+
+
+places = st.tuples(*(st.integers(0, most) for most in (1, 2, 1, 3)))
+
+
+@given(st.dictionaries(places, st.sampled_from([0, 5, TASK_RECORDS // 4, TASK_RECORDS])))
+def test_each_pair_of_outputs_of_a_partition_meets_in_exactly_one_task(pieces):
+    labels = {
+        (join, partition, side, piece): find_first_label(join, side)
+        + partition * PARTITION_LABELS
+        + piece
+        for join, partition, side, piece in pieces
+    }
+    sums = Sums.of({3: (9, 9)} | {labels[place]: (9, rows) for place, rows in pieces.items()})
+    spec = StageSpec("s", Grouping.GROUP_LABEL, sides=(Side("a", 1, Divisible.ALL, False),))
+
+    def list_pairs(outputs):
+        return [(a, b) for a in outputs for b in outputs if a[:2] == b[:2] and a[2] < b[2]]
+
+    outputs = [(*place, producer) for place in pieces for producer in range(2)]
+    met = Counter()
+    unread = set(outputs)
+    for first, last, numbers in plan_label_ranges(sums, 1000, spec):
+        share = Share.of((first, last), numbers)
+        low, high = share.labels if share else (first, last)
+        own = [output for output in outputs if low <= labels[output[:4]] <= high]
+        own = [one for one in own if not share or share.includes(one[4], labels[one[:4]])]
+        met.update(list_pairs(own))
+        unread.difference_update(own)
+    assert (met, unread) == (Counter(list_pairs(outputs)), set())
