@@ -58,6 +58,7 @@ class Choices:
         allows_one_task: Returns whether the cluster can run a whole query in one task.
         may_prune: False if the job resumes one whose release did not prune scans by joins.
         may_form_teams: Whether small scans may share a task; see `plan/scan_teams.py`.
+        has_sides: False if the job resumes one whose shuffles did not use `plan/skew.py`.
     """
 
     may_read_less: bool = True
@@ -67,6 +68,7 @@ class Choices:
     allows_one_task: Callable[[], bool] = lambda: True
     may_prune: bool = True
     may_form_teams: bool = False
+    has_sides: bool = True
 
 
 def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choices:
@@ -91,6 +93,7 @@ def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choice
         may_hand_over,
         may_prune=may_prune,
         may_form_teams=may_form_teams,
+        has_sides=resumed is None or any(stage.sides for stage in resumed.stages),
     )
 
 
@@ -121,6 +124,8 @@ def optimize_query(query: Node, cluster: Cluster, choices: Choices) -> Node:
 def plan_stages(query: Node, cluster: Cluster, choices: Choices) -> PhysicalPlan:
     """Convert an optimized logical plan to job stages."""
     plan = lower(query, allows_runtime_filters=choices.may_read_less)
+    for stage in () if choices.has_sides else plan.stages:
+        stage.sides.clear()
     if choices.may_read_less and choices.may_prune:
         add_pruning(plan)
     if _fits_one_task(plan, cluster, choices) and not shortcuts.may_multiply_rows(query):
