@@ -15,10 +15,12 @@ import msgspec
 
 from peerdisco.cli.job_insight import (
     insight_keys,
+    plan_of,
     print_remark,
     show_insight,
     show_run,
     show_stacks,
+    show_steps,
     timeline_of,
 )
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
@@ -222,8 +224,9 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
 
     view = cluster.job(resolve_job(cluster, name))
     timeline = timeline_of(cluster, view)
+    plan = plan_of(cluster, view)
     if output.json:
-        output.value({**msgspec.to_builtins(view), **insight_keys(view, timeline)})
+        output.value({**msgspec.to_builtins(view), **insight_keys(view, timeline), "plan": plan})
         return
     state = with_failures(job_state(view), view) if sys.stdout.isatty() else view.state.value
     click.echo(f"{view.name}\n{state}, submitted {moment(view.submitted_at)} UTC")
@@ -240,6 +243,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     headers = ("Stage", "Pending", "Waiting", "Running", "Done", "Failed attempts")
     output.table(headers, rows, None)
     show_insight(view, timeline, output)
+    show_steps(plan)
     if view.bad_records:
         click.echo(f"{bad_record_tally(view)} skipped; see `peerdisco job bad-records {view.name}`")
     show_run(view, cluster)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -18,6 +18,7 @@ from peerdisco_common.units import brief_span, size, span
 if TYPE_CHECKING:
     from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
+    from peerdisco_common.rest.job_details import PlanStepView
     from peerdisco_common.rest.jobs import JobView
     from peerdisco_common.rest.tasks import JobTimeline
 
@@ -35,6 +36,37 @@ def timeline_of(cluster: Cluster, view: JobView) -> JobTimeline:
     return JobTimeline(at=time.time_ns() / 1e9)
 
 
+def plan_of(cluster: Cluster, view: JobView) -> tuple[PlanStepView, ...]:
+    """Return the steps of a query with their times, or nothing if they are unavailable."""
+    from peerdisco.client.errors import Refused, Unavailable
+    from peerdisco.client.request_parts import job_path
+    from peerdisco_common.rest.job_details import JobDescription
+
+    if any(stage.description for stage in view.stages):
+        with suppress(Refused, Unavailable):
+            path = f"{job_path(view.name)}/description"
+            return cluster.session.call("GET", path, JobDescription, query={"limit": 1}).plan
+    return ()
+
+
+def show_steps(plan: Sequence[PlanStepView]) -> None:
+    """Print the time of each step of a query, and mark the steps that have failed."""
+    if not any(step.time_s or step.has_failed for step in plan):
+        return
+    timed_with: dict[int, int] = {}
+    for index, step in reversed(list(enumerate(plan))):
+        last = timed_with.get(index, index) if step.is_fused else index
+        timed_with.update(dict.fromkeys(step.inputs, last))
+    print_remark("steps, with their times in all finished tasks:")
+    for index, step in enumerate(plan):
+        spent = brief_span(step.time_s) if step.time_s else ""
+        if step.is_fused:
+            spent = f"in step {timed_with[index] + 1}"
+        print_remark(
+            f"{index + 1:4} {spent:>11}  {'FAILED: ' if step.has_failed else ''}{step.text}"
+        )
+
+
 def insight_keys(view: JobView, timeline: JobTimeline) -> dict[str, object]:
     """Return the fields that `job show --json` adds to a job's status."""
     from peerdisco_common.display import standing_out
@@ -43,6 +75,7 @@ def insight_keys(view: JobView, timeline: JobTimeline) -> dict[str, object]:
         "diagnosis": timeline.diagnosis,
         "duration_s": _duration_s(view, timeline),
         "slow": [task for _, task in standing_out(enumerate(timeline.stages))],
+        "usage": timeline.usage,
         "waiting": timeline.waiting,
     }
 
@@ -100,6 +133,7 @@ def _sentences(view: JobView, timeline: JobTimeline) -> Iterator[str]:
     for stage in view.stages:
         if (stage.description or stage.decided) and stage.done:
             yield f"{stage.name} made {plural(stage.records_out, 'record')}"
+    yield timeline.usage.text if timeline.usage else ""
     yield timeline.diagnosis.text if timeline.diagnosis else ""
     yield timeline.waiting
     slow = [task for _, task in standing_out(enumerate(timeline.stages))]

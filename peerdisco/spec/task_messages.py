@@ -195,6 +195,8 @@ class TaskError(Message, frozen=True, array_like=True):
         is_transient: True if a retry may succeed, for example after an outage of a server.
         is_unloadable: True if the node cannot load the job's functions, say for a missing library.
         reserve_bytes: If the node killed the task for lack of memory, the amount to reserve for it.
+        steps: The numbers of the query's operators that failed. Fused SQL steps fail together.
+        advice: The task's own advice about its lack of memory.
     """
 
     kind: ErrorKind
@@ -212,6 +214,8 @@ class TaskError(Message, frozen=True, array_like=True):
     is_unloadable: bool = False
     reserve_bytes: int = 0
     place: str = ""  # such as "line 3,900 of a.csv", when known
+    steps: tuple[int, ...] = ()
+    advice: str = ""
 
 
 class SideResults(Message, frozen=True, array_like=True):

@@ -53,6 +53,7 @@ RETRIED = "The task is not repeated after this error, since that would make its 
 RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
 """The pauses before the retries of a call; the last one repeats."""
 _IS_BAD_RECORD = "_peerdisco_is_bad_record"
+_STEPS = "_peerdisco_steps"
 _OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put", "report_finding"})
 """Our functions whose errors are no fault of a record: a setup, and what tasks keep or report."""
 
@@ -83,6 +84,7 @@ def explain(
     line of the traceback. `functions` are those of the job, if they could be loaded, and
     `sources` are the source lines of further functions.
     """
+    steps = vars(error).pop(_STEPS, ())
     kind = _kind_of(error)
     out_of_memory = isinstance(error, MemoryError)
     message = escape_surrogates(str(error) if _needs_no_type_name(error) else last_line(error))
@@ -115,7 +117,15 @@ def explain(
         exception=as_data(error) if is_user_exception else b"",
         is_transient=kind is ErrorKind.USER and is_transient(error, retry_on) and not is_retried,
         is_unloadable=isinstance(error, MissingHere),
+        steps=steps,
+        advice=_get_last_note(error) if out_of_memory else "",
     )
+
+
+def _get_last_note(error: BaseException) -> str:
+    notes = vars(error).get("__notes__")
+    note = str(notes[-1]) if isinstance(notes, list) and notes else ""
+    return escape_surrogates(mask_credentials(note))[:MESSAGE_CHARACTERS_MAX]
 
 
 def add_note(error: BaseException, note: str) -> None:
@@ -174,6 +184,11 @@ def blame_record(error: Exception, is_bad_record: bool) -> None:
     `is_fault_of_record` obeys this.
     """
     vars(error)[_IS_BAD_RECORD] = is_bad_record
+
+
+def blame_steps(error: Exception, operators: tuple[int, ...]) -> None:
+    """Record which operators of a query have raised an exception, unless that is known."""
+    vars(error).setdefault(_STEPS, operators)
 
 
 def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) -> bool:

@@ -103,6 +103,9 @@ class PlanStepView(View, frozen=True, kw_only=True):
         rows: The number of rows that it has produced; null if they were not counted.
         method: For a join, `broadcast`, `shuffle` or `one task`; empty until the join has run.
         stage: The stage that ran the step, or that is planned to run it; empty if unknown.
+        time_s: Its time in all finished tasks, including the steps that were fused into it.
+        is_fused: Whether its time is part of the time of the step that reads its rows.
+        has_failed: Whether it has failed the job. Fused steps fail together.
     """
 
     text: str
@@ -110,6 +113,9 @@ class PlanStepView(View, frozen=True, kw_only=True):
     rows: int | None = None
     method: str = ""
     stage: str = ""
+    time_s: float | None = None
+    is_fused: bool = False
+    has_failed: bool = False
 
 
 class JobDescription(View, frozen=True, kw_only=True):

@@ -149,6 +149,7 @@ class ErrorView(View, frozen=True, kw_only=True):
         task: Number of the task; -1 when no task is to blame.
         exception: The serialised exception, from which clients rebuild it; empty if there is none.
         place: The place of the record in its file, such as `line 3,900 of a.csv`, when known.
+        steps: For a query, the raw numbers by which `JobDescription.plan` marks the failed steps.
     """
 
     kind: str
@@ -161,6 +162,7 @@ class ErrorView(View, frozen=True, kw_only=True):
     task: int = -1
     exception: bytes = b""
     place: str = ""
+    steps: tuple[int, ...] = ()
 
 
 class JobSummary(View, frozen=True, kw_only=True):

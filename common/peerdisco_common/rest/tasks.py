@@ -275,6 +275,24 @@ class Diagnosis(View, frozen=True, kw_only=True):
     text: str
 
 
+class SlotUsage(View, frozen=True, kw_only=True):
+    """How well a job has used the cluster.
+
+    Attributes:
+        busy_slots: The average number of slots that ran its tasks, since it was submitted.
+        slots: The number of slots that it could use.
+        stage: The stage that took longest.
+        stage_s: The elapsed time of that stage.
+        text: The same facts as sentences.
+    """
+
+    busy_slots: float
+    slots: int
+    stage: str
+    stage_s: float
+    text: str
+
+
 class JobTimeline(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/jobs/{name}/timeline`.
 
@@ -286,6 +304,7 @@ class JobTimeline(View, frozen=True, kw_only=True):
         diagnosis: The job's bottleneck, or null if the measurements show no clear one.
         waiting: An explanation, if the tasks mostly wait for something outside the cluster. This is
             not a `Cause`, because clients of 0.4.0 reject unknown values of `Cause`.
+        usage: The job's use of slots, or null if no task has started.
     """
 
     at: float
@@ -296,6 +315,7 @@ class JobTimeline(View, frozen=True, kw_only=True):
     builds: tuple[BuildView, ...] = ()
     diagnosis: Diagnosis | None = None
     waiting: str = ""
+    usage: SlotUsage | None = None
 
 
 class StackView(View, frozen=True, kw_only=True):

@@ -39,7 +39,7 @@ from peerdisco.messages import Cut
 from peerdisco.spec.job_options import BYTES
 from peerdisco.spec.table_folders import name_in_table
 from peerdisco.spec.written_output import SUCCESS, WRITES, is_part
-from peerdisco_common.local_paths import with_slashes
+from peerdisco_common.local_paths import is_windows, with_slashes
 from peerdisco_common.rest.disco_urls import blob_of
 from peerdisco_common.rest.file_names import file_name, printable_name, readable
 from peerdisco_common.urls import (
@@ -437,6 +437,8 @@ def _local_files(
     A file yields itself, and a table's folder yields the table's files. `show` converts a folder's
     path to the form that the user has used.
     """
+    if os.path.isfile(path) and os.access(path, os.R_OK) and not is_windows():
+        return [path]  # This saves opening each of thousands of files.
     try:
         if path.is_dir():
             if names := local_table(path):

@@ -54,6 +54,7 @@ def hash_files(paths: Iterable[Path], on_read: Callable[[int], None]) -> dict[Pa
             continue
         with io.FileIO(path) as file:
             contents = file.readall()
+            on_read(len(contents))
             if version_of_file(os.fstat(file.fileno())) == version_of_file(status):
                 hashed[path] = Hashed(identify_blob(io.BytesIO(contents)), version_of_file(status))
     known = hash_cache.load(key for _, key in large.values() if key)

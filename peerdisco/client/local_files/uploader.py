@@ -19,6 +19,7 @@ import msgspec
 from peerdisco import __version__
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, Refused
+from peerdisco.client.file_cache import FILE_CACHE
 from peerdisco.client.local_files.progress import UploadProgress
 from peerdisco.client.storage.sources import FILES_AT_ONCE, sources_of
 from peerdisco.client.storage.upload import UPLOADS_MAX, identify_blob, upload
@@ -132,10 +133,11 @@ class Uploader:
         return dict(zip(paths, blobs, strict=True)), "\n".join(warnings)
 
     def _put_chunk(self, body: Callable[[], BinaryIO]) -> BlobView:
-        with body() as file:
-            blob = identify_blob(file)
-        if blob.url in self._known or (blob.size >= ASKED_BYTES_MIN and self._pin([blob])):
-            return blob
+        if self._can_pin or self._known:
+            with body() as file:
+                blob = identify_blob(file)
+            if blob.url in self._known or (blob.size >= ASKED_BYTES_MIN and self._pin([blob])):
+                return blob
         blob = self._cluster.put_blob(body, owner=self._job)
         self._progress.add_sent(blob.size)
         return blob
@@ -154,7 +156,8 @@ class Uploader:
 
     def _pin(self, blobs: Iterable[BlobView]) -> set[str]:
         """Protect those blobs that the cluster has, and return their IDs."""
-        ids = tuple(dict.fromkeys(blob.id for blob in blobs)) if self._can_pin else ()
+        sizes = {blob.id: blob.size for blob in blobs}
+        ids = tuple(sizes) if self._can_pin else ()
         pinned: set[str] = set()
         try:
             for start in range(0, len(ids), PINNED_BLOBS_MAX):
@@ -165,4 +168,6 @@ class Uploader:
                 pinned.update(response.ids)
         except Refused:  # Nodes before 0.8.0 lack the route. An upload reports any other refusal.
             self._can_pin = False
+        for blob in ids:  # Dividing the files among tasks needs their sizes.
+            FILE_CACHE.put((self._cluster.session, blob), sizes[blob])
         return pinned

@@ -34,6 +34,7 @@ from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import is_broadcast, load_broadcast
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
+from peerdisco.dataset.execution.step_times import StepTimes
 from peerdisco.dataset.execution.watching import watch_functions
 from peerdisco.dataset.plan.binding import Binding, bind
 from peerdisco.dataset.plan.dividing import Divide
@@ -126,6 +127,9 @@ class Evaluation:
         # Python functions and limits need the position of each row, which only Arrow provides.
         self._may_scan = not any(isinstance(node.step, Function | Limit) for node in running)
         self._scan: DirectScan | None = None
+        self._times = StepTimes(self._running)
+        ending.callback(self._times.report)
+        self._tabulated = {node.inputs[0] for node in running if isinstance(node.step, Tabulate)}
         for source in (node for node in running if not node.inputs):
             ending.enter_context(counting_source_rows(source, files.entries))
 
@@ -187,12 +191,11 @@ class Evaluation:
         if isinstance(node.step, Exchange):
             return self._read_exchange(node)
         if self._readers[node] == 1:
-            return self._compute(node)
+            return self._compute_timed(node)
         if node not in self._held:
             self._held.add(node)
-            for table in (
-                pickle_rows(self._compute(node)) if node.gives_rows else self._compute(node)
-            ):
+            output = self._compute_timed(node)
+            for table in pickle_rows(output) if node.gives_rows else output:
                 self._spools.add(node, table)
         return (
             unpickle_rows(self._spools.read(node)) if node.gives_rows else self._spools.read(node)
@@ -226,6 +229,12 @@ class Evaluation:
         return chain.from_iterable(
             map(partial(apply_inferred_schema, schema=self._schema(node)), tables)
         )
+
+    def _compute_timed(self, node: Operator) -> Iterable[Any]:
+        # Converting a step's rows to tables counts for that step, which spares timing each row.
+        if node in self._tabulated and self._readers[node] == 1:
+            return self._compute(node)
+        return self._times.measure(node, partial(self._compute, node))
 
     def _compute(self, node: Operator) -> Iterable[Any]:
         step = node.step
@@ -406,7 +415,7 @@ class Evaluation:
         if node.gives_rows:
             return self._read(node)
         if isinstance(node.step, RowFunction) and self._readers[node] == 1:  # a filter
-            return self._apply(node)
+            return self._times.measure(node, partial(self._apply, node))
         tables = self._read(node) if node.is_typed else self._read_and_record_fields(node)
         convert = self._row_places.converter(node)
         if self._is_traced(node):
@@ -506,7 +515,7 @@ class Evaluation:
         """
         if self._files.count == 1 and self._is_as_stored(node, schema):
             assert isinstance(node.step, Read)
-            return self._decode(node.step)
+            return self._times.measure(node, partial(self._decode, node.step))
         return self._read(node)
 
     def _is_as_stored(self, node: Operator, schema: pa.Schema) -> bool:

@@ -55,6 +55,7 @@ class Report:
     is_missing: bool = False
     problem: str = ""
     diagnosis: str = ""
+    usage: str = ""
     plan: list[TreeRow] = field(default_factory=list)
     sql: str = ""
 
@@ -110,6 +111,7 @@ def _build_report(times: JobTimeline, job: JobView) -> Report:
         else None,
         spans=len(times.spans),
         diagnosis=f"{times.diagnosis.text if times.diagnosis else ''} {times.waiting}".strip(),
+        usage=times.usage.text if times.usage else "",
     )
 
 

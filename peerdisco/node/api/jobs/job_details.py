@@ -12,9 +12,10 @@ from peerdisco.node.api.jobs.jobs import LIST_MAX, JobsApi, translate_job_errors
 from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.coordination.details.messages import DescriptionRequest
 from peerdisco.node.coordination.details.reader import DetailReader
-from peerdisco.spec.counters import JOIN_METHODS, ROWS, sum_counters
+from peerdisco.spec.counters import JOIN_METHODS, ROWS, TIME, sum_counters
 from peerdisco.spec.error_groups import OTHERS, ErrorGroup
 from peerdisco.spec.stage_messages import PlanStep, StageSpec
+from peerdisco.spec.timing import MICROSECONDS
 from peerdisco.spec.variables import MASK_ONLY
 from peerdisco_common.rest.job_details import (
     ErrorExample,
@@ -28,7 +29,7 @@ from peerdisco_common.rest.job_details import (
 )
 from peerdisco_common.rest.jobs import JobView
 from peerdisco_common.units import size, span
-from peerdisco_common.urls import BLOB
+from peerdisco_common.urls import BLOB, FILE_VERSION
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
@@ -124,7 +125,10 @@ class JobDetailsApi:
 def _describe_plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
     counts = sum_counters(pair for stage in job.stages for pair in stage.step_counts.items())
     steps = [step for stage in spec.stages for step in stage.plan]
-    for step, stage_name in zip(steps, _find_stages(steps, job), strict=True):
+    times = [sum(counts.get(f"{number} {TIME}", 0) for number in step.operators) for step in steps]
+    fused = _find_fused(steps, times)
+    failed = _find_failed(steps, job)
+    for index, (step, stage_name) in enumerate(zip(steps, _find_stages(steps, job), strict=True)):
         facts = {
             fact: counts[f"{number} {fact}"]
             for number in reversed(step.operators)
@@ -137,7 +141,30 @@ def _describe_plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
             rows=facts.get(ROWS),
             method=next((method for method in JOIN_METHODS if method in facts), ""),
             stage=stage_name,
+            time_s=times[index] / MICROSECONDS or None,
+            is_fused=index in fused,
+            has_failed=step in failed,
         )
+
+
+def _find_fused(steps: Sequence[PlanStep], times: Sequence[int]) -> set[int]:
+    """Return the indexes of the steps that have no time, although a later step has run."""
+    fused: set[int] = set()
+    for index, step in reversed(list(enumerate(steps))):
+        if times[index] or index in fused:
+            fused.update(child for child in step.inputs if 0 <= child < index and not times[child])
+    return fused
+
+
+def _find_failed(steps: Sequence[PlanStep], job: JobView) -> list[PlanStep]:
+    error = job.error
+    if error is None:
+        return []
+    if error.steps:
+        return [step for step in steps if any(number in error.steps for number in step.operators)]
+    # A process that has crashed leaves only the name of its step, which may be ambiguous.
+    named = [step for step in steps if f"the step '{step.text}' was" in error.message]
+    return named if len(named) == 1 else []
 
 
 def _find_stages(steps: Sequence[PlanStep], job: JobView) -> list[str]:
@@ -150,7 +177,9 @@ def _find_stages(steps: Sequence[PlanStep], job: JobView) -> list[str]:
     counted_in: dict[str, list[tuple[bool, int]]] = defaultdict(list)
     for position, stage in enumerate(job.stages):
         for counter, count in stage.step_counts.items():
-            counted_in[counter.partition(" ")[0]].append((count == 0, position))
+            operator, _, fact = counter.partition(" ")
+            if fact != TIME:
+                counted_in[operator].append((count == 0, position))
     actual: dict[int, str] = {}
     for index, step in reversed(list(enumerate(steps))):
         counts = [entry for number in step.operators for entry in counted_in[str(number)]]
@@ -163,7 +192,7 @@ def _find_stages(steps: Sequence[PlanStep], job: JobView) -> list[str]:
 
 def _describe_inputs(spec: JobSpec) -> Iterator[InputView]:
     for job_input in spec.listed_inputs():
-        url = job_input.urls[0] if job_input.urls else ""
+        url = job_input.urls[0].partition(FILE_VERSION)[0] if job_input.urls else ""
         # Anyone who knows a blob's ID can read the blob, even without the token of its tag.
         is_protected = bool(spec.protected_tags or spec.temporary_tag) and url.startswith(BLOB)
         yield InputView(

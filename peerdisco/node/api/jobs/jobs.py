@@ -575,6 +575,7 @@ def describe_error(error: TaskError, mask: Mask) -> ErrorView:
         stage=error.stage,
         task=error.task,
         exception=error.exception,
+        steps=error.steps,
     )
 
 

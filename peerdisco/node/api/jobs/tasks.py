@@ -19,6 +19,7 @@ from peerdisco.node.coordination.details.messages import (
     TasksRequest,
 )
 from peerdisco.node.coordination.details.reader import DetailReader
+from peerdisco.node.coordination.details.slot_usage import measure_usage
 from peerdisco.node.coordination.state.status_messages import TaskAttempt
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.tasks import (
@@ -154,6 +155,7 @@ class TasksApi:
             if diagnosis
             else None,
             waiting=mask(describe_longest_wait(statistics)),
+            usage=measure_usage(statistics),
         )
 
     def _describe_stage(self, statistics: JobStatistics, number: int) -> StageTimes:

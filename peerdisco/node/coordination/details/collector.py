@@ -7,6 +7,7 @@ loop. A collection can safely be abandoned between any two steps. This module is
 
 from __future__ import annotations
 
+import math
 from bisect import insort
 from collections.abc import Generator, Iterator, Sequence
 from operator import attrgetter
@@ -88,7 +89,7 @@ class StatisticsCollector:
                 yield
             spans = merged
         return JobStatistics(
-            at=now,
+            at=state.ended_at or now,
             stages=stages,
             spans=tuple(spans),
             coordinators=tuple(state.coordinators),
@@ -145,6 +146,9 @@ class _StageCollector:
         self._slowest: list[_Success] = []
         self._largest: list[_Success] = []
         self._failed: list[int] = []
+        self._busy_s = 0.0
+        self._since = math.inf
+        self._until = 0.0
 
     def catch_up(self, tasks: Sequence[JobTask]) -> Iterator[list[Span]]:
         """Add the attempts that have ended since the last call to the stage's statistics.
@@ -193,6 +197,7 @@ class _StageCollector:
         has_failed = False
         for attempt in task.past:
             if attempt not in seen:
+                self._count_time(attempt)
                 spans.append(
                     _make_span(self._number, number, attempt, task.records_in, is_retry=has_failed)
                 )
@@ -202,6 +207,15 @@ class _StageCollector:
         is_first_failure = has_failed and not any(attempt.state in UNSUCCESSFUL for attempt in seen)
         if is_first_failure and len(self._failed) < FAILED_MAX:
             insort(self._failed, number)
+
+    def _count_time(self, attempt: TaskAttempt) -> None:
+        took_s = max(0.0, attempt.until - attempt.since)
+        # The node's own measurement leaves out the time in which the attempt waited for its slot.
+        self._busy_s += (
+            min(took_s, attempt.timing.total / MICROSECONDS) if attempt.timing else took_s
+        )
+        self._since = min(self._since, attempt.since)
+        self._until = max(self._until, attempt.until)
 
     def _measure(self, number: int, task: JobTask, attempt: TaskAttempt) -> _Success:
         """Add a successful attempt to the stage's statistics, and return its measurements."""
@@ -221,6 +235,9 @@ class _StageCollector:
         # A map's batches differ in size on purpose.
         can_compare_sizes = has_enough_samples and state.items is None
         heavy_key, heavy_records, heavy_share = _find_heavy_key(state, self._number)
+        starts = [
+            attempt.at for attempt in state.attempts.values() if attempt.stage == self._number
+        ]
         return StageStatistics(
             name=self.name,
             opened_at=self.opened_at,
@@ -236,6 +253,8 @@ class _StageCollector:
             heavy_key=heavy_key,
             heavy_records=heavy_records,
             heavy_share=heavy_share,
+            busy_s=self._busy_s + sum(max(0.0, now - start) for start in starts),
+            elapsed_s=max(0.0, (now if starts else self._until) - min([self._since, *starts])),
         )
 
     def _find_slow_tasks(

@@ -42,9 +42,6 @@ CPU_SHARE_MAX = 0.1
 
 A task on a machine that is merely busy still receives more than this.
 """
-MORE_TASKS = (
-    "pass `parallel=True` to a slow function, or call `repartition(n)` before the slow step"
-)
 
 
 class Finding(NamedTuple):
@@ -209,12 +206,12 @@ class _StageAnalysis:
         if self._statistics.has_items:
             advice = "split the work into more items"
         elif stage.is_of_query:
-            advice = MORE_TASKS
+            advice = stage.advice
         elif self._number:
             advice = "give it more `partitions`"
         text = (
             f"Stage {stage.name} has only {plural(stage.tasks, 'task')} where {stage.room:,} could "
-            f"run at once, and took {duration(self._wall_s)}: {advice}."
+            f"run at once, and took {duration(self._wall_s)}{': ' if advice else ''}{advice}."
         )
         return Finding(Cause.FEW_TASKS, lost_s, text)
 
@@ -232,10 +229,10 @@ class _StageAnalysis:
             return None
         alone_s = self._get_end(last) - max(last.since, *map(self._get_end, others))
         alone_s = min(alone_s, self._work_s(last))
+        advice = f": unless one row or group is slow, {stage.advice}" if stage.advice else ""
         text = (
             f"Task {last.task} of stage {stage.name} ran alone for {duration(max(0.0, alone_s))} "
-            f"where {stage.room:,} could run at once: unless one row or group is slow, "
-            f"{MORE_TASKS}."
+            f"where {stage.room:,} could run at once{advice}."
         )
         return Finding(Cause.FEW_TASKS, max(0.0, alone_s) * (1 - 1 / stage.room), text)
 
@@ -256,10 +253,12 @@ class _StageAnalysis:
         longest_s = self._per_attempt_s(longest)
         if longest_s < SLOWER * max(map(self._per_attempt_s, others)):
             return None
+        advice = "aggregate them in the stage before, as a combiner does, or split the key"
+        if stage.is_of_query:
+            advice = "filter out that key if you do not need it, or add a column to the key"
         text = (
             f"The key {stage.heavy_key} has about {stage.heavy_share:.0%} of the records, so "
-            f"{stage.name} task {longest.task} alone took {duration(longest_s)}: "
-            "aggregate them in the stage before, as a combiner does, or split the key."
+            f"{stage.name} task {longest.task} alone took {duration(longest_s)}: {advice}."
         )
         alone_s = self._get_end(longest) - max(map(self._get_end, others))
         return Finding(Cause.HEAVY_KEY, max(0.0, alone_s), text)

@@ -147,6 +147,10 @@ class StageStatistics(Message, frozen=True, array_like=True):
         heavy_share: The estimated fraction of records with that key.
         is_of_query: Whether the job is a dataset's query.
         is_spread: Unused. Version 0.7.0 sends it, so its position stays reserved.
+        busy_s: The total duration of all attempts, including those that failed or are running.
+        elapsed_s: The time from the start of the first attempt to the end of the last.
+        task_slots: The number of slots that each task occupies.
+        advice: For a query, how the stage's longest task could be made smaller (`advice.py`).
     """
 
     name: str
@@ -166,6 +170,10 @@ class StageStatistics(Message, frozen=True, array_like=True):
     heavy_share: float = 0.0
     is_of_query: bool = False
     is_spread: bool = False
+    busy_s: float = 0.0
+    elapsed_s: float = 0.0
+    task_slots: int = 0
+    advice: str = ""
 
 
 class Span(Message, frozen=True, array_like=True, gc=False):

@@ -8,11 +8,13 @@ pure.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import chain
 
 from msgspec.structs import replace
 
 from peerdisco.messages import Capacity
-from peerdisco.node.coordination.details.messages import JobStatistics, Span
+from peerdisco.node.coordination.details.advice import advise
+from peerdisco.node.coordination.details.messages import JobStatistics, Span, StageStatistics
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, NodeEligibility
 from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
 from peerdisco.node.coordination.state.state import JobState
@@ -114,9 +116,8 @@ class LiveProgress:
             timing = None if span.until else timings.get((span.stage, span.task, span.node))
             return replace(span, timing=timing) if timing else span
 
-        is_query = state.spec is not None and bool(state.spec.stages[0].plan)
         stages = (
-            replace(stage, room=self._compute_room(state, number), is_of_query=is_query)
+            self._add_to_stage(stage, number, state)
             for number, stage in enumerate(statistics.stages)
         )
         return replace(
@@ -124,6 +125,23 @@ class LiveProgress:
             stages=tuple(stages),
             spans=tuple(map(add_timing, statistics.spans)),
             held_s=self._compute_lost_s(statistics.at),
+        )
+
+    def _add_to_stage(
+        self, stage: StageStatistics, number: int, state: JobState
+    ) -> StageStatistics:
+        is_query = state.spec is not None and bool(state.spec.stages[0].plan)
+        need = state.resources(number)
+        running = (attempt.task for attempt in state.attempts.values() if attempt.stage == number)
+        longest = next(chain(running, stage.slowest), 0) if is_query else 0
+        # The stages may have been replaced while the statistics were collected.
+        has_task = number < len(state.stages) and longest < len(state.stages[number].tasks)
+        return replace(
+            stage,
+            room=self._compute_room(state, number),
+            is_of_query=is_query,
+            task_slots=0 if need.is_run else max(1, need.cpus),
+            advice=advise(state, number, longest) if is_query and has_task else "",
         )
 
     def find_slow_steps(self, node: str, state: JobState) -> Iterator[str]:

@@ -199,7 +199,8 @@ class ReportProcessor:
         assert draft.spec is not None
         name = draft.task_name(attempt.stage, attempt.task)
         limit_bytes = memory_limit(draft.spec, attempt.stage)
-        return explain_out_of_memory(name, task, error, len(nodes), limit_bytes)
+        is_query = bool(draft.spec.stages[0].plan)
+        return explain_out_of_memory(name, task, error, len(nodes), limit_bytes, is_query=is_query)
 
     def _confirm_lost_inputs(self, attempt: Attempt, outcome: Outcome) -> Outcome:
         """Return the outcome to record for an attempt that could not read its inputs.

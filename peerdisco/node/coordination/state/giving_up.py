@@ -143,7 +143,13 @@ def explain_failed_inputs(
 
 
 def explain_out_of_memory(
-    task_name: str, task: JobTask, error: TaskError, nodes: int, limit_bytes: int
+    task_name: str,
+    task: JobTask,
+    error: TaskError,
+    nodes: int,
+    limit_bytes: int,
+    *,
+    is_query: bool = False,
 ) -> TaskError | None:
     """Return the job's error if a task has run out of memory too often to be retried.
 
@@ -159,19 +165,24 @@ def explain_out_of_memory(
     where = ", ".join(
         f"{name} ({count} times)" if count > 1 else name for name, count in counts.items()
     )
+    advice = (
+        "Use smaller inputs (split files with `ddfs chunk`), more partitions, or functions that "
+        "hold less in memory"
+    )
     if error.reserve_bytes:
+        advice = (
+            "Use more partitions, or functions that hold less in memory" if is_query else advice
+        )
         message = (
             f"{task_name} fits on no node, even alone: it ran out of memory {times} times, on "
-            f"{where}. The last time, {error.message}. Use smaller inputs (split files with `ddfs "
-            "chunk`), more partitions, or functions that hold less in memory; or add a larger node"
+            f"{where}. The last time, {error.message}. {advice}; or add a larger node"
         )
     else:
+        advice += "; or run fewer tasks per node (--slots), or add memory"
+        if is_query:
+            advice = error.advice or "Give the query more memory=."
         limit = f" (memory={limit_bytes >> 20}M)" if limit_bytes else ""
-        message = (
-            f"{task_name} ran out of memory{limit} {times} times, on {where}. Use smaller inputs "
-            "(split files with `ddfs chunk`), more partitions, or functions that hold less in "
-            "memory; or run fewer tasks per node (--slots), or add memory"
-        )
+        message = f"{task_name} ran out of memory{limit} {times} times, on {where}. {advice}"
     return msgspec.structs.replace(error, message=message)
 
 

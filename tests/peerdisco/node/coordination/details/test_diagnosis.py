@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from peerdisco.messages import Capacity, RunOptions
 from peerdisco.node.coordination.details.diagnosis import describe_longest_wait, diagnose
 from peerdisco.node.coordination.details.progress import LiveProgress
+from peerdisco.node.coordination.details.slot_usage import measure_usage
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE
 from peerdisco.node.coordination.state.log_events import AttemptEnded, NodeChecked, StageOpened
 from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
@@ -61,6 +62,14 @@ class Run(Job):
         return found.text if found else ""
 
 
+@pytest.mark.quick
+async def test_the_busy_slots_and_the_limiting_stage_are_reported():
+    run = Run().stage(each(2.5), labels=1).stage(each(30))
+    usage = measure_usage(run.progress.add_to_statistics(await run.survey(run.now), run.state))
+    assert (usage.busy_slots, usage.slots, usage.stage) == (90 / 40, 6, "reduce")
+    assert "it took 30 s of 40 s, with 1 task on 1.0 slots" in usage.text
+
+
 def each(seconds):
     return lambda task, node: seconds
 
@@ -86,7 +95,10 @@ async def test_too_few_tasks_are_diagnosed():
 
 @pytest.mark.quick
 async def test_a_long_task_of_a_query_is_pointed_out_unless_its_calls_were_spread():
-    query = (replace(STAGES[0], plan=(PlanStep("read", (), (0,), "map"),)), *STAGES[1:])
+    query = (
+        replace(STAGES[0], plan=(PlanStep("map f", (), (0,), "map", remedy="parallel"),)),
+        *STAGES[1:],
+    )
 
     def one_long(task, _node):
         return 45 if task == 2 else 1
