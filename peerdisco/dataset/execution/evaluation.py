@@ -32,7 +32,7 @@ from peerdisco.dataset.execution.row_places import RowPlaces
 from peerdisco.dataset.execution.sampling import sample_source
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import is_broadcast, load_broadcast
-from peerdisco.dataset.execution.source_files import SourceFiles
+from peerdisco.dataset.execution.source_files import SourceFiles, checking_versions
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.execution.step_times import StepTimes
 from peerdisco.dataset.execution.watching import watch_functions
@@ -130,6 +130,8 @@ class Evaluation:
         self._times = StepTimes(self._running)
         ending.callback(self._times.report)
         self._tabulated = {node.inputs[0] for node in running if isinstance(node.step, Tabulate)}
+        if any(isinstance(node.step, Limit) for node in running):
+            ending.enter_context(checking_versions())
         for source in (node for node in running if not node.inputs):
             ending.enter_context(counting_source_rows(source, files.entries))
 

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
+from peerdisco.spec.input_versions import check_named_version
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.inputs.entries import Entries
+from peerdisco.worker.inputs.ranged_file import InputError
+from peerdisco_common.urls import FILE, FILE_VERSION, file_path
 
 
 class SourceFiles:
@@ -37,3 +42,20 @@ class SourceFiles:
         deque(self._current, 0)
         for records in self:
             deque(records, 0)
+
+
+@contextmanager
+def checking_versions() -> Iterator[None]:
+    """Raise InputError after the block if a file that the task reads in place has changed.
+
+    A reader checks this at the end of each file, which a task with a limit may never reach.
+    """
+    yield
+    assert RUNNING.facts is not None
+    for url in RUNNING.facts.urls:
+        if url.startswith(FILE) and FILE_VERSION in url:
+            try:
+                with open(file_path(url), "rb") as file:
+                    check_named_version(url, file, file.name)
+            except OSError as error:
+                raise InputError(str(error)) from None

@@ -19,7 +19,7 @@ from peerdisco.spec.counters import TIME
 from peerdisco.spec.timing import MICROSECONDS
 from peerdisco.worker.failure import blame_steps
 
-BLOCK_ROWS = 8192
+BLOCK_ROWS = 32_768
 QUICK_ROW_S = 20e-6
 PACE_FACTOR = 2
 """Reading the clock would slow down quick rows. After one timed block of such rows, a step's time

@@ -59,7 +59,7 @@ def examine(cluster, nodes):
 
 
 def slow(row):
-    sum(range(20_000))
+    sum(range(50_000))
     return row
 
 

@@ -49,7 +49,7 @@ def test_a_query_writes_over_its_own_input(embedded, tmp_path):
     assert sorted(row["n"] for row in read("table", peer=embedded).collect()) == [8, 16]
 
 
-@pytest.mark.parametrize("when", ["before", "during"])
+@pytest.mark.parametrize("when", ["before", "during", "before a limit"])
 def test_a_changed_file_fails_the_query_before_it_commits(embedded, monkeypatch, tmp_path, when):
     path = tmp_path / "a.parquet"
     write(path, 1, 2)
@@ -65,6 +65,8 @@ def test_a_changed_file_fails_the_query_before_it_commits(embedded, monkeypatch,
         monkeypatch.setattr(Cluster, "submit", lambda self, pack: submit(self, rewrite(pack)))
     else:
         rows = rows.map(rewrite, schema={"n": int})
+    if when == "before a limit":
+        rows = rows.limit(1)
     with pytest.raises(JobError, match=r"a\.parquet was changed while") as error:
         rows.write("tag://out", "parquet", retries=0)
     assert "peerdisco-version" not in str(error.value)

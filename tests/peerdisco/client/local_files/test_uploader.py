@@ -119,7 +119,7 @@ def test_a_reused_blob_outlives_its_first_job_and_a_deleted_blob_is_sent_again(
     assert work.count("send") == 2 * len(blobs)
 
 
-def test_a_blob_with_a_single_copy_is_not_relied_on(cluster, file, work, monkeypatch, nodes):
+def test_a_blob_with_a_single_copy_is_not_relied_on(cluster, file, monkeypatch, nodes):
     store(cluster, file)
     pinner = nodes[1].node.storage.blobs._pinner
     monkeypatch.setattr(pinner._blob_store, "_is_usable", lambda *_: False)
