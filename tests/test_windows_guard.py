@@ -29,6 +29,7 @@ ONLY_ON_NODES = {
     "peerdisco/client/runs/main.py": {"os.register_at_fork"},
 }
 AFTER_A_CHECK = {
+    "peerdisco/client/local_files/in_place.py": {".st_blocks"},
     "peerdisco/cli/signals.py": {"os.set_blocking", "signal.pthread_kill"},
     "peerdisco/client/transport/forking.py": {"os.register_at_fork"},
     "peerdisco/spec/disk_space.py": {"os.fstatvfs"},

@@ -109,3 +109,27 @@ def test_a_failed_query_of_0_5_0_is_resumed_after_an_upgrade(
         assert ("planned by an earlier release" in capfd.readouterr().err) == (not reused)
     finally:
         node.stop()
+
+
+LOCAL_FILES = """
+import sys
+from pathlib import Path
+from peerdisco import read
+
+Path("a.csv").write_text("n,m\\n" + "".join(f"{n},{n * n}\\n" for n in range(30_000)))
+for form in ("csv", "csv", "files"):
+    print(read("a.csv", form, peer=sys.argv[1]).count())
+"""
+
+
+@pytest.mark.slow
+def test_local_files_reach_a_node_that_cannot_pin_blobs_for_a_client(source_of, tmp_path):
+    node = Node(tmp_path, "node", ("--slots", "2"))
+    try:
+        node.run(source_of("0.7.0"))
+        node.wait_ready()
+        command = [sys.executable, "-c", LOCAL_FILES, node.http]
+        counts = subprocess.check_output(command, cwd=tmp_path, text=True)
+    finally:
+        node.stop()
+    assert counts.split() == ["30000", "30000", "1"]
