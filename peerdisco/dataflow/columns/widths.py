@@ -61,6 +61,14 @@ def estimate_row_bytes(fd: BinaryIO, metadata: Any, group: int, leaves: Iterable
     return size / max(1, int(row_group.num_rows))
 
 
+def measure_row_bytes(batch: pa.RecordBatch) -> float:
+    """Return the mean size of a row in memory, once its dictionaries of strings are decoded."""
+    strings = (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
+    coded = (column for column in batch.columns if pa.types.is_dictionary(column.type))
+    decoded = sum(_measure_strings(column) for column in coded if column.type.value_type in strings)
+    return decoded + int(batch.get_total_buffer_size()) / max(1, len(batch))
+
+
 def _may_hide_strings(chunk: Any) -> bool:
     if not any("DICTIONARY" in name or name == "DELTA_BYTE_ARRAY" for name in chunk.encodings):
         return False
@@ -107,7 +115,7 @@ def _measure_strings(array: Any) -> int:
     while pa.types.is_nested(array.type) or isinstance(array, pa.ExtensionArray):
         array = array.storage if isinstance(array, pa.ExtensionArray) else inner_arrays(array)[0]
     size = array.nbytes
-    if pa.types.is_dictionary(array.type):
+    if pa.types.is_dictionary(array.type) and len(array.dictionary):
         strings = array.dictionary.cast(pa.large_binary())
         lengths = np.diff(np.frombuffer(strings.buffers()[1], np.int64, len(strings) + 1))
         size = lengths[array.indices.drop_null().to_numpy()].sum()

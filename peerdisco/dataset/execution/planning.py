@@ -168,7 +168,7 @@ def _measure(read: Node, cluster: Cluster) -> float:
     # Statistics sample their files, so pass them in batches that are inspected completely.
     batches = [files[start : start + FILES_MAX] for start in range(0, len(files), FILES_MAX)]
     if source.stored is None:
-        sizes = (statistics_from_files(cluster, batch).file_bytes for batch in batches)
+        sizes = (statistics_from_files(cluster, batch).size(None) for batch in batches)
         return sum(sizes) / SINGLE_TASK_BYTES
     if source.statistics and len(batches) == 1 and not source.skipped:
         measured = [source.statistics]

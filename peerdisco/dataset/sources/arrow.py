@@ -14,6 +14,7 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.columns.frames import batches_of
+from peerdisco.dataflow.columns.widths import measure_row_bytes
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import identify
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
@@ -28,6 +29,7 @@ from peerdisco.dataset.sources.geometry import mark_geoarrow, warn_of_geometries
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import conformed, lowercase_names, unify_schemas
 from peerdisco.functions.readers import BATCH_ROWS, arrow_reader
+from peerdisco.spec.running_task import RUNNING
 
 
 def arrow_source(
@@ -100,8 +102,9 @@ def _read_valid_batches(fd: BinaryIO, url: str) -> Iterator[pa.RecordBatch]:
     try:
         for batch in _read_batches(fd, url):
             batch.validate(full=True)  # Arrow trusts the offsets in a file, and may crash on them.
-            for start in range(0, max(1, len(batch)), BATCH_ROWS):
-                yield batch.slice(start, BATCH_ROWS)
+            rows = RUNNING.batch_limits.fit_rows(BATCH_ROWS, measure_row_bytes(batch))
+            for start in range(0, max(1, len(batch)), rows):
+                yield batch.slice(start, rows)
     except (pa.ArrowInvalid, OSError) as error:
         if getattr(error, "errno", None):  # The disk or the network has failed.
             raise

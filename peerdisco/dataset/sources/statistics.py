@@ -10,6 +10,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
@@ -39,6 +40,10 @@ ROW_GROUPS_MAX = 4
 """The number of files to sample per source, and of row groups to sample per file."""
 HEAD_BYTES = 2 << 20
 """The number of bytes to read from a text file in order to estimate its line count."""
+COMPRESSED = (".gz", ".bz2", ".xz", ".zst")
+COMPRESSED_HEAD_BYTES = 16 << 10
+DECODED_BYTES_MAX = 32 << 20
+"""The limits on the sample that measures how well a file is compressed."""
 ROW_BYTES = 100
 """The assumed size of a row, for formats that do not store a row count."""
 DISTINCT_BYTES_MIN = 4
@@ -128,10 +133,29 @@ def statistics_from_size(size: float, rows: int | None = None) -> Statistics:
 def statistics_from_files(cluster: Cluster, files: Sequence[File]) -> Statistics:
     """Estimate source statistics from the sizes of a sample of the files."""
     sample = _sample_evenly(files, FILES_MAX)
-    sizes = inspect_files(cluster, sample, lambda content, _: content.seek(0, io.SEEK_END))
+    sizes = inspect_files(cluster, sample, _measure_file)
     if isinstance(sizes, Exception):
         return Statistics()
-    return statistics_from_size(sum(sizes) * len(files) / max(1, len(sample)))
+    pairs = [size if isinstance(size, tuple) else (size, size) for size in sizes]
+    scale = len(files) / max(1, len(sample))
+    rows = scale * sum(nominal for _, nominal in pairs) / ROW_BYTES
+    return Statistics(rows, file_bytes=scale * sum(stored for stored, _ in pairs))
+
+
+def _measure_file(content: Any, file: File) -> int | tuple[int, int]:
+    """Return a file's size. If it is compressed, also return its size at the usual ratio."""
+    size: int = content.seek(0, io.SEEK_END)
+    if not size or not file.name.lower().endswith(COMPRESSED):
+        return size
+    limit_read_ahead(content)
+    content.seek(0)
+    head = content.read(COMPRESSED_HEAD_BYTES)
+    decoded = 0
+    with suppress(Exception):  # The head ends early, and each codec has its own error for that.
+        text = text_of(io.BytesIO(head), file.name)
+        while decoded < DECODED_BYTES_MAX and (piece := text.read(COMPRESSED_HEAD_BYTES)):
+            decoded += len(piece)
+    return size, max(size, size * decoded // len(head) // USUAL_EXPANSION)
 
 
 def estimate_lines(cluster: Cluster, files: Sequence[File]) -> float:

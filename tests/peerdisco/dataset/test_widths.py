@@ -1,5 +1,7 @@
 """Decoded sizes, not stored sizes, decide about batches, splits and small queries."""
 
+import gzip
+
 import pytest
 
 pytest.importorskip("duckdb")
@@ -49,3 +51,11 @@ def test_a_small_file_with_much_text_is_not_a_small_query(tmp_path):
     pages = read(path)
     assert "one task runs" in pages.agg(n="sum(id)").explain(single_task=True)
     assert "one task runs" not in pages.agg(n="max(body)").explain(single_task=True)
+
+
+def test_a_small_compressed_file_with_much_text_is_not_a_small_query(tmp_path):
+    for rows in (10, 6000):
+        path = tmp_path / f"{rows}.csv.gz"
+        path.write_bytes(gzip.compress(("id,body\n" + f"1,{LONG}\n" * rows).encode()))
+        plan = read(path).agg(n="max(body)").explain(single_task=True)
+        assert ("one task runs" in plan) == (rows == 10)

@@ -49,6 +49,15 @@ def test_long_texts_that_an_average_hides_stay_within_the_limit(cluster, tmp_pat
     assert pages.persist(memory="400M").count(memory="400M") == 40_000
 
 
+def test_the_dictionary_of_an_arrow_file_is_decoded_in_small_batches(cluster, tmp_path):
+    table = pa.table({"body": pa.DictionaryArray.from_arrays([0] * 40_000, ["word " * 3000])})
+    with pa.ipc.new_file(tmp_path / "pages.arrow", table.schema) as file:
+        file.write_table(table)
+    pages = read(tmp_path / "pages.arrow", peer=cluster)
+    rows = pages.agg(size="sum(strlen(body))").collect(memory="400M")
+    assert (rows[0]["size"], count_failures(rows)) == (600_000_000, 0)
+
+
 def test_a_row_group_that_is_larger_than_the_limit_is_streamed(cluster, tmp_path):
     values = np.random.default_rng(1).integers(0, 1 << 62, 50_000_000)
     path = tmp_path / "values.parquet"
