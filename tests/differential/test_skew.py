@@ -17,6 +17,8 @@ from peerdisco.dataset.plan import fragments, joins, stages  # noqa: E402
 from peerdisco.dataset.plan.join_step import Join  # noqa: E402
 from peerdisco.dataset.sources import statistics  # noqa: E402
 from peerdisco.node.coordination.state import partitions  # noqa: E402
+from tests.differential.actions import act, reported  # noqa: E402
+from tests.differential.chains import Chain  # noqa: E402
 
 FILES = 9
 ROWS = 1500
@@ -184,3 +186,17 @@ def test_a_sort_with_frequent_keys_and_nulls_has_the_right_order(database, table
     text = f"from zipf order by {order}, n"
     rows = query(text, **tables).collect(runner="inline", partitions=16)
     assert list(rows.rows()) == database.sql(text).fetchall()
+
+
+class JoinChain(Chain):
+    def _moves(self):
+        return super()._moves() + [self.join] * 15
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_a_random_chain_is_right_if_tiny_partitions_are_divided(database, cluster, tmp_path, seed):
+    options = {"peer": cluster}
+    chain = JoinChain(seed, database, tmp_path, options)
+    with reported(chain, seed), patch.object(partitions, "TASK_RECORDS", 100):
+        link = chain.grown(chain.join(first := chain.source()) or first, 3)
+        act(chain, link, "collect", None, options)
