@@ -18,6 +18,8 @@ from peerdisco.spec.stage_messages import StageSpec
 from peerdisco.spec.wire_versions import Feature
 
 GPU_VARIABLE = "CUDA_VISIBLE_DEVICES"
+MORE_MEMORY = "Give the query more memory="
+"""The remedy in a task's advice. The coordinator replaces it if the task had a whole node."""
 CPUS_MAX = 1024
 GPUS_MAX = 128
 LABELS_BYTES_MAX = 200

@@ -13,6 +13,7 @@ from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import EVERY, SqlStep, describe_keys
 from peerdisco.dataset.tables.schemas import lowercase_names
+from peerdisco.spec.resources import MORE_MEMORY
 
 STEPS_CHARACTERS_MAX = 160
 FREQUENT_FRACTION = 0.2
@@ -35,7 +36,7 @@ def explain_lack_of_memory(running: Sequence[Operator], spools: Spools, remedy: 
         remedy = "filter that key out"
     elif not remedy:
         remedy = "let the step hold fewer rows" if holding else "select fewer columns"
-    return f"The task was running: {text}. {key}Give the query more memory=, or {remedy}."
+    return f"The task was running: {text}. {key}{MORE_MEMORY}, or {remedy}."
 
 
 def _describe_frequent_keys(running: Sequence[Operator], spools: Spools) -> Iterator[str]:

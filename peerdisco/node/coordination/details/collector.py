@@ -290,7 +290,7 @@ def _find_heavy_key(state: JobState, stage: int) -> tuple[str, int, float]:
     if not keys or stage >= len(state.stages) or state.grouping(stage) is Grouping.SPLIT:
         return "", 0, 0.0
     tasks = state.stages[stage].tasks
-    if state.stage_specs[stage].divides and any(task.share != WHOLE for task in tasks):
+    if any(task.share != WHOLE for task in tasks):
         return "", 0, 0.0
     key, records = keys[0]
     return key, records, records / max(1, records, state.totals(stage - 1).records_out)

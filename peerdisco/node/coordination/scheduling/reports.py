@@ -14,6 +14,7 @@ from peerdisco.node.coordination.scheduling.context import Context
 from peerdisco.node.coordination.scheduling.retries import MACHINE_ERRORS
 from peerdisco.node.coordination.state.giving_up import (
     can_affect_all_tasks,
+    describe_query_stage,
     explain_out_of_memory,
     is_unloadable_everywhere,
 )
@@ -199,8 +200,8 @@ class ReportProcessor:
         assert draft.spec is not None
         name = draft.task_name(attempt.stage, attempt.task)
         limit_bytes = memory_limit(draft.spec, attempt.stage)
-        is_query = bool(draft.spec.stages[0].plan)
-        return explain_out_of_memory(name, task, error, len(nodes), limit_bytes, is_query=is_query)
+        steps = describe_query_stage(draft.spec, attempt.stage)
+        return explain_out_of_memory(name, task, error, len(nodes), limit_bytes, query_steps=steps)
 
     def _confirm_lost_inputs(self, attempt: Attempt, outcome: Outcome) -> Outcome:
         """Return the outcome to record for an attempt that could not read its inputs.

@@ -13,6 +13,7 @@ import msgspec
 
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.tasks import JobTask
+from peerdisco.spec.resources import MORE_MEMORY
 from peerdisco.spec.task_messages import RETURNED, ErrorKind, Failed, Outcome, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
@@ -25,6 +26,7 @@ MEMORY_FAILURES = 3
 
 In a smaller cluster, it must have run out of memory this many times, and on every node.
 """
+STEPS_NAMED_MAX = 3
 FAULTS_MIN = 8
 """The minimum number of consecutive failures before a job is considered unable to run anywhere.
 
@@ -142,6 +144,14 @@ def explain_failed_inputs(
     return msgspec.structs.replace(last_error, message=message)
 
 
+def describe_query_stage(spec: JobSpec, stage: int) -> str:
+    """Return the first steps of a query's stage in one line, or "" if the job is not a query."""
+    plan = spec.stages[0].plan
+    name = spec.stages[stage].name
+    steps = [step.text for step in plan if step.stage == name][:STEPS_NAMED_MAX]
+    return " ".join("; ".join(steps or [name]).split()) if plan else ""
+
+
 def explain_out_of_memory(
     task_name: str,
     task: JobTask,
@@ -149,12 +159,13 @@ def explain_out_of_memory(
     nodes: int,
     limit_bytes: int,
     *,
-    is_query: bool = False,
+    query_steps: str = "",
 ) -> TaskError | None:
     """Return the job's error if a task has run out of memory too often to be retried.
 
     Returns None while it is worth trying again, since another node may have more memory. `nodes` is
     the number of nodes that can run the task, and `limit_bytes` the job's own memory limit, or 0.
+    For a query, `query_steps` describes the task's stage.
     """
     times = len(task.out_of_memory)
     nodes_tried = len({node for node, _ in task.out_of_memory})
@@ -169,18 +180,19 @@ def explain_out_of_memory(
         "Use smaller inputs (split files with `ddfs chunk`), more partitions, or functions that "
         "hold less in memory"
     )
-    if error.reserve_bytes:
-        advice = (
-            "Use more partitions, or functions that hold less in memory" if is_query else advice
-        )
-        message = (
-            f"{task_name} fits on no node, even alone: it ran out of memory {times} times, on "
-            f"{where}. The last time, {error.message}. {advice}; or add a larger node"
-        )
+    if query_steps:
+        advice = error.advice or f"The task was running: {query_steps}. {MORE_MEMORY}."
+    elif error.reserve_bytes:
+        advice += "; or add a larger node"
     else:
         advice += "; or run fewer tasks per node (--slots), or add memory"
-        if is_query:
-            advice = error.advice or "Give the query more memory=."
+    if error.reserve_bytes:
+        last_time = "" if query_steps and error.advice else f"The last time, {error.message}. "
+        message = (
+            f"{task_name} fits on no node, even alone: it ran out of memory {times} times, on "
+            f"{where}. {last_time}{advice.replace(MORE_MEMORY, 'Add a larger node')}"
+        )
+    else:
         limit = f" (memory={limit_bytes >> 20}M)" if limit_bytes else ""
         message = f"{task_name} ran out of memory{limit} {times} times, on {where}. {advice}"
     return msgspec.structs.replace(error, message=message)
