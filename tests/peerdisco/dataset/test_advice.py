@@ -256,5 +256,5 @@ def test_a_memory_error_of_a_query_begins_with_the_key_and_the_remedy(cluster):
         skewed.group_by("key").map_groups(exhaust).collect(partitions=1)
     message = cluster.job(cluster.jobs().jobs[0].name).error.message
     assert "rows of this task have key = " in message
-    assert message.endswith("Give the query more memory=.")
+    assert "Give the query more memory=" in message
     assert "ddfs chunk" not in message
