@@ -9,7 +9,7 @@ import logging
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -109,7 +109,7 @@ def ray_nodes(count: int, store_bytes: int) -> Iterator[None]:
 
 
 @contextmanager
-def spark_cluster() -> Iterator[SparkContext]:
+def spark_cluster(more_settings: Mapping[str, str] | None = None) -> Iterator[SparkContext]:
     """Start Spark in local mode, in a single JVM, and yield its context."""
     from pyspark import SparkConf, SparkContext
 
@@ -123,6 +123,7 @@ def spark_cluster() -> Iterator[SparkContext]:
             "spark.local.dir": directory,
             "spark.ui.enabled": "false",
             "spark.ui.showConsoleProgress": "false",
+            **(more_settings or {}),
         }
         configuration = SparkConf().setAll(list(settings.items()))
         context = SparkContext(f"local[{PROCESSORS}]", "bench", conf=configuration)

@@ -36,7 +36,7 @@ def count_sql_equal(options: Any) -> Figures:
         return {}
     figures = {}
     for suite in QUERY_COUNTS:
-        folder = _prepare(options, suite, EQUAL_SCALE)
+        folder = prepare_suite(options, suite, EQUAL_SCALE)
         count = 0
         with _start("duckdb", folder, options) as reference, _start(OURS, folder, options) as ours:
             for query in _list_chosen_queries(options, suite):
@@ -78,7 +78,7 @@ def measure_growth(options: Any) -> Figures:
         return {}
     costs = []
     for scale in (SCALE, GROWTH_SCALE):
-        with _start(OURS, _prepare(options, "tpch", scale), options) as ours:
+        with _start(OURS, prepare_suite(options, "tpch", scale), options) as ours:
             ours.do(WARM_UP["tpch"][0])
             seconds = [ours.do(f"{query} 2G")["cpu_s"] for query in GROWTH_QUERIES]
         print(f"scale {scale}: CPU s {', '.join(f'{cpu_s:.1f}' for cpu_s in seconds)}", flush=True)
@@ -93,7 +93,7 @@ def _compare_with_sail(options: Any, suite: str) -> Iterator[float]:
     """
     if not _has_sail(options):
         return
-    folder = _prepare(options, suite, SCALE)
+    folder = prepare_suite(options, suite, SCALE)
     with (
         _start("duckdb", folder, options) as reference,
         _start(OURS, folder, options) as ours,
@@ -153,7 +153,7 @@ def _list_chosen_queries(options: Any, suite: str) -> list[str]:
     return [f"{suite}{number}" for number in numbers if f"q{number}" in options.queries]
 
 
-def _prepare(options: Any, suite: str, scale: float) -> Path:
+def prepare_suite(options: Any, suite: str, scale: float) -> Path:
     """Return the folder with a suite's tables and queries, generating them if necessary."""
     scale *= options.size
     folder: Path = options.inputs / (f"{scale:g}" if suite == "tpch" else f"{suite}-{scale:g}")

@@ -22,23 +22,25 @@ PARTS = 4
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """Start this system, and yield its workloads by name for `common_parts.session`."""
     with tempfile.TemporaryDirectory() as directory, spark_cluster() as context:
-        yield _works(context, data, Path(directory))
+        yield build_works(context, data, Path(directory), PARTS)
 
 
-def _works(context: SparkContext, data: Path, target: Path) -> Mapping[str, Work]:
+def build_works(context: SparkContext, data: Path, target: Path, parts: int) -> Mapping[str, Work]:
+    """Return the workloads by name. They use `parts` partitions, and write below `target`."""
+
     def read(name: str) -> RDD[str]:
-        return context.textFile(",".join(files(data, name)), PARTS)
+        return context.textFile(",".join(files(data, name)), parts)
 
     def wordcount() -> dict[str, int]:
-        return dict(read("words").flatMap(words).reduceByKey(add, PARTS).collect())
+        return dict(read("words").flatMap(words).reduceByKey(add, parts).collect())
 
     def groupby() -> dict[str, int]:
-        return dict(read("hits").flatMap(parse_hit).reduceByKey(add, PARTS).collect())
+        return dict(read("hits").flatMap(parse_hit).reduceByKey(add, parts).collect())
 
     def sort() -> Iterable[bytes]:
         folder = target / f"sorted-{len(list(target.iterdir()))}"
         pairs = read("lines").map(lambda line: (line[:KEY_BYTES], line[KEY_BYTES:]))
-        ordered = pairs.sortByKey(numPartitions=PARTS).map(lambda pair: pair[0] + pair[1])
+        ordered = pairs.sortByKey(numPartitions=parts).map(lambda pair: pair[0] + pair[1])
         ordered.saveAsTextFile(str(folder))
         return chain.from_iterable(path.open("rb") for path in sorted(folder.glob("part-*")))
 
@@ -51,19 +53,19 @@ def _works(context: SparkContext, data: Path, target: Path) -> Mapping[str, Work
             product, category, _ = line.split(",")
             return int(product), category
 
-        joined = read("sales").map(price).join(read("products").map(category), PARTS)
-        sums = joined.map(lambda row: (row[1][1], row[1][0])).reduceByKey(add, PARTS)
+        joined = read("sales").map(price).join(read("products").map(category), parts)
+        sums = joined.map(lambda row: (row[1][1], row[1][0])).reduceByKey(add, parts)
         return dict(sums.collect())
 
     def pagerank() -> dict[int, float]:
-        links = read("links").flatMap(parse_link).groupByKey(PARTS).mapValues(list).cache()
+        links = read("links").flatMap(parse_link).groupByKey(parts).mapValues(list).cache()
         ranks = links.mapValues(lambda _: 1.0)
         for _ in range(ROUNDS):
-            contributions = links.join(ranks, PARTS).flatMap(
+            contributions = links.join(ranks, parts).flatMap(
                 lambda page: [(target, page[1][1] / len(page[1][0])) for target in page[1][0]]
             )
-            sums = contributions.reduceByKey(add, PARTS)
-            ranks = links.leftOuterJoin(sums, PARTS).mapValues(
+            sums = contributions.reduceByKey(add, parts)
+            ranks = links.leftOuterJoin(sums, parts).mapValues(
                 lambda page: 1 - DAMPING + DAMPING * (page[1] or 0.0)
             )
         final_ranks = dict(ranks.collect())

@@ -1,0 +1,31 @@
+"""The workloads of the scaling benchmark on one core: plain Python loops, and DuckDB."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import gettempdir
+from typing import Any
+
+import duckdb
+from common_parts.session import Work
+from datasets_parts.data import count_and_flatten
+from datasets_parts.suites import find_tables
+from jobs_parts.systems import loop
+
+
+@contextmanager
+def session(data: Path) -> Iterator[Mapping[str, Work]]:
+    """Start this system, and yield its workloads by name for `common_parts.session`."""
+
+    def query(file: str, _form: str) -> list[Any]:
+        path = data / file
+        for table in find_tables(path.parent):
+            database.read_parquet(str(table)).create_view(table.stem)
+        return count_and_flatten(database.execute(path.read_text()).fetchall())
+
+    settings = {"threads": 1, "temp_directory": f"{gettempdir()}/duckdb"}
+    with duckdb.connect(config=settings) as database, loop.session(data) as loops:
+        database.execute("set enable_progress_bar = false")
+        yield {**loops, "query": query}
