@@ -392,6 +392,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         origins, labels, input_names: The `origin`, `label` and `name` of each `Input`, if given.
         splits: (input name, URL, split) for each file that is divided into several inputs. This
             includes files that a tag lists.
+        surplus_splits: How many of the splits exist only in order to use more slots.
         file_groups: The named inputs for which one task reads several files.
         temporary_tag: The tag that holds the client's uploaded files. It is deleted with the job.
         protected_tags: The tags that were read with a token, and whose entries are inputs.
@@ -460,6 +461,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     rerun_by: str = ""
     file_groups: tuple[FileGroups, ...] = ()
     parent_has_interval: bool = False
+    surplus_splits: int = 0
 
     @property
     def calls(self) -> dict[int, CallLimits]:

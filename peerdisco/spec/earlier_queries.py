@@ -16,6 +16,8 @@ OF_READ_OPTIONS = -3
 
 Jobs before 0.7.0 have none.
 """
+PLANNER = -4, "planner", "0.8"
+"""The trait of the queries that were planned by the current rules."""
 
 
 def is_earlier_query(spec: JobSpec) -> bool:
@@ -29,6 +31,11 @@ def may_be_replanned(spec: JobSpec) -> bool:
     The planner of those releases had other rules.
     """
     return _is_query(spec) and all(stage != OF_READ_OPTIONS for stage, _, _ in spec.traits)
+
+
+def has_other_planner(spec: JobSpec) -> bool:
+    """Return True if the job is a query that this release may plan differently."""
+    return _is_query(spec) and PLANNER not in spec.traits
 
 
 def _is_query(spec: JobSpec) -> bool:

@@ -134,6 +134,8 @@ class StageSpec(Message, frozen=True, array_like=True):
             total size.
         sides: The inputs of joins that the previous stage shuffles to this stage. Jobs of older
             wire versions ignore them; see `spec/sides.py`.
+        slots: If not 0, the stage's results do not depend on its tasks, and it may have smaller
+            tasks than usual in order to use this many slots. Jobs of older wire versions ignore it.
     """
 
     name: str
@@ -155,3 +157,4 @@ class StageSpec(Message, frozen=True, array_like=True):
     prunings: tuple[Pruning, ...] = ()
     gathered_bytes: int = 0
     sides: tuple[Side, ...] = ()
+    slots: int = 0

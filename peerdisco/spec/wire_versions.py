@@ -96,6 +96,7 @@ class Feature(enum.Enum):
     PARALLEL_STEPS = 8, "A dataset's rows can be divided into small tasks, and gathered again."
     SIDES = 8, "Each side of a join has its own labels, so a task can read a share of one side."
     GROWING_MEMORY = 8, "A query's task that reaches DuckDB's limit runs again with a larger one."
+    SLOT_TASKS = 8, "The tasks and partitions of SQL stages follow the number of slots."
     EXACT_FILES = 8, "Datasets can read whole files without decompressing them."
     WAIVERS = 8, "Garbage collection can free the blobs of permanently deleted tags at once."
     SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."

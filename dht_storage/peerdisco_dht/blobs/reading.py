@@ -304,6 +304,8 @@ class BlobReader:
                 chunk = await stream.take(length)
                 if not chunks.verifies(index, chunk):
                     raise BadMessage(f"chunk {index} is corrupt")
+                if index + 1 == self._get_end_chunk(chunks):  # The reader then stops this task.
+                    await anext(pieces, None)
                 yield chunk
 
     def _get_end_chunk(self, chunks: ChunkList) -> int:

@@ -64,7 +64,7 @@ def warn_of_none_params(functions: Mapping[str, Any]) -> None:
     Only release 0.1.0 passed None. A job without params now receives an empty `Params` object.
     """
     for name, function in functions.items():
-        if _expects_none(name, function):
+        if callable(function) and _expects_none(name, function):
             warn(
                 f"{name} compares params with None, but since 0.2.0 the functions of a job without "
                 "params get an empty Params(): write `if not params`"

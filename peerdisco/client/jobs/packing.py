@@ -100,6 +100,7 @@ def build_pack(
     if packages is not None and "packages" in plan.values:
         packages.note_urls(_iter_fsspec_urls(spec, sources))
         _add_lock_to_plan(spec, plan, packages)
+    spec = _with_slots(cluster, spec, plan)
     spec, cuts = _with_reuse(cluster, spec, plan, sources, resumed)
     try:
         if any(isinstance(entry, Path) for source in sources for entry in source.locations):
@@ -187,6 +188,18 @@ def _new_spec(name: str, plan: JobPlan) -> JobSpec:
             "temporary results cannot be saved under a tag. Remove either temporary or save_results"
         )
     return spec
+
+
+def _with_slots(cluster: Cluster, spec: JobSpec, plan: JobPlan) -> JobSpec:
+    """Return the job's spec, with the cluster's slots in each stage that may follow them."""
+    if not any(stage.slots for stage in spec.stages):
+        return spec
+    slots = 0 if "runner" in plan.values else cluster.slots()
+    stages = tuple(
+        msgspec.structs.replace(stage, slots=slots) if stage.slots else stage
+        for stage in spec.stages
+    )
+    return msgspec.structs.replace(spec, stages=stages)
 
 
 def _with_reuse(
@@ -392,8 +405,9 @@ def _with_tasks(
     return msgspec.structs.replace(
         spec,
         file_groups=add_teams(filter(None, groups), spec.stages),
-        splits=tuple(split for splits, _ in divided for split in splits),
-        cuts=tuple(cut for _, cut in divided if cut != Cut(cut.name)),
+        splits=tuple(split for splits, _, _ in divided for split in splits),
+        cuts=tuple(cut for _, cut, _ in divided if cut != Cut(cut.name)),
+        surplus_splits=sum(surplus for _, _, surplus in divided),
     )
 
 
@@ -424,10 +438,11 @@ def _choose_file_groups(
 
 def _choose_splits(
     cluster: Cluster, source: _Source, pushed: PackInputs, groups: FileGroups | None
-) -> tuple[list[tuple[str, str, Split]], Cut]:
+) -> tuple[list[tuple[str, str, Split]], Cut, int]:
     """Choose which Parquet files of an input to split among several tasks.
 
-    Returns the splits, and the input's updated `Cut`, which records the size of a split.
+    Returns the splits, the input's updated `Cut`, which records the size of a split, and the
+    input's part of `JobSpec.surplus_splits`.
     """
     plan = source.plan
     cut = pushed.cut
@@ -435,17 +450,20 @@ def _choose_splits(
     first = plan.stages[0]
     is_scanned = first.grouping is Grouping.SPLIT or source.name in read_later(plan.stages)
     if not is_scanned or not reads_row_groups(plan.functions, first.name):
-        return [], cut
+        return [], cut, 0
     if (cut.split_bytes if size is None else size) == 0:
-        return [], msgspec.structs.replace(cut, split_bytes=0)
+        return [], msgspec.structs.replace(cut, split_bytes=0), 0
     from peerdisco.client.jobs.splitting import choose_splits  # slow to import
 
     schemes = plan.values.get("schemes", ())
     candidates = [(url,) for url in groups.large] if groups else pushed.inputs
     fraction = plan.values.get("sql_inputs", {}).get(source.name, 1.0)
-    chosen, size = choose_splits(cluster, candidates, size, schemes, cut.split_bytes, fraction)
+    is_flexible = all(stage.slots for stage in plan.stages)
+    chosen, size, surplus = choose_splits(
+        cluster, candidates, size, schemes, cut.split_bytes, fraction, is_flexible=is_flexible
+    )
     splits = [(source.name, url, split) for url, split in chosen.items()]
-    return splits, msgspec.structs.replace(cut, split_bytes=size)
+    return splits, msgspec.structs.replace(cut, split_bytes=size), surplus
 
 
 def _input_labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:

@@ -21,8 +21,12 @@ from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, JobSpec, Reuse
-from peerdisco.spec.auto_labels import label_count
-from peerdisco.spec.earlier_queries import OF_READ_OPTIONS, is_earlier_query, may_be_replanned
+from peerdisco.spec.auto_labels import count_job_labels
+from peerdisco.spec.earlier_queries import (
+    OF_READ_OPTIONS,
+    has_other_planner,
+    is_earlier_query,
+)
 from peerdisco.spec.stage_messages import StageSpec
 from peerdisco.spec.task_messages import ErrorKind
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
@@ -80,13 +84,14 @@ class ResumedJob:
         if mismatch := next(_find_option_mismatches(self.spec, spec), ""):
             raise _refusal(self.spec.name, mismatch)
         if mismatch := next(_find_stage_mismatches(self.spec, spec, count, reused_stages), ""):
-            if may_be_replanned(self.spec):  # The user cannot restore the earlier plan.
+            if has_other_planner(self.spec):  # The user cannot restore the earlier plan.
                 warn(f"no task of job {self.spec.name} is kept, since {REPLANNED_QUERY}")
                 return spec
             raise _refusal(self.spec.name, mismatch)
         previous_reuse = self.spec.reuse or Reuse()
-        groups = self.spec.file_groups if supports(self._view.wire, Feature.FEWER_TASKS) else ()
-        labels = previous_reuse.labels or label_count(self._view.inputs, groups)
+        labels = previous_reuse.labels or count_job_labels(
+            self.spec, self._view.inputs, self._view.wire
+        )
         reuse = replace(
             spec.reuse or Reuse(),
             resumes=self.spec.name,
@@ -101,7 +106,15 @@ class ResumedJob:
         wire = max(spec.wire, self.spec.wire) if self._view.bad_records else spec.wire
         if obstacle := self._view.resume_obstacle or self._explain_version_mismatch(wire):
             warn(f"no task of job {self.spec.name} is kept, since {obstacle}")
-        return replace(spec, reuse=reuse, wire=wire)
+        stages = self._with_earlier_slots(spec.stages, reuse.resumed_stages)
+        return replace(spec, stages=stages, reuse=reuse, wire=wire)
+
+    def _with_earlier_slots(self, stages: Sequence[StageSpec], count: int) -> tuple[StageSpec, ...]:
+        """Give the first `count` stages this job's tasks, even if the cluster's size differs."""
+        had_slots = supports(self._view.wire, Feature.SLOT_TASKS)
+        pairs = zip(stages[:count], self.spec.stages, strict=False)
+        resumed = (replace(stage, slots=old.slots if had_slots else 0) for stage, old in pairs)
+        return (*resumed, *stages[count:])
 
     def _explain_version_mismatch(self, needed: int) -> str:
         """Explain why the new job's protocol version rules out reusing this job's tasks.

@@ -29,6 +29,7 @@ from peerdisco_common.urls import BLOB, FILE, WEB, blob_id, file_path, is_foreig
 
 SPLIT_BYTES_MIN, SPLIT_BYTES_MAX = 16 << 20, 128 << 20
 """The bounds of the default split size, which aims for one split per slot."""
+FLEXIBLE_FACTOR = 2
 FRACTION_MIN = 1 / 4
 """Splits are enlarged when tasks read only a fraction of each file, down to this fraction."""
 FILES_MAX = 10_000
@@ -51,15 +52,18 @@ def choose_splits(
     schemes: Container[str],
     default: int | None = None,
     fraction: float = 1.0,
-) -> tuple[dict[str, Split], int | None]:
+    *,
+    is_flexible: bool = False,
+) -> tuple[dict[str, Split], int | None, int]:
     """Choose which Parquet files to split among several tasks.
 
-    Returns a map from the URL of each such file to its first `Split`, and the split size, if one
-    was chosen.
+    Returns a map from the URL of each such file to its first `Split`, the split size, if one was
+    chosen, and the number of splits beyond those that the largest default size would need.
 
     `size` is the option `split_size`; without it or a `default`, the size suits the cluster. URLs
     with one of `schemes` are not split, since the job's own functions open them. If tasks read
     only a `fraction` of each file's bytes, the splits are larger. A value above 1 shrinks them.
+    Splits can also be smaller if the job `is_flexible`, meaning that only SQL reads their rows.
     """
     urls: dict[str, None] = {}
     with suppress(PeerdiscoError):  # the coordinator reports a tag that cannot be read
@@ -74,13 +78,13 @@ def choose_splits(
                 urls[entry[0]] = None
     size = size or default
     scale = 1 / max(FRACTION_MIN, fraction)
-    size_min = int(scale * SPLIT_BYTES_MIN)
+    size_min = int(scale * SPLIT_BYTES_MIN / (FLEXIBLE_FACTOR if is_flexible else 1))
     size_max = int(scale * SPLIT_BYTES_MAX)
     inspector = _FileInspector(cluster, size or size_min)
     with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
         files = dict(zip(urls, pool.map(inspector.inspect, urls), strict=True))
     if not any(version for _, version in files.values()):
-        return {}, size
+        return {}, size, 0
     bytes_per_slot = sum(length for length, _ in files.values()) // max(1, cluster.slots())
     size = size or max(size_min, min(size_max, bytes_per_slot + 1))
     chosen = {
@@ -88,7 +92,8 @@ def choose_splits(
         for url, (length, version) in files.items()
         if version and length > size
     }
-    return chosen, size
+    needed = sum(-(-files[url][0] // max(size, size_max)) for url in chosen)
+    return chosen, size, sum(split.count for split in chosen.values()) - needed
 
 
 class _FileInspector:

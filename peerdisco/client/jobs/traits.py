@@ -18,7 +18,7 @@ from peerdisco.messages import JobSpec
 from peerdisco.program.bytecode import attributes_read, code_names, may_use_argument, walk_code
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import find_own_modules, own_modules_by_value
-from peerdisco.spec.earlier_queries import DATASET, OF_READ_OPTIONS
+from peerdisco.spec.earlier_queries import DATASET, OF_READ_OPTIONS, PLANNER
 from peerdisco.spec.job_options import BYTES, is_total
 from peerdisco.spec.stage_inputs import may_read, read_later
 from peerdisco.spec.written_output import is_tag
@@ -65,6 +65,7 @@ def compute_traits(
                 stage_traits[DATASET] = _hash(process.peerdisco_trait, own_modules()) or spec.name
                 options = process.read_options if not number else ()
                 traits += [(OF_READ_OPTIONS, name, _hash(text, [])) for name, text in options]
+                traits += [] if number else [PLANNER]
         else:
             stage_traits = (
                 _map_traits(spec, plan) if stage.name == "map" else _reduce_traits(plan.functions)

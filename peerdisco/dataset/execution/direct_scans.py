@@ -149,7 +149,7 @@ def _scan(
     table = f"read_parquet([{listed}], hive_partitioning = false, can_have_nan = true)"
     text = f"SELECT {', '.join(map(quoted, schema.names))} FROM {table} {condition}"  # noqa: S608
     origins = [local.origin or local.url for local, _, _ in needed_files]
-    query = Query(schema, text, {}, has_scan=True)
+    query = Query(schema, text, {}, has_scan=True, scanned_rows=rows)
     return DirectScan(query, rows, size, dict(zip(paths, origins, strict=True)))
 
 

@@ -460,12 +460,25 @@ class Evaluation:
         if not node.allows_pushdown:
             inputs = list(map(self._without_scan, node.inputs, inputs))
         # DuckDB holds the second side in memory, and cannot know the sizes of streams.
-        sizes = (query.size for query in inputs)
+        sizes = self._measure_sides(node, inputs)
         is_mirrored = isinstance(node.step, Join) and node.step.builds_on_left(*sizes)
         statement = (is_mirrored and binding.mirrored) or binding.statement
         text = substitute_inputs(statement, [query.as_input for query in inputs])
         streams = {name: stream for query in inputs for name, stream in query.streams.items()}
-        return Query(binding.schema, text, streams, any(query.has_scan for query in inputs))
+        has_scan = any(query.has_scan for query in inputs)
+        return Query(
+            binding.schema, text, streams, has_scan, sum(query.scanned_rows for query in inputs)
+        )
+
+    def _measure_sides(self, node: Operator, inputs: Sequence[Query]) -> Iterator[float]:
+        """Yield the size of each input of a join, for the choice of the hash table's side.
+
+        A scan usually counts as endless. If it has fewer rows than a broadcast table, it counts as
+        empty, since every task would otherwise repeat the work of hashing the larger table.
+        """
+        broadcast_rows = max(len(self._broadcast(child) or ()) for child in node.inputs)
+        for query in inputs:
+            yield 0 if 0 < query.scanned_rows < broadcast_rows else query.size
 
     def _without_scan(self, node: Operator, query: Query) -> Query:
         """Return a query that does not read Parquet files directly.

@@ -57,12 +57,14 @@ class JobArguments:
     Attributes:
         options: The job options that the user has passed.
         limits: The call limits of the query's functions, by the number of each function.
+        is_stored: Whether the result is written, or kept for later queries.
     """
 
     options: Mapping[str, Any]
     cluster: Cluster
     limits: Mapping[int, CallLimits]
     label: Label
+    is_stored: bool = False
 
     def build(self, plan: PhysicalPlan, target: str, layout: Layout | None) -> dict[str, Any]:
         """Return the arguments of `Job.run` for a plan. `target` is empty if nothing is written."""
@@ -95,6 +97,7 @@ class JobArguments:
                 "decisions": tuple(description.decisions(stage)),
                 "prunings": tuple(stage.prunings),
                 "tasks_min": max(self._tasks_min(stage), stage.tasks_asked_for),
+                "slots": int(self._may_follow_slots(plan, stage)),  # Packing counts them.
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
                 "sides": tuple(stage.sides),
@@ -139,6 +142,16 @@ class JobArguments:
                 yield name, replace(source, reader=source.reader_for(wanted))
             if source.may_lack_tasks(self.cluster):
                 yield name + NO_ROWS, nothing
+
+    def _may_follow_slots(self, plan: PhysicalPlan, stage: Stage) -> bool:
+        """Return True if a stage may have smaller tasks on a larger cluster.
+
+        Cached tasks must be found again after the cluster has changed its size, and a stored result
+        should not consist of small files.
+        """
+        if plan.is_single_task or self.options.get("cache") or self.options["partitions"] != "auto":
+            return False
+        return stage.program.joins_tables and not (self.is_stored and stage is plan.stages[-1])
 
     def _tasks_min(self, stage: Stage) -> int:
         has_groups = any(isinstance(node.step, Group) and node.step.keys for node in stage.nodes)

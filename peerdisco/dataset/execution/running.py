@@ -129,7 +129,7 @@ class Run:
             optimized = optimize_query(prepared, self.cluster, choices)
             plan = plan_stages(optimized, self.cluster, choices)
             label = build_label(query, plan, target)
-            builder = JobArguments(self._options, self.cluster, self._limits, label)
+            builder = JobArguments(self._options, self.cluster, self._limits, label, is_stored)
             arguments = builder.build(plan, target, layout) | output
             arguments["query_times"] = find_times(prepared) or self._query_times or None
             arguments = collect_arguments(job, arguments)

@@ -206,7 +206,8 @@ class DatasetTask:
         """
         entry_nodes: dict[Operator, None] = {}
         number, count = share
-        arriving: NamedTables = ((part.name, part.table) for part in self._records.arriving())
+        parts = self._records.arriving(joins_small=self._program.joins_tables)
+        arriving: NamedTables = ((part.name, part.table) for part in parts)
         if is_alone and self._program.may_hand_over:
             arriving = try_hand_over(self._program, arriving)
         for name, pairs in groupby(arriving, itemgetter(0)):

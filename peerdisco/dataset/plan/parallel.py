@@ -112,3 +112,11 @@ def _find_later_batch_rows(node: Node, consumers: Consumers) -> int:
         if _get_batch_rows(node) <= LARGE_TASK_ROWS:
             rows = max(rows, _get_batch_rows(node))
     return rows
+
+
+def has_fixed_tasks(node: Node) -> bool:
+    """Return True for a Python function that may keep state between the rows of a task.
+
+    The planner must not change which rows such a function receives in each task.
+    """
+    return isinstance(node.step, Function) and get_parallel(node) is None

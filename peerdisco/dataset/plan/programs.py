@@ -80,6 +80,8 @@ class Program:
         pruned: The stage's scans that joins of earlier stages can shorten. See `pruning.py`.
         marked: The keys that the coordinator compares with partition values. Each is given by the
             name of its join, its name on the small side, and its `key_kind`.
+        joins_tables: Whether a task may join the small tables that it receives. A Python function
+            could notice the changed batches.
     """
 
     number: int
@@ -93,6 +95,7 @@ class Program:
     pending_joins: Sequence[Limits] = ()
     pruned: Sequence[PrunedScan] = ()
     marked: Sequence[tuple[str, str, str]] = ()
+    joins_tables: bool = False
 
 
 def hand_over_name(stage: int) -> str:

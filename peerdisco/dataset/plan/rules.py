@@ -18,6 +18,7 @@ from typing import Any
 from peerdisco.dataset.plan.duplicates import drop_needless_duplicates
 from peerdisco.dataset.plan.early_aggregation import aggregate_before_joins
 from peerdisco.dataset.plan.filters import push_filters, push_table_filters
+from peerdisco.dataset.plan.growing_joins import spread_growing_joins
 from peerdisco.dataset.plan.join_order import order_joins
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
@@ -228,6 +229,7 @@ RULES: tuple[Callable[[Node], Node], ...] = (
     push_filters,
     add_semi_joins,
     aggregate_before_joins,
+    spread_growing_joins,
     push_down_top_k,
     skip_row_groups,
     add_partial_aggregation,
@@ -243,6 +245,7 @@ _CHANGING_READS = (
     order_joins,
     add_semi_joins,
     aggregate_before_joins,
+    spread_growing_joins,
     drop_needless_duplicates,
 )
 

@@ -45,7 +45,7 @@ from peerdisco.dataset.plan.exchanges import (
 from peerdisco.dataset.plan.fragments import Fragment, Fragments
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.programs import Operator, Program
-from peerdisco.dataset.plan.python_steps import Read, Settle, Union
+from peerdisco.dataset.plan.python_steps import Function, Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.skew import find_fixed_nodes, list_sides
@@ -135,6 +135,8 @@ class _Lowering:
         self._pools = {node: name for name, side in sides for node in walk(side)}
         self._stages, self._stage_of = self._schedule()
         self._operators: dict[Node, Operator] = {}
+        functions = (node for node in self._nodes if isinstance(node.step, Function))
+        self._last_function_stage = max(map(self._stage_number, functions), default=-1)
 
     def plan(self) -> PhysicalPlan:
         # Number operators in stage order, so that changing a later stage does not invalidate the
@@ -346,6 +348,7 @@ class _Lowering:
             operators=running,
             bypassable=bypassable,
             shuffles=shuffles,
+            joins_tables=number > self._last_function_stage,
         )
         return program, leaving
 

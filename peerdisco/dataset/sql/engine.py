@@ -92,13 +92,15 @@ class Stream(NamedTuple):
 class Query(NamedTuple):
     """A SQL statement, its result schema, and the input streams that it reads by name.
 
-    `has_scan` is True if the statement also reads Parquet files directly.
+    `has_scan` is True if the statement also reads Parquet files directly, and `scanned_rows` is
+    the number of rows that it reads from them.
     """
 
     schema: pa.Schema
     text: str
     streams: Mapping[str, Stream]
     has_scan: bool = False
+    scanned_rows: int = 0
 
     @property
     def size(self) -> float:

@@ -26,7 +26,7 @@ ORDER = "order by"
 JOIN = "join on"
 """Markers in `Use.within` for a column that is used as a sort key or as a join key."""
 
-CACHED_MAX = 128
+CACHED_MAX = 512
 """The number of syntax trees and split aggregates to cache for reuse during planning."""
 
 _REFUSED = {

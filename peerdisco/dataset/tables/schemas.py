@@ -29,6 +29,19 @@ RequiredColumns = Collection[str] | None
 WAS_ENUM = b"peerdisco.enum"
 """A metadata key that marks a string column that was a SQL ENUM, and has lost its sort order."""
 
+_CANONICAL_IDS = frozenset(
+    data_type.id
+    for data_type in (
+        pa.int32(),
+        pa.int64(),
+        pa.float64(),
+        pa.decimal128(9),
+        pa.string(),
+        pa.date32(),
+    )
+)
+"""The most common types that need no normalization. Planning a large query checks thousands."""
+
 
 def lowercase_names(names: Iterable[str]) -> frozenset[str]:
     """Return the set of names in lowercase, for case-insensitive comparison as in SQL."""
@@ -81,6 +94,10 @@ def unify_schemas(schemas: Iterable[pa.Schema]) -> pa.Schema:
     fields: dict[str, pa.Field] = {}
     schemas = list(schemas)
     for field in (field for schema in schemas for field in schema):
+        is_plain = field.type.id in _CANONICAL_IDS and field.nullable and not field.metadata
+        if is_plain and field.name.lower() not in fields:
+            fields[field.name.lower()] = field
+            continue
         merged = fields.get(field.name.lower()) or pa.field(field.name, pa.null())
         if merged.name != field.name:
             raise BadQuery(
@@ -114,6 +131,8 @@ def common_column_type(name: str, data_types: Iterable[pa.DataType]) -> pa.DataT
 
 def _canonical_type(data_type: pa.DataType, *, is_inner: bool = True) -> pa.DataType:
     """Normalize an Arrow type, so that different encodings of the same values compare equal."""
+    if data_type.id in _CANONICAL_IDS:
+        return data_type
     if data_type in (pa.large_string(), pa.string_view(), pa.uuid(), pa.json_()):
         return pa.string()
     if data_type in (pa.large_binary(), pa.binary_view()) or types.is_fixed_size_binary(data_type):

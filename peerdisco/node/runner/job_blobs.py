@@ -13,8 +13,13 @@ from peerdisco.node.runner.large_inputs import copy_blob
 from peerdisco.node.runner.paths import shared_directory
 from peerdisco.node.runner.spool import Spool
 from peerdisco_common.background import each
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import blob_id
 from peerdisco_dht import Blobs
+
+SMALL_BLOBS_MAX = 128
+SMALL_BLOB_BYTES_MAX = 256 << 10
+"""How many blobs are also kept in memory, and up to which size."""
 
 
 @dataclass(slots=True)
@@ -47,6 +52,17 @@ class JobBlobs:
         self._copies: dict[tuple[str, str], _Copy] = {}
         self._bytes = 0
         self._fetches = 0
+        self._small: BoundedDict[tuple[str, str], bytes] = BoundedDict(SMALL_BLOBS_MAX)
+
+    async def read(self, job: str, url: str) -> bytes:
+        """Return the contents of a blob. Raises blob storage errors and OSError."""
+        data = self._small.use((job, url))
+        if data is None:
+            async with self.hold(job, [url]) as paths:
+                data = await self._disk.read(paths[url])
+            if len(data) <= SMALL_BLOB_BYTES_MAX:
+                self._small[job, url] = data
+        return data
 
     @asynccontextmanager
     async def hold(
@@ -102,6 +118,8 @@ class JobBlobs:
         """
         for key in [key for key in self._copies if key[0] == job]:
             self._bytes -= self._copies.pop(key).size
+        for key in [key for key in self._small if key[0] == job]:
+            del self._small[key]
 
     async def _fetch(self, job: str, url: str, copy: _Copy) -> None:
         self._resize((job, url), copy, 0)

@@ -437,8 +437,7 @@ class Runner:
 
     async def read_shared(self, job: str, url: str) -> bytes:
         """Read a blob that many tasks of a job need. Raises blob storage errors and OSError."""
-        async with self._job_blobs.hold(job, [url]) as paths:
-            return await self._disk.read(paths[url])
+        return await self._job_blobs.read(job, url)
 
     def release(self, job: str, stage: int, last: int) -> None:
         """Delete the outputs of a stage's attempts, up to the attempt number `last`.

@@ -52,7 +52,14 @@ from peerdisco.dataflow.formats import (
     identify,
 )
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of, needs_size
-from peerdisco.dataflow.record_stream import BATCH_BYTES_TARGET, MAGIC, Batch, joined_batches
+from peerdisco.dataflow.record_stream import (
+    BATCH_BYTES_TARGET,
+    MAGIC,
+    Batch,
+    Frame,
+    joined_batches,
+    read_frames,
+)
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataflow.texts.compression import is_damage, wants_compressed
 from peerdisco.dataflow.texts.csv_parts import header_of
@@ -356,6 +363,22 @@ class Entries:
             if counted:
                 self._counter.add(len(table))
             yield table
+
+    def joined_tables(self) -> Iterator[Columns]:
+        """Yield the tables that the previous stage of a query wrote, with small tables joined."""
+        from peerdisco.dataflow.columns.small_tables import decode_together
+
+        for table in decode_together(self._read_frames()):
+            self._counter.add(len(table))
+            yield table
+
+    def _read_frames(self) -> Iterator[Frame]:
+        for local in self._inputs:
+            self.url = local.url
+            with open_input(self._files, local) as file:
+                self.bytes_in += _size(local, file)
+                yield from read_frames(file)
+        self.url = ""
 
     @property
     def stored_bytes(self) -> int:

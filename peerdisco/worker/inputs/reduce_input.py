@@ -126,8 +126,13 @@ class ReduceInput:
 
         return pl.DataFrame(self.to_arrow(name))
 
-    def arriving(self) -> Iterator[Columns]:
-        """Iterate over the tables as they are read, without keeping them in memory."""
+    def arriving(self, *, joins_small: bool = False) -> Iterator[Columns]:
+        """Iterate over the tables as they are read, without keeping them in memory.
+
+        Datasets pass `joins_small` to receive small tables of the same name as one table.
+        """
+        if joins_small and self._entries.are_records:
+            return self._entries.joined_tables()
         return self._entries.tables()
 
     @property

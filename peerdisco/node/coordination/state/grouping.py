@@ -20,6 +20,7 @@ from peerdisco.node.coordination.state.tasks import BY_NODE, JobTask, StageState
 from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.task_messages import WHOLE
+from peerdisco.spec.wire_versions import Feature, supports
 
 GATHERED_OUTPUTS_MAX = 1024
 """The most outputs that one task gathers, since its assignment lists each of them."""
@@ -112,13 +113,17 @@ def group_inputs(
     return [InputGroup(0, "", tuple((number, 0) for number in numbers)) for numbers in ranges]
 
 
-def group_bundles(spec: StageSpec, previous: StageState, *, auto: bool) -> list[InputGroup]:
+def group_bundles(
+    spec: StageSpec, previous: StageState, *, auto: bool, wire: int
+) -> list[InputGroup]:
     """Return the input groups of a stage that reads shuffle outputs grouped by node (bundles).
 
     With `auto`, adjacent partitions (labels) are merged into one group.
     """
     if spec.grouping is Grouping.GROUP_ALL:
         return group_all((), predecessors=sum(not task.is_void for task in previous.tasks))
+    if not supports(wire, Feature.SLOT_TASKS):  # Voters of earlier releases must agree.
+        spec = replace(spec, slots=0)
     if auto:
         ranges = plan_label_ranges(previous.sums, len(previous.tasks), spec)
         return [

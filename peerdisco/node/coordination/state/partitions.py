@@ -37,6 +37,8 @@ SMALLEST_SHARE = 1 / 16
 Above this bound, a job with little data has about as many reduce tasks as map tasks, so that both
 stages use the same number of slots.
 """
+SMALLEST_SLOT_SHARE = 1 / 48
+"""The same bound for a stage that would leave some of its `slots` idle."""
 HEAVY_FACTOR = 2
 """A label is split among several tasks if it exceeds the target size by this factor."""
 SHARES_MAX = 16
@@ -58,6 +60,10 @@ def plan_label_ranges(
     weights = _weigh_labels(sums)
     target = max(SMALLEST_SHARE, min(1.0, sum(weights) / max(1, map_tasks)))
     ranges = list(_split_by_target(weights, target))
+    slots = min(spec.slots, int(sum(weights) / SMALLEST_SLOT_SHARE))
+    if len(ranges) < slots:
+        target = sum(weights) / slots
+        ranges = list(_split_evenly(weights, min(slots, sum(map(bool, weights)))))
     # An empty table still takes bytes, but a task with only empty tables would have nothing to do.
     useful_weights = [
         weight if records else 0.0 for weight, records in zip(weights, sums.records, strict=True)

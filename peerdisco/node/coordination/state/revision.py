@@ -76,6 +76,7 @@ def plan_revision(
     scans: Sequence[InputGroup],
     *,
     auto: bool,
+    wire: int,
 ) -> Revision:
     """Return the changes that make `stage` read exactly the current outputs of `previous`.
 
@@ -87,7 +88,7 @@ def plan_revision(
     changed = {number for number, task in enumerate(previous.tasks) if task.is_changed}
     unmatched = {_make_key(grouping, task): number for number, task in enumerate(stage.tasks)}
     if previous.is_bundled:
-        groups = group_bundles(spec, previous, auto=auto)
+        groups = group_bundles(spec, previous, auto=auto, wire=wire)
     elif spec.gathered_bytes:
         groups = gather_outputs(previous, spec.gathered_bytes)
     else:

@@ -44,7 +44,7 @@ from peerdisco.node.coordination.state.tasks import (
     TaskKey,
     Totals,
 )
-from peerdisco.spec.auto_labels import label_count
+from peerdisco.spec.auto_labels import count_job_labels
 from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.resources import resources_of
 from peerdisco.spec.sampling import STAGE_NAMES
@@ -186,7 +186,7 @@ class JobState:
             return self.spec.partitions
         if self.reuse and self.reuse.labels:
             return self.reuse.labels
-        return label_count(len(self.inputs or ()), self.file_groups)
+        return count_job_labels(self.spec, len(self.inputs or ()), self.wire)
 
     @property
     def keeps_results(self) -> bool:

@@ -167,7 +167,9 @@ class ShuffleClient:
         Returns an encoded `Summed` message. Raises OSError.
         """
         async with aclosing(self._exchange(node, SUM_METHOD, SumRequest(tuple(members)))) as pieces:
-            return await anext(pieces)
+            # Read to the end, so that the connection can be reused.
+            message, *_ = [piece async for piece in pieces]
+            return message
 
     async def index(self, node: str, member: Member) -> bytes:
         """Fetch from `node` the index that lists the shuffle outputs of the task `member`.

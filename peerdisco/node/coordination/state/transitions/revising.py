@@ -74,7 +74,9 @@ def revise_stage(state: JobState, number: int, at: float) -> None:
     stage = state.stages[number]
     scans = list_scan_groups(state, number)
     spec = state.stage_specs[number]
-    revision = plan_revision(spec, previous, stage, scans, auto=state.has_auto_partitions)
+    revision = plan_revision(
+        spec, previous, stage, scans, auto=state.has_auto_partitions, wire=state.wire
+    )
     affected = {task: stage.tasks[task] for task in (*revision.outdated, *revision.void)}
     started = sum(task.done or bool(task.running) for task in affected.values())
     for attempt_number, attempt in list(state.lost_attempts.items()):

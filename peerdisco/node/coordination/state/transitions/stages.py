@@ -88,7 +88,7 @@ def _group_inputs_of_stage(state: JobState, number: int) -> list[InputGroup]:
         return group_inputs(spec.grouping, parts, state.inputs or (), state.file_groups)
     previous = state.stages[-1]
     if previous.is_bundled:
-        return group_bundles(spec, previous, auto=state.has_auto_partitions)
+        return group_bundles(spec, previous, auto=state.has_auto_partitions, wire=state.wire)
     if spec.gathered_bytes:
         return gather_outputs(previous, spec.gathered_bytes)
     parts = []
