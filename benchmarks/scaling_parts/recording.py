@@ -18,6 +18,7 @@ from scaling_parts.model import REMOTE_FRACTION, Stage, Trace
 import peerdisco
 
 PAGE_TASKS = 100
+IDLE_S = usually(4, trial=1)
 EMPTY_STAGES = 8
 EMPTY_JOBS = usually(5, trial=1)
 
@@ -31,6 +32,10 @@ class Recorder:
         self._daemons = [process for process, depth, _ in own_cpu_s(os.getpid()) if depth == 1]
         self._jobs: list[peerdisco.Job] = []
         self._totals = Trace([], 0.0, 0.0)
+        idle_before = sum(map(main_thread_cpu_s, self._daemons))
+        time.sleep(IDLE_S)
+        idle_s = sum(map(main_thread_cpu_s, self._daemons)) - idle_before
+        self._idle_load = idle_s / (IDLE_S * len(self._daemons))
         short_s, long_s = (
             median(self._time_empty_job(stages) for _ in range(EMPTY_JOBS))
             for stages in (1, 1 + EMPTY_STAGES)
@@ -53,6 +58,8 @@ class Recorder:
         pairs = zip(self._daemons, loops_before, strict=True)
         loop_s = [main_thread_cpu_s(daemon) - before for daemon, before in pairs]
         other_s = sum(map(tree_cpu_s, self._daemons)) - daemons_before - sum(loop_s)
+        # Gossip costs time in proportion to the real duration, which more cores would shorten.
+        loop_s = [max(0.0, cpu_s - self._idle_load * real_s) for cpu_s in loop_s]
         traffic = _count_loopback_bytes() - bytes_before
         self._totals = Trace([], client_s, real_s, loop_s, other_s, traffic)
 

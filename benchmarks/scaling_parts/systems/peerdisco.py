@@ -17,11 +17,15 @@ from datasets_parts.data import count_and_flatten
 from datasets_parts.suites import find_tables
 from jobs_parts import programs
 from jobs_parts.data import files
+from scaling_parts.long_results import summarize_integers
 from scaling_parts.model import NODES, SLOTS, SLOTS_PER_NODE
 from scaling_parts.recording import Recorder
 
 import peerdisco
 from peerdisco.demo.nodes import daemons
+
+OPTIONS = {"backups": False}
+"""Tasks that wait for a shared core would look slow, and would be run a second time."""
 
 
 @contextmanager
@@ -32,7 +36,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         daemons(Path(directory), NODES, ["--slots", str(SLOTS_PER_NODE)]) as nodes,
     ):
         works = _Works(",".join(node.http for node in nodes), data)
-        names = ("query", "wordcount", "sort", "join", "sleep", "trace")
+        names = ("query", "long_query", "wordcount", "sort", "join", "sleep", "trace")
         yield {name: getattr(works, name) for name in names}
 
 
@@ -46,12 +50,18 @@ class _Works:
         return [asdict(self._recorder.read_trace())]
 
     def query(self, file: str, form: str) -> list[Any]:
+        return count_and_flatten(row.values() for row in self._collect(file, form))
+
+    def long_query(self, file: str, form: str) -> list[int]:
+        return summarize_integers(self._collect(file, form).to_arrow())
+
+    def _collect(self, file: str, form: str) -> Any:
         path = self._data / file
         tables = _read_tables(path.parent, form)
         with self._recorder.record() as jobs:
-            rows = peerdisco.query(path.read_text(), **tables).collect(peer=self._peers)
+            rows = peerdisco.query(path.read_text(), **tables).collect(peer=self._peers, **OPTIONS)
             jobs += rows.jobs
-        return count_and_flatten(row.values() for row in rows)
+        return rows
 
     def wordcount(self) -> dict[str, int]:
         return dict(self._run("words", map=readme_program.map, reduce=readme_program.reduce))
@@ -98,7 +108,7 @@ class _Works:
             peerdisco.DDFS(self._peers).chunk(f"bench:{name}", files(self._data, name))
         options.setdefault("input", [f"tag://bench:{name}" for name in names])
         with self._recorder.record() as jobs:
-            job = peerdisco.Job("bench", peer=self._peers).run(**options)
+            job = peerdisco.Job("bench", peer=self._peers).run(**options, **OPTIONS)
             job.wait()
             jobs.append(job)
         return job.result()

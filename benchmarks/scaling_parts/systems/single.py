@@ -13,19 +13,24 @@ from common_parts.session import Work
 from datasets_parts.data import count_and_flatten
 from datasets_parts.suites import find_tables
 from jobs_parts.systems import loop
+from scaling_parts.long_results import summarize_integers
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """Start this system, and yield its workloads by name for `common_parts.session`."""
 
-    def query(file: str, _form: str) -> list[Any]:
+    def open_query(file: str) -> Any:
         path = data / file
         for table in find_tables(path.parent):
             database.read_parquet(str(table)).create_view(table.stem)
-        return count_and_flatten(database.execute(path.read_text()).fetchall())
+        return database.sql(path.read_text())
 
     settings = {"threads": 1, "temp_directory": f"{gettempdir()}/duckdb"}
     with duckdb.connect(config=settings) as database, loop.session(data) as loops:
         database.execute("set enable_progress_bar = false")
-        yield {**loops, "query": query}
+        yield {
+            **loops,
+            "query": lambda file, _: count_and_flatten(open_query(file).fetchall()),
+            "long_query": lambda file, _: summarize_integers(open_query(file).to_arrow_table()),
+        }

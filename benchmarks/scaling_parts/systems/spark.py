@@ -22,7 +22,9 @@ from common_parts.session import Result, Work
 from datasets_parts.data import count_and_flatten
 from datasets_parts.suites import find_tables
 from jobs_parts.systems.spark import build_works
+from pyarrow import parquet
 from pyspark.sql import SparkSession
+from scaling_parts.long_results import summarize_integers
 from scaling_parts.model import SLOTS, Stage, Trace
 
 SETTINGS = {
@@ -66,6 +68,13 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         read_tables(path.parent)
         return record(lambda: count_and_flatten(spark.sql(path.read_text()).collect()), is_sql=True)
 
+    def long_query(file: str, _form: str) -> Result:
+        path = data / file
+        read_tables(path.parent)
+        target = f"{outputs}/result"
+        record(lambda: spark.sql(path.read_text()).write.parquet(target, "overwrite"), is_sql=True)
+        return summarize_integers(parquet.read_table(target))
+
     def trace() -> list[Any]:
         return [asdict(_build_trace(read_new_events(), real_s, has_python=has_python))]
 
@@ -78,7 +87,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         spark = SparkSession(context, options={"spark.sql.warehouse.dir": outputs})
         jobs = build_works(context, data, Path(outputs), SLOTS)
         recorded = {name: partial(record, work) for name, work in jobs.items()}
-        yield {**recorded, "query": query, "trace": trace}
+        yield {**recorded, "query": query, "long_query": long_query, "trace": trace}
 
 
 def _build_trace(events: Iterable[dict[str, Any]], real_s: float, *, has_python: bool) -> Trace:
