@@ -240,6 +240,9 @@ def _required_wire(spec: JobSpec, functions: Mapping[str, Any], pickles: tuple[b
         Feature.SUMMARIES: code_mentions("NumericCells"),
         Feature.REPARTITION: code_mentions("plan.repartitioning", prefix=dataset),
         Feature.PARALLEL_STEPS: code_mentions("plan.dividing", prefix=dataset),
+        Feature.STAGED_AGGREGATES: code_mentions(
+            "plan.staged_aggregates", "plan.totals", prefix=dataset
+        ),
         Feature.EXACT_FILES: code_mentions("exact_file_reader"),
         Feature.PARTIAL_VARIANCES: code_mentions("VarianceDivision"),
         Feature.MORE_FORMATS: code_mentions(

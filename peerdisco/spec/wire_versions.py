@@ -97,6 +97,7 @@ class Feature(enum.Enum):
     SIDES = 8, "Each side of a join has its own labels, so a task can read a share of one side."
     GROWING_MEMORY = 8, "A query's task that reaches DuckDB's limit runs again with a larger one."
     SLOT_TASKS = 8, "The tasks and partitions of SQL stages follow the number of slots."
+    STAGED_AGGREGATES = 8, "Distinct aggregates and windows over all rows run in many tasks."
     EXACT_FILES = 8, "Datasets can read whole files without decompressing them."
     WAIVERS = 8, "Garbage collection can free the blobs of permanently deleted tags at once."
     SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."

@@ -7,6 +7,7 @@ that each file stores under their exact names and types, with statistics that Ar
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -42,6 +43,8 @@ RUNS_MAX = 16
 """The maximum number of separate ranges of rows in a scan's condition."""
 VECTOR_ROWS = 2048
 """The number of rows that DuckDB decodes at once."""
+KEPT_FRACTION = 0.5
+"""The fraction of its rows that a scan is assumed to keep after filters."""
 DESCRIPTORS = Path("/proc/self/fd")
 ROW_NUMBER = "file_row_number"
 
@@ -149,7 +152,7 @@ def _scan(
     table = f"read_parquet([{listed}], hive_partitioning = false, can_have_nan = true)"
     text = f"SELECT {', '.join(map(quoted, schema.names))} FROM {table} {condition}"  # noqa: S608
     origins = [local.origin or local.url for local, _, _ in needed_files]
-    query = Query(schema, text, {}, has_scan=True, scanned_rows=rows)
+    query = Query(schema, text, {}, _estimate_bytes(schema, rows))
     return DirectScan(query, rows, size, dict(zip(paths, origins, strict=True)))
 
 
@@ -167,6 +170,13 @@ def _fits_memory(file: BinaryIO, metadata: Any, groups: list[int], columns: list
         if group.total_byte_size > bytes_max and sum(stored) > bytes_max:
             return False
     return True
+
+
+def _estimate_bytes(schema: pa.Schema, rows: int) -> float:
+    """Estimate the size of a scan's result, so that a join can hash its smaller side."""
+    if pa.string() in schema.types:
+        return math.inf
+    return float(KEPT_FRACTION * max(1, rows) * sum(kind.bit_width for kind in schema.types) / 8)
 
 
 def _select_rows(groups: Sequence[range]) -> str:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from peerdisco.dataset.execution import totals
 from peerdisco.dataset.execution.direct_scans import DirectScan, open_direct_scan
 from peerdisco.dataset.execution.dividing import pickle_each_row
 from peerdisco.dataset.execution.inference import (
@@ -55,6 +56,7 @@ from peerdisco.dataset.plan.python_steps import (
     filter_tables,
 )
 from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
+from peerdisco.dataset.plan.totals import Totals
 from peerdisco.dataset.sql.engine import Query, Stream
 from peerdisco.dataset.tables.json_originals import list_json_columns
 from peerdisco.dataset.tables.rows import PICKLES, iter_rows, pickle_rows, take_bytes, unpickle_rows
@@ -97,6 +99,7 @@ class Evaluation:
         places: Tracks the file position of those records, for error messages.
         spools: Buffers with the tables that have arrived, keyed by exchange.
         ending: An exit stack that is closed when the task ends.
+        has_all_rows: Whether this is the only task of the stages that it runs.
     """
 
     def __init__(
@@ -109,7 +112,10 @@ class Evaluation:
         places: ReduceInput,
         spools: Spools,
         ending: ExitStack,
+        *,
+        has_all_rows: bool = False,
     ) -> None:
+        self._has_all_rows = has_all_rows
         self._session = session
         self._spools = spools
         self._ending = ending
@@ -455,30 +461,29 @@ class Evaluation:
 
     def _query(self, node: Operator) -> Query:
         """Build an operator's SQL query, inlining the inputs that no other operator reads."""
+        if isinstance(node.inputs[0].step, Totals) and not self._has_all_rows:
+            return self._with_totals(node, node.inputs[0], node.inputs[0].step)
         binding = self._binding(node)
         inputs = list(map(self._subquery, node.inputs, binding.inputs))
         if not node.allows_pushdown:
             inputs = list(map(self._without_scan, node.inputs, inputs))
         # DuckDB holds the second side in memory, and cannot know the sizes of streams.
-        sizes = self._measure_sides(node, inputs)
+        sizes = (query.size for query in inputs)
         is_mirrored = isinstance(node.step, Join) and node.step.builds_on_left(*sizes)
         statement = (is_mirrored and binding.mirrored) or binding.statement
         text = substitute_inputs(statement, [query.as_input for query in inputs])
         streams = {name: stream for query in inputs for name, stream in query.streams.items()}
-        has_scan = any(query.has_scan for query in inputs)
-        return Query(
-            binding.schema, text, streams, has_scan, sum(query.scanned_rows for query in inputs)
-        )
+        scan_bytes = sum(query.scan_bytes for query in inputs)
+        return Query(binding.schema, text, streams, scan_bytes)
 
-    def _measure_sides(self, node: Operator, inputs: Sequence[Query]) -> Iterator[float]:
-        """Yield the size of each input of a join, for the choice of the hash table's side.
-
-        A scan usually counts as endless. If it has fewer rows than a broadcast table, it counts as
-        empty, since every task would otherwise repeat the work of hashing the larger table.
-        """
-        broadcast_rows = max(len(self._broadcast(child) or ()) for child in node.inputs)
-        for query in inputs:
-            yield 0 if 0 < query.scanned_rows < broadcast_rows else query.size
+    def _with_totals(self, node: Operator, exchange: Operator, step: Totals) -> Query:
+        """Return the rows of a window over all rows, in a task that has only some of the rows."""
+        schema = self._schema(node)
+        merge = partial(totals.merge_parts, self._session.engine, step, self._schema(exchange))
+        row = self._session.get_or_compute(step.name, merge)
+        tables = (totals.append_totals(table, row, schema) for table in self._read(exchange))
+        name = f"t{next(self._views)}"
+        return Query(schema, f"FROM {name}", {name: Stream(schema, tables)})
 
     def _without_scan(self, node: Operator, query: Query) -> Query:
         """Return a query that does not read Parquet files directly.

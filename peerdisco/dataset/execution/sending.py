@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
@@ -26,10 +27,12 @@ from peerdisco.dataset.execution.small_sides import (
     is_broadcast,
 )
 from peerdisco.dataset.execution.spool import Spools
+from peerdisco.dataset.execution.totals import publish_parts
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Ranges, SmallSide
 from peerdisco.dataset.plan.programs import Program
 from peerdisco.dataset.plan.repartitioning import RoundRobin
+from peerdisco.dataset.plan.totals import Totals
 from peerdisco.dataset.tables.schemas import conformed, empty_table, unify_schemas, visible_schema
 from peerdisco.functions.task import Task
 from peerdisco.spec.counters import ROWS_DIVIDED
@@ -72,11 +75,21 @@ class Sender:
             marked = [(key, kind) for join, key, kind in keys if join == step.limits.name]
             self.carry(step, contribute_small_side(step, tables, marked))
             return
+        if isinstance(step, Totals):
+            empty = without_rows()
+            carried = self._carry_each(step, tables)
+            publish_parts(self._session.engine, step, empty.schema, carried)
+            deque(carried, 0)  # DuckDB need not read any rows for a constant result.
         if isinstance(step, Ranges):
             tables = ranges.sample_sort_keys(step, tables)
         # Send an empty table, so that some task runs the following steps.
         if not self.carry(step, tables):
             self.carry(step, [without_rows()])
+
+    def _carry_each(self, step: Exchange, tables: Tables) -> Iterator[pa.Table]:
+        for table in tables:
+            self.carry(step, [table])
+            yield table
 
     def carry(self, step: Exchange, tables: Tables) -> bool:
         """Forward tables to the next stage, and return True if there was at least one table."""

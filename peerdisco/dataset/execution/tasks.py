@@ -108,7 +108,7 @@ class Process:
                 rounds = Rounds(self.program, records, sender, spools)
                 if not is_whole_query:
                     rounds.take_over(name)
-                rounds.run(evaluation)
+                rounds.run(partial(evaluation, has_all_rows=True))
             else:
                 task = DatasetTask(self.program, records, sender, spools, session, bindings)
                 task.run(label, interface.share, evaluation, is_alone=interface.is_alone)

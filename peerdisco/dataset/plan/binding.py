@@ -33,6 +33,7 @@ from peerdisco.dataset.plan.sql_steps import (
     output_columns,
     substitute_inputs,
 )
+from peerdisco.dataset.plan.staged_aggregates import DistinctParts
 from peerdisco.dataset.sql.engine import Engine, planning_engine, quoted
 from peerdisco.dataset.sql.expressions import Expression
 from peerdisco.dataset.sql.time_comparisons import check_interval_columns, check_offsets
@@ -132,7 +133,8 @@ def bind(node: Node, engine: Engine, schema_of: SchemaOf) -> Binding | None:
     if isinstance(step, Aggregate) and step.division:
         # The result types depend on the original rows, not on the partial aggregates.
         partial = node.inputs[0]
-        partial = partial.inputs[0] if isinstance(partial.step, Exchange) else partial
+        while isinstance(partial.step, Exchange | DistinctParts):
+            partial = partial.inputs[0]
         rows = _add_referenced_columns(step, 0, schema_of(partial.inputs[0]))
         return _bind_sql(node, step, engine, inputs, (rows,))
     return _bind_sql(node, step, engine, inputs, inputs)

@@ -31,6 +31,7 @@ from peerdisco.dataset.plan.sql_steps import (
     Sort,
     SortRange,
 )
+from peerdisco.dataset.plan.totals import Totals, TotalsWindow
 from peerdisco.dataset.tables.schemas import is_wanted, lowercase_names
 
 
@@ -120,6 +121,11 @@ class Fragments:
             keyed = self._cut(Node(step.key_step(), node.inputs, wanted=wanted))
             sort = replace(node, step=SortRange(step), inputs=(keyed,))
             return self._add(sort, [Ranges(self._next_name(), (KEY,))])
+        if isinstance(step, TotalsWindow):
+            totals = Totals(
+                self._next_name(), None, keeps_order=keeps_order, aggregate=step.aggregate
+            )
+            return self._add(node, [totals])
         if isinstance(step, Repartition):
             return self._add(node, [RoundRobin(self._next_name(), (), tasks=step.tasks)])
         in_place = self._mergeable_inputs(node, is_fixed)

@@ -14,7 +14,7 @@ from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
-from peerdisco.dataset.plan.parallel import has_fixed_tasks
+from peerdisco.dataset.plan.parallel import find_nodes_before_state
 from peerdisco.dataset.plan.repartitioning import Repartition
 
 TASK_ROWS = 1_000_000
@@ -27,7 +27,9 @@ GROWTH_MIN = 16
 
 def spread_growing_joins(root: Node) -> Node:
     """Deal out the rows of one side of each join that multiplies its small inputs."""
-    if any(has_fixed_tasks(node) or isinstance(node.step, Repartition) for node in walk(root)):
+    if find_nodes_before_state(root) or any(
+        isinstance(node.step, Repartition) for node in walk(root)
+    ):
         return root
     estimates = Estimates()
 

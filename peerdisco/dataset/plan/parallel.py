@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from peerdisco.dataset.plan.dividing import LARGE_TASK_ROWS, Divide, Parallel
 from peerdisco.dataset.plan.exchanges import Exchange
-from peerdisco.dataset.plan.nodes import Node, find_consumers
+from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.python_steps import BatchFunction, Function, Limit
 
 GATHERED_BYTES = 64 << 20
@@ -114,9 +114,10 @@ def _find_later_batch_rows(node: Node, consumers: Consumers) -> int:
     return rows
 
 
-def has_fixed_tasks(node: Node) -> bool:
-    """Return True for a Python function that may keep state between the rows of a task.
+def find_nodes_before_state(root: Node) -> set[Node]:
+    """Return the Python functions that may keep state, and all nodes that provide their rows.
 
     The planner must not change which rows such a function receives in each task.
     """
-    return isinstance(node.step, Function) and get_parallel(node) is None
+    functions = (node for node in walk(root) if isinstance(node.step, Function))
+    return set(walk(*(node for node in functions if get_parallel(node) is None)))

@@ -22,6 +22,7 @@ from peerdisco.dataset.plan.growing_joins import spread_growing_joins
 from peerdisco.dataset.plan.join_order import order_joins
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
+from peerdisco.dataset.plan.parallel import find_nodes_before_state
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.semi_joins import add_semi_joins
@@ -36,6 +37,8 @@ from peerdisco.dataset.plan.sql_steps import (
     Step,
     precompute_random_terms,
 )
+from peerdisco.dataset.plan.staged_aggregates import plan_staged_aggregate
+from peerdisco.dataset.plan.totals import broadcast_totals
 from peerdisco.dataset.plan.windows import plan_window_top_k
 from peerdisco.dataset.sources.json_lines import is_json, json_chunks, with_line_reader
 from peerdisco.dataset.sql.conditions import implied_bounds
@@ -182,6 +185,19 @@ def add_partial_aggregation(root: Node) -> Node:
     return rewrite_plan(root, rewrite)
 
 
+def stage_aggregates(root: Node) -> Node:
+    """Reduce the rows of distinct aggregates and of some others. See `staged_aggregates.py`."""
+    fixed = find_nodes_before_state(root)
+
+    def rewrite(node: Node, inputs: Inputs) -> Node:
+        step = node.step
+        if type(step) is not Aggregate or _is_divisible(step) or (step.keys and node in fixed):
+            return node.over(*inputs)
+        return _chain_steps(node, plan_staged_aggregate(step), *inputs)
+
+    return rewrite_plan(root, rewrite)
+
+
 def prune_columns(root: Node) -> Node:
     """Restrict each node to the columns that later steps need (projection pushdown).
 
@@ -233,6 +249,8 @@ RULES: tuple[Callable[[Node], Node], ...] = (
     push_down_top_k,
     skip_row_groups,
     add_partial_aggregation,
+    stage_aggregates,
+    broadcast_totals,
     prune_columns,
     drop_needless_duplicates,
     read_json_as_columns,
@@ -246,6 +264,8 @@ _CHANGING_READS = (
     add_semi_joins,
     aggregate_before_joins,
     spread_growing_joins,
+    stage_aggregates,
+    broadcast_totals,
     drop_needless_duplicates,
 )
 

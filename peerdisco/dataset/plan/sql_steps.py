@@ -146,6 +146,11 @@ def _check_names_are_free(schema: pa.Schema, added: Iterable[str]) -> None:
             )
 
 
+def part_name(number: int, kind: str = "part") -> str:
+    """Return the name of a column that holds a partial result of the aggregate call `number`."""
+    return f"{HIDDEN}{kind} {number}"
+
+
 def describe_keys(keys: Keys) -> str:
     """Format shuffle keys for display to the user."""
     return "all columns" if keys == EVERY else ", ".join(key.removeprefix(HIDDEN) for key in keys)
@@ -313,23 +318,34 @@ class Aggregate(SqlStep):
         calls = [(*call, kind) for call, kind in zip(self.division.calls, kinds, strict=True)]
         return [] if any(name == "avg" and kind != "DOUBLE" for name, _, kind in calls) else calls
 
+    def list_parts(self, number: int, function: str, rest: str) -> dict[str, str]:
+        """Return the SQL of each partial result of the call `number`, by column name."""
+        if function in variances.VARIANCES:
+            return variances.list_parts(number, rest)
+        if function == "avg":
+            return {part_name(number): f"sum{rest}", part_name(number, "count"): f"count{rest}"}
+        return {part_name(number): function + rest}
+
+    def merge_parts(self, number: int, function: str, kind: str) -> str:
+        """Return the SQL that merges the partial results of a call whose result type is `kind`."""
+        part = quoted(part_name(number))
+        if function in variances.VARIANCES:
+            return variances.merge_parts(number, function)
+        if function == "avg":
+            return f"sum({part})::DOUBLE / sum({quoted(part_name(number, 'count'))})"
+        if function.startswith("count"):
+            return f"coalesce(sum({part}), 0)::BIGINT"
+        return f"{function}(CAST({part} AS {kind}))"
+
     def merge_statement(self, engine: Engine, schema: pa.Schema) -> str:
         """Return the SQL that merges partial aggregates, given the schema of the original rows."""
         assert self.division is not None
         merged = {}
         with_means = []
         for number, (function, _, kind) in enumerate(self.calls(engine, schema)):
-            part = f'"peerdisco: part {number}"'
-            if function == "avg":
-                text = f'sum({part})::DOUBLE / sum("peerdisco: count {number}")'
-            elif function in variances.VARIANCES:
-                text = variances.merge_parts(number, function)
+            merged[part_name(number, "aggregate")] = self.merge_parts(number, function, kind)
+            if function in variances.VARIANCES:
                 with_means.append(number)
-            elif function.startswith("count"):
-                text = f"coalesce(sum({part}), 0)::BIGINT"
-            else:
-                text = f"{function}(CAST({part} AS {kind}))"
-            merged[f"peerdisco: aggregate {number}"] = text
         if not merged:
             return self.statement(engine)
         results = dict(zip(self.results, self.division.results, strict=True))
@@ -362,12 +378,7 @@ class PartialAggregate(SqlStep):
     def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
         parts: dict[str, str] = {}
         for number, (function, rest, _) in enumerate(self.whole.calls(engine, schemas[0])):
-            if function in variances.VARIANCES:
-                parts |= variances.list_parts(number, rest)
-                continue
-            parts[f"peerdisco: part {number}"] = function.replace("avg", "sum") + rest
-            if function == "avg":
-                parts[f"peerdisco: count {number}"] = f"count{rest}"
+            parts |= self.whole.list_parts(number, function, rest)
         return self.whole.group_statement(parts) if parts else f"SELECT * FROM {FIRST}"
 
 

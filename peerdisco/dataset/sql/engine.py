@@ -92,19 +92,22 @@ class Stream(NamedTuple):
 class Query(NamedTuple):
     """A SQL statement, its result schema, and the input streams that it reads by name.
 
-    `has_scan` is True if the statement also reads Parquet files directly, and `scanned_rows` is
-    the number of rows that it reads from them.
+    If the statement also reads Parquet files directly, `scan_bytes` estimates the size of the rows
+    that it keeps from them.
     """
 
     schema: pa.Schema
     text: str
     streams: Mapping[str, Stream]
-    has_scan: bool = False
-    scanned_rows: int = 0
+    scan_bytes: float = 0
+
+    @property
+    def has_scan(self) -> bool:
+        return self.scan_bytes > 0
 
     @property
     def size(self) -> float:
-        return math.inf if self.has_scan else sum(stream.size for stream in self.streams.values())
+        return self.scan_bytes + sum(stream.size for stream in self.streams.values())
 
     @property
     def as_input(self) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache, lru_cache
 from typing import Any, NamedTuple
@@ -48,7 +48,7 @@ _STATEMENT = re.compile(
 )
 _RANDOM = ("random", "uuid", "uuidv4", "uuidv7", "gen_random_uuid")
 _BY_ORDER = ("arg_min", "arg_max", "min_by", "max_by")
-_DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean", *VARIANCES)
+DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean", *VARIANCES)
 
 
 @dataclass(frozen=True)
@@ -368,9 +368,8 @@ def substitute_parameter(node: Tree, source: Sql) -> Tree | None:
         ) from None
 
 
-@lru_cache(CACHED_MAX)
-def split_aggregates(results: tuple[Expression, ...]) -> Division | None:
-    """Extract the aggregate calls for partial aggregation, or return None if any is unsuitable."""
+def extract_aggregates(results: Iterable[Expression]) -> tuple[dict[str, Tree], tuple[str, ...]]:
+    """Return the distinct aggregate calls by their SQL, and the `results` of a `Division`."""
     calls: dict[str, Tree] = {}
 
     def reference(node: Tree) -> Tree | None:
@@ -383,18 +382,20 @@ def split_aggregates(results: tuple[Expression, ...]) -> Division | None:
     texts = tuple(
         tree_to_sql(replace_nodes(parse_tree(result.text), reference)) for result in results
     )
+    return calls, texts
+
+
+@lru_cache(CACHED_MAX)
+def split_aggregates(results: tuple[Expression, ...]) -> Division | None:
+    """Extract the aggregate calls for partial aggregation, or return None if any is unsuitable."""
+    calls, texts = extract_aggregates(results)
     partial_calls = []
     is_plain = True
     for text, node in calls.items():
         function = node["function_name"].lower().replace("mean", "avg")
         arguments = [argument["expression"] for argument in node["arguments"]]
         has_options = node["distinct"] or node["schema"] or node["export_state"]
-        if (
-            function not in _DIVISIBLE
-            or has_options
-            or node["order_bys"]["orders"]
-            or arguments[1:]
-        ):
+        if function not in DIVISIBLE or has_options or node["order_bys"]["orders"] or arguments[1:]:
             return None
         partial_calls.append((function, text[text.index("(") :]))
         is_plain &= function != "avg" and not node["filter"] and all(map(names_a_column, arguments))
