@@ -41,6 +41,7 @@ from datasets_parts.whole_queries import prepare_suite
 from jobs_parts.data import make_once
 from scaling_parts import data
 from scaling_parts.model import SLOTS, Trace, compute_critical_path, compute_elapsed
+from scaling_parts.paths import measure_paths
 from scaling_parts.running import Runs, Workloads
 
 JOBS = ("wordcount", "sort", "join")
@@ -73,6 +74,9 @@ def main() -> None:
             figures |= {f"{part}_{key}": value for key, value in measured.items()}
         if "sleep" in options.only:
             figures["sleep_model_x_real"] = _check_with_sleeping_tasks(options)
+        if "paths" in options.only:
+            folder = prepare_suite(options, "tpch", SCALES["queries"])
+            figures |= measure_paths(folder / "lineitem.parquet")
     ratios = (value for key, value in figures.items() if key.endswith("_x_spark"))
     figures["elapsed_x_spark"] = max(ratios, default=None)
     figures["reference_s"] = [reference_before, reference_s()]

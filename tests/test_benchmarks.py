@@ -123,6 +123,31 @@ def test_datasets_are_measured():
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(620)
+@pytest.mark.skipif(not find_spec("duckdb"), reason="needs duckdb")
+def test_scaling_and_uneven_keys_are_measured():
+    options = "--only jobs,sleep --peers= --size 0.1"
+    test_a_benchmark_measures("scaling", options, ["jobs_speedup_48"])
+    options = "--only left,sort --peers= --size 0.001"
+    test_a_benchmark_measures("uneven", options, ["skew_x_even"])
+
+
+@pytest.mark.quick
+def test_the_model_counts_waves_links_cores_and_the_busiest_event_loop(monkeypatch):
+    monkeypatch.syspath_prepend(BENCHMARKS)
+    model = import_module("scaling_parts.model")
+    two_waves = model.Stage([1.0] * 49, [0] * 49, 0, after=[])
+    gathering = model.Stage([1.0], [600_000_000], 0, after=[0])
+    trace = model.Trace([two_waves, gathering], client_s=0.5, real_s=0.0)
+    assert model.compute_elapsed(trace) == 3.5
+    assert model.compute_elapsed(trace, gigabits=1) == pytest.approx(3.5 + 4)
+    assert model.compute_elapsed(trace, cores=2) == 0.5 + 24.5 + 1
+    trace.loop_s = [5.0, 1.0]
+    assert model.compute_elapsed(trace) == pytest.approx(0.5 + 4.8 + 1 + 1)
+    assert model.compute_critical_path(trace) == 3.5
+
+
+@pytest.mark.slow
 def test_warm_environments_are_measured(wheels):
     options = "--only environment --size 0 --rounds 1"
     test_a_benchmark_measures("functions", options, ("warm_environment_x_plain",))

@@ -30,6 +30,7 @@ from peerdisco_common.urls import BLOB, FILE, WEB, blob_id, file_path, is_foreig
 SPLIT_BYTES_MIN, SPLIT_BYTES_MAX = 16 << 20, 128 << 20
 """The bounds of the default split size, which aims for one split per slot."""
 FLEXIBLE_FACTOR = 2
+"""Splits that only SQL reads can be this many times smaller than the lower bound."""
 FRACTION_MIN = 1 / 4
 """Splits are enlarged when tasks read only a fraction of each file, down to this fraction."""
 FILES_MAX = 10_000

@@ -63,7 +63,9 @@ def plan_label_ranges(
     slots = min(spec.slots, int(sum(weights) / SMALLEST_SLOT_SHARE))
     if len(ranges) < slots:
         target = sum(weights) / slots
-        ranges = list(_split_evenly(weights, min(slots, sum(map(bool, weights)))))
+        # An oversized label is one range, which leaves slots for the tasks that may divide it.
+        count = round(sum(min(1.0, weight / target) for weight in weights))
+        ranges = list(_split_evenly(weights, count))
     # An empty table still takes bytes, but a task with only empty tables would have nothing to do.
     useful_weights = [
         weight if records else 0.0 for weight, records in zip(weights, sums.records, strict=True)
