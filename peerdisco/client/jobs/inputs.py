@@ -24,6 +24,7 @@ from peerdisco.client.indexes import over_http, read_index
 from peerdisco.client.jobs.output import check_ended, is_external, only_committed, written_table
 from peerdisco.client.jobs.remote_files import remote_files
 from peerdisco.client.jobs.shared_files import match_shared, shared_url
+from peerdisco.client.local_files.in_place import may_grow
 from peerdisco.client.local_files.uploader import Uploader
 from peerdisco.client.results import Replicas
 from peerdisco.client.runs.current import current_run, read_recorded
@@ -243,7 +244,8 @@ def push_inputs(
     between lines or between CSV rows in the dialect `rows`, and each chunk becomes a task.
     Otherwise, the job's reader receives whole files. Files in `in_tables` get names that include
     their partition columns. The chunk size comes from `cut`, or else is chosen to suit the cluster.
-    The inputs of one job share an `uploader`. A whole file with a URL in `in_place` is not sent.
+    The inputs of one job share an `uploader`. A whole file with a URL in `in_place` is not sent,
+    unless it is a text file that may still grow.
     """
     paths = [entry for entry in locations if isinstance(entry, Path)]
     if paths and split and cut.chunk_bytes is None:
@@ -251,7 +253,10 @@ def push_inputs(
             cut, chunk_bytes=_choose_chunk_bytes(cluster, paths, has_rows=rows is not None)
         )
     chunking = _choose_chunking(cut, encoding, rows) if paths and split else None
-    sent = [path for path in paths if chunking or path not in in_place]
+    # An append would fail a query that reads the file in place, but it does not affect a copy.
+    sent = [
+        path for path in paths if chunking or path not in in_place or (split and may_grow(path))
+    ]
     blobs = (uploader or Uploader(cluster, job)).store(sent, chunking)
     resolved: list[tuple[tuple[str, ...], str]] = []
     files: list[tuple[str, ...]] = []
@@ -347,10 +352,8 @@ def _resolve_input(
     if isinstance(entry, TableFile):
         entry = str(entry)
         in_table(entry)
-        if is_foreign(entry) or entry.startswith(
-            FILE
-        ):  # no pattern, whatever its folders are called
-            return [(entry,)]
+        if is_foreign(entry) or entry.startswith(FILE):
+            return [(entry,)]  # This is not a pattern, whatever its folders are called.
     if isinstance(entry, Path):
         return _local_files(entry, in_table)
     if not isinstance(entry, str):

@@ -75,7 +75,7 @@ def _run_transaction(work: Callable[[sqlite3.Connection], None]) -> None:
             work(database)
     except (OSError, sqlite3.OperationalError):
         return
-    except sqlite3.DatabaseError:  # The file is damaged.
+    except (sqlite3.DatabaseError, UnicodeDecodeError):  # SQLite's error may quote damaged bytes.
         with suppress(OSError):
             path.unlink()
 

@@ -19,6 +19,12 @@ from peerdisco_common.urls import FILE_VERSION, file_url
 
 NAMES_BYTES_MAX = 8 << 20
 """The limit on the URLs and names of a job's files. Blobs have shorter URLs than deep folders."""
+GROWING_S = 3600.0
+
+
+def may_grow(path: Path) -> bool:
+    """Return True if a text file was modified so recently that it may be an active log."""
+    return time.time_ns() / 1e9 < path.stat().st_mtime + GROWING_S
 
 
 def find_urls(paths: Iterable[Path]) -> dict[Path, str]:

@@ -25,7 +25,7 @@ class UploadProgress:
 
     def __init__(self, *, is_shown: bool) -> None:
         self._lock = threading.Lock()
-        self._due = time.monotonic() + QUIET_S if is_shown else math.inf
+        self._due = time.monotonic() + QUIET_S if is_shown and sys.stderr else math.inf
         self._hashed = self._sent = self._expected = 0
         self._width = 0
         """The length of the longest line so far, or 0 if nothing was shown."""

@@ -16,6 +16,7 @@ from peerdisco.client import Cluster
 from peerdisco.client.errors import BadInput, BadJob, JobError
 
 pytestmark = pytest.mark.ci
+put_blob = Cluster.put_blob
 
 
 @pytest.fixture
@@ -71,6 +72,24 @@ def test_a_changed_file_fails_the_query_before_it_commits(embedded, monkeypatch,
         rows.write("tag://out", "parquet", retries=0)
     assert "peerdisco-version" not in str(error.value)
     assert not peerdisco.DDFS(embedded).exists("out")
+
+
+def test_only_the_growing_log_among_csv_files_is_copied(embedded, monkeypatch):
+    for name in ("old.csv", "new.csv"):
+        Path(name).write_text("n,m\n1,x\n")
+    os.utime("old.csv", (0, 0))
+    sent, submit = [], Cluster.submit
+
+    def append_and_submit(cluster, pack):
+        with Path("new.csv").open("a") as log:
+            log.write("5,x\n")
+        return submit(cluster, pack)
+
+    monkeypatch.setattr("peerdisco.client.jobs.inputs.FILES_PER_SLOT", 0)
+    monkeypatch.setattr(Cluster, "put_blob", lambda *a, **k: sent.append(1) or put_blob(*a, **k))
+    monkeypatch.setattr(Cluster, "submit", append_and_submit)
+    assert list(read("*.csv", peer=embedded).agg(n="sum(n)").collect(retries=0)) == [{"n": 2}]
+    assert len(sent) == 1
 
 
 def test_a_resumed_query_reads_only_changed_files_again(embedded):

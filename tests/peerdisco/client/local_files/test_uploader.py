@@ -176,6 +176,21 @@ def test_an_unusable_cache_does_no_harm(cluster, file, tmp_path, work, damaged):
     assert work == ["hash", "send"]
 
 
+def test_a_cache_with_a_damaged_schema_is_replaced(tmp_path, new_program):
+    hash_cache.save({b"a": b"1"})
+    path = tmp_path / "cache/peerdisco/hashes/1.sqlite"
+    path.write_bytes(path.read_bytes().replace(b"TABLE", b"T\xffBLE"))
+    new_program()
+    assert hash_cache.load([b"a"]) == {}
+    assert not path.exists()
+
+
+def test_a_long_upload_needs_no_standard_error(cluster, file, monkeypatch):
+    monkeypatch.setattr(progress, "QUIET_S", 0)
+    monkeypatch.setattr("sys.stderr", None)
+    assert file.read_bytes() == download(cluster, store(cluster, file))
+
+
 def test_the_cache_keeps_only_its_newest_entries(monkeypatch, new_program):
     monkeypatch.setattr(hash_cache, "ENTRIES_MAX", 2)
     hash_cache.save({b"a": b"1", b"b": b"2", b"c": b"3"})
