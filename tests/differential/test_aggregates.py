@@ -115,3 +115,11 @@ def test_rows_from_a_function_are_aggregated_after_their_types_are_known(folder)
     assert list(counted.collect(runner="inline")) == [{"values": 1}]
     totals = rows.select(total="sum(x) over ()").collect(runner="inline")
     assert list(totals) == [{"total": FILES * ROWS}] * (FILES * ROWS)
+
+
+@pytest.mark.ci
+def test_rows_from_a_function_keep_their_order_beside_another_shuffle(folder):
+    table = read(f"{folder}/*.parquet")
+    last = table.map(lambda row: {"n": row["n"]}).agg(n="last(n)")
+    both = last.union(table.agg(n="count(distinct country)")).sort("n")
+    assert list(both.collect(runner="inline", partitions=3).rows()) == [(6,), (FILES * ROWS - 1,)]

@@ -307,6 +307,11 @@ class Aggregate(SqlStep):
         named = (f"{text} AS {quoted(name)}" for name, text in results.items())
         return f"SELECT {', '.join([*map(quoted, self.keys), *named])}"
 
+    @property
+    def may_depend_on_order(self) -> bool:
+        """Whether the order within a group may affect a result, as for `first` and `list`."""
+        return self.division is None
+
     def calls(self, engine: Engine, schema: pa.Schema) -> list[tuple[str, str, str]]:
         """Return the function name, argument SQL and result type of each aggregate call.
 

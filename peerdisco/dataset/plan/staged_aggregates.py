@@ -91,6 +91,10 @@ class StagedAggregate(Aggregate):
         values = dict.fromkeys(call.value for call in self.details if call.is_distinct)
         return {value: f"{HIDDEN}value {number}" for number, value in enumerate(values, 1)}
 
+    @property
+    def may_depend_on_order(self) -> bool:
+        return any(call.function in _ORDER_DEPENDENT for call in self.details)
+
     def calls(self, engine: Engine, schema: pa.Schema) -> list[tuple[str, str, str]]:
         calls = super().calls(engine, schema)
         counted = (call for call in self.details if call.is_distinct and call.function == "count")

@@ -49,7 +49,7 @@ from peerdisco.dataset.plan.python_steps import Function, Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.skew import find_fixed_nodes, list_sides
-from peerdisco.dataset.plan.sql_steps import Step
+from peerdisco.dataset.plan.sql_steps import Aggregate, Step
 from peerdisco.dataset.plan.vectors import find_numpy_inputs
 from peerdisco.spec.sides import Side
 from peerdisco.spec.stage_messages import Pruning, StageInput
@@ -256,10 +256,18 @@ class _Lowering:
         step = replace(step, arrival=self._stage_of[fragments.of[node]])
         if fragments.of[node].keeps_partitions:
             step = replace(step, sharing=Sharing.FIRST)
+        passes_stages = step.arrival > self._stage_of[fragments.sender(node)] + 1
+        if passes_stages and self._feeds_ordered_aggregate(node):
+            step = replace(step, keeps_order=True)
         if isinstance(step, LargeSide):
             small = self._small_sides[step.limits.name]
             step = replace(step, measured=self._stage_of[fragments.sender(small)])
         return step
+
+    def _feeds_ordered_aggregate(self, exchange: Node) -> bool:
+        """Return True if an exchange leads to an aggregate that may depend on the row order."""
+        steps = (node.step for node in self._nodes if exchange in node.inputs)
+        return any(isinstance(step, Aggregate) and step.may_depend_on_order for step in steps)
 
     def _stage_inputs(self, node: Node) -> Iterator[tuple[int, StageInput]]:
         """Yield each stage that may read a node's input, with the condition for reading it.
