@@ -7,7 +7,8 @@
 Real jobs run on six daemons with eight slots each, which share this machine's cores. The benchmark
 records what each part costs, and `scaling_parts/model.py` computes the elapsed time if every slot
 had a core. These times are modelled, not measured. Jobs read tags. Queries read `file://` URLs, or
-plain paths with `--form path`. Each query at scale 5 runs twice, and the second run counts.
+plain paths with `--form path`. The first query warms up each system, and then every query runs
+once. With plain paths, every query runs twice, so that uploads do not count.
 
 The last line of output is a JSON object. Ratios are geometric means, and PART is `jobs`, `queries`
 (twelve queries at scale 5) or `large` (six at scale 20):
@@ -93,7 +94,7 @@ def _prepare(part: str, options: Any) -> Workloads:
     for work in works:
         folder = prepare_suite(options, "tpch" if work in TPCH else "tpcds", SCALES[part])
         requests[work] = f"query {folder.name}/{work}.sql {options.form}"
-    warm_up = works if part == "queries" or options.form == "path" else works[:1]
+    warm_up = works if options.form == "path" else works[:1]
     return Workloads(options.inputs, requests, options.limit, warm_up)
 
 

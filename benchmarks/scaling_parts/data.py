@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from common_parts.trial import usually
 from jobs_parts import data
 
-COPIES = {"words": 64, "lines": 48, "sales": 56}
+COPIES = {"words": 28, "lines": 28, "sales": 14}
 """The number of copies of each input that takes about two CPU minutes to process."""
 KEY_CHARACTERS = (string.ascii_letters + string.digits).encode()
 

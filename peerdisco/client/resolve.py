@@ -121,6 +121,11 @@ class LazyCluster(Cluster):
     def tokens(self) -> Tokens:  # type: ignore[override]  # `Cluster` has a plain attribute.
         return Tokens(self.session)
 
+    @property
+    def is_embedded(self) -> bool:
+        """Whether this is the embedded node. Asking does not start that node."""
+        return would_start_node(self._peer) or self.session.is_embedded
+
     def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:
         # A pattern such as `*.csv` is first looked up as a tag. A new node would have no tags.
         if would_start_node(self._peer):

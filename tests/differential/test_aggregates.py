@@ -123,3 +123,13 @@ def test_rows_from_a_function_keep_their_order_beside_another_shuffle(folder):
     last = table.map(lambda row: {"n": row["n"]}).agg(n="last(n)")
     both = last.union(table.agg(n="count(distinct country)")).sort("n")
     assert list(both.collect(runner="inline", partitions=3).rows()) == [(6,), (FILES * ROWS - 1,)]
+
+
+@pytest.mark.ci
+def test_functions_that_may_keep_state_keep_their_stages(folder):
+    rows = read(f"{folder}/*.parquet").select("n")
+    totals = rows.select(n="sum(n) over ()")
+    assert "broadcast totals" not in totals.map(dict).explain()
+    assert "broadcast totals" not in rows.map(dict).union(totals).explain()
+    assert "broadcast totals" in totals.map(dict, parallel=True).explain()
+    assert "broadcast totals" in rows.map(dict).select(n="sum(n) over ()").explain()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -64,7 +65,11 @@ class _Works:
         return rows
 
     def wordcount(self) -> dict[str, int]:
-        return dict(self._run("words", map=readme_program.map, reduce=readme_program.reduce))
+        return dict(
+            self._run(
+                "words", map=readme_program.map, reduce=readme_program.reduce, partitions="auto"
+            )
+        )
 
     def sort(self) -> Iterable[bytes]:
         records = self._run(
@@ -105,7 +110,10 @@ class _Works:
 
     def _run(self, *names: str, **options: Any) -> Iterable[Any]:
         for name in names:
-            peerdisco.DDFS(self._peers).chunk(f"bench:{name}", files(self._data, name))
+            # These are the chunks that a job would make of local files.
+            paths = files(self._data, name)
+            size = peerdisco.connect(self._peers).chunk_bytes(sum(map(os.path.getsize, paths)))
+            peerdisco.DDFS(self._peers).chunk(f"bench:{name}", paths, chunk_size=size)
         options.setdefault("input", [f"tag://bench:{name}" for name in names])
         with self._recorder.record() as jobs:
             job = peerdisco.Job("bench", peer=self._peers).run(**options, **OPTIONS)

@@ -138,17 +138,17 @@ class Run:
                 result = compute_here(name, arguments | {"in_place": True}, plan, label)
                 if result is not None:
                     return result
-            if self._reads_in_place(job):
+            if self._reads_in_place():
                 arguments["in_place"] = True
             job._submit_job(arguments)  # noqa: SLF001 - for internal options
         self._previous_job = None if self._is_inline else job
         return build_result(job, job.cluster, self._wait(job), plan, target)
 
-    def _reads_in_place(self, job: Job) -> bool:
+    def _reads_in_place(self) -> bool:
         # The cache recognizes a copy by its contents. With `max_failed_inputs`, the job would skip
         # the rest of a file that changes.
         needs_copy = self._options.get("cache") or self._options.get("max_failed_inputs")
-        return not (needs_copy or self._is_inline) and job.cluster.session.is_embedded
+        return not (needs_copy or self._is_inline) and self.cluster.is_embedded
 
     def _wait(self, job: Job) -> JobView:
         """Wait until a job has succeeded, show its warnings, and return its status."""

@@ -115,9 +115,14 @@ def _find_later_batch_rows(node: Node, consumers: Consumers) -> int:
 
 
 def find_nodes_before_state(root: Node) -> set[Node]:
-    """Return the Python functions that may keep state, and all nodes that provide their rows.
+    """Return the nodes that may run before or beside a Python function that can keep state.
 
-    The planner must not change which rows such a function receives in each task.
+    The planner must not change which rows such a function receives in each task. A new stage in a
+    neighbouring branch could do that too.
     """
-    functions = (node for node in walk(root) if isinstance(node.step, Function))
-    return set(walk(*(node for node in functions if get_parallel(node) is None)))
+    upstream: dict[Node, set[Node]] = {}
+    for node in walk(root):
+        upstream[node] = set().union(*(upstream[child] for child in node.inputs))
+        if isinstance(node.step, Function) and get_parallel(node) is None:
+            upstream[node].add(node)
+    return {node for node, functions in upstream.items() if functions != upstream[root]}

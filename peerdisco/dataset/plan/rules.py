@@ -191,7 +191,7 @@ def stage_aggregates(root: Node) -> Node:
 
     def rewrite(node: Node, inputs: Inputs) -> Node:
         step = node.step
-        if type(step) is not Aggregate or _is_divisible(step) or (step.keys and node in fixed):
+        if type(step) is not Aggregate or _is_divisible(step) or node in fixed:
             return node.over(*inputs)
         return _chain_steps(node, plan_staged_aggregate(step), *inputs)
 

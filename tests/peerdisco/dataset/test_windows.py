@@ -178,7 +178,7 @@ def test_top_k_is_not_pushed_down_if_other_steps_need_all_rows(moved, query):
 @pytest.mark.ci
 def test_explain_warns_of_a_single_task_window_and_hides_parameter_values():
     rows = from_items(TABLE).with_columns(
-        a="sum(x) over ()", b=sql("count(*) over (partition by x > $secret)", secret=777)
+        a="median(x) over ()", b=sql("count(*) over (partition by x > $secret)", secret=777)
     )
     assert "one task gets all rows" in rows.explain()
     assert "777" not in rows.explain()
