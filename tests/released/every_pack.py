@@ -90,6 +90,7 @@ def submit_datasets():
     read("orders.csv", "files", decompress=False).map(dict, parallel=True).count()
     orders.group_by("id").map_groups(lambda rows: rows).group_by().agg(total="sum(id)").take(1)
     orders.group_by().agg(spread="stddev(id)").take(1)
+    orders.select(total="sum(id) over ()").group_by().agg(n="count(distinct total)").take(1)
     ranks = (
         "select id, rank() over (order by amount) from orders where id in (select id from delta)"
     )
