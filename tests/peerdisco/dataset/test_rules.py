@@ -390,7 +390,7 @@ def test_only_needed_columns_and_row_groups_are_read(
     asked, batches = [], reading._batches
     monkeypatch.setattr(reading, "_batches", lambda *a: asked.append(a[1:3]) or batches(*a))
     assert expected == rows(chosen)
-    assert [(groups, False)] == [(some, "unused" in names) for some, names in asked]
+    assert [(groups, False)] == [(list(some), "unused" in names) for some, names in asked]
 
 
 @pytest.mark.ci
