@@ -32,6 +32,7 @@ from peerdisco.client.reused_answers import ask_once
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.schedules import ProgramUpload, Schedules
 from peerdisco.client.secrets import Secrets
+from peerdisco.client.simulating import check_write, is_supervised
 from peerdisco.client.storage.chunks import choose_chunk_size
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tokens import Tokens
@@ -256,6 +257,10 @@ class Cluster:
         Raises:
             BadJob: No node has the resources that the job requests.
         """
+        if is_supervised():
+            from peerdisco import jobpack  # It is slow to import.
+
+            check_write(jobpack.parse(pack, python=None).spec.output)
         if attempt := current_attempt():
             from peerdisco.client.runs.packs import submit_in_run  # Only runs load this module.
 

@@ -50,7 +50,7 @@ from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.runs.current import Parts, Steps, current_run
-from peerdisco.client.simulating import refuse_if_simulating
+from peerdisco.client.simulating import check_write, refuse_if_simulating
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.spec import written_output
 from peerdisco.spec.job_options import DISCO_PACK
@@ -232,6 +232,7 @@ class Job(Future):
     def _submit_as(self, name: str, arguments: dict[str, Any]) -> Self:
         self._inline_job = None
         self._output = written_output.shown(str(arguments.get("output") or ""))
+        check_write(self._output)
         if arguments.get("runner") == "inline":
             from peerdisco.client.jobs.inline import InlineJob  # imports the worker's code
 

@@ -33,6 +33,7 @@ from peerdisco_sim.run.schedule import NODES_MAX
 from peerdisco_sim.scenarios import SCENARIOS
 from peerdisco_sim.timeline.command import timeline
 from peerdisco_sim.userjob.command import job
+from peerdisco_sim.userprogram.command import program_command
 
 _REPEAT = "Share of the runs to repeat in another process; the digests must be equal."
 
@@ -123,3 +124,4 @@ def list_scenarios() -> None:
 
 for _command in (replay, shrink, corpus, soak, canary, job, measure, planted, real, timeline):
     simulate.add_command(_command)
+simulate.add_command(program_command)

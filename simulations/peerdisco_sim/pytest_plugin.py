@@ -1,4 +1,4 @@
-"""A pytest fixture that runs your job under faults: `simulate_job`.
+"""The pytest fixtures that run your code under faults: `simulate_job` and `simulate_program`.
 
     def test_counts_survive_anything(simulate_job):
         trial = simulate_job(WordCount, input=["tests/words.txt"], nodes=5, seeds=20)
@@ -9,12 +9,16 @@ process and then, for every seed, on a simulated cluster whose nodes are killed,
 powered off; any result that differs fails the test and names the seed. `--peerdisco-seed 17`
 repeats one seed, `--peerdisco-seeds 500` overrides the number of seeds of each test.
 
-Registered as an entry point of pytest; nothing is imported before the fixture is used.
+Registered as an entry point of pytest; nothing is imported before a fixture is used.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import dataclasses
+import shlex
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -23,6 +27,7 @@ if TYPE_CHECKING:
     from peerdisco.client.jobs.inputs import Input
     from peerdisco_sim.userjob.load import Source
     from peerdisco_sim.userjob.trial import Trial
+    from peerdisco_sim.userprogram.report import Report
 
 NODES = 5
 SEEDS = 10
@@ -32,10 +37,11 @@ SimulateJob = Callable[..., "Trial"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the `--peerdisco-seed` and `--peerdisco-seeds` command-line options to pytest."""
+    """Add the command-line options that select seeds and faults to pytest."""
     group = parser.getgroup("peerdisco", "jobs under simulated faults")
     group.addoption("--peerdisco-seed", type=int, help="run this seed only")
     group.addoption("--peerdisco-seeds", type=int, help="how many seeds instead of the tests' own")
+    group.addoption("--peerdisco-fault", metavar="KIND:STEP", help="a program's only fault")
 
 
 @pytest.fixture
@@ -81,6 +87,39 @@ def simulate_job(request: pytest.FixtureRequest) -> SimulateJob:
         if not trial.exact:
             pytest.fail(trial.text(), pytrace=False)
         return trial
+
+    return simulate
+
+
+@pytest.fixture
+def simulate_program(request: pytest.FixtureRequest) -> Callable[..., Report]:
+    """Provide a function that tests a whole program, like `peerdisco simulate program --yes`.
+
+    The test fails if a fault changes the result, or if the simulation is inconclusive. Otherwise
+    the function returns the report.
+
+    The function takes the program's path and a list of its arguments. Its keyword arguments are
+    `setup`, `check`, `nights`, `hold`, `ignore_columns`, `ignore_tables`, `allow_writes`, `seed`,
+    `max_faults`, `fault` and `time_limit`, and the options of `run_program`.
+    """
+
+    def replay(fault: str) -> str:
+        return shlex.join(["pytest", request.node.nodeid, "--peerdisco-fault", fault])
+
+    def simulate(program: str | Path, arguments: Sequence[str] = (), **options: Any) -> Report:
+        from peerdisco_sim.userprogram.experiment import try_program
+        from peerdisco_sim.userprogram.settings import Settings
+
+        for name in ("seed", "fault"):
+            if (value := request.config.getoption(f"--peerdisco-{name}")) is not None:
+                options[name] = value
+        names = [field.name for field in dataclasses.fields(Settings) if field.name in options]
+        own = {name: options.pop(name) for name in names}
+        settings = Settings(program=program, arguments=arguments, run_options=options, **own)
+        report = try_program(settings, replay, sys.stderr.write)
+        if not report.passed:
+            pytest.fail(report.text(), pytrace=False)
+        return report
 
     return simulate
 

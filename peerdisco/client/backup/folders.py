@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import IO, BinaryIO, Protocol
 
 from peerdisco.client.errors import BadInput, PeerdiscoError
+from peerdisco.client.simulating import check_write
 from peerdisco.stores.objects import NoBucket
 from peerdisco.stores.store import NewFile, Store
 from peerdisco.stores.urls import open_store
@@ -99,6 +100,7 @@ class BackupTarget:
 
     def write(self, path: str, blocks: Iterable[bytes]) -> None:
         """Write a file atomically; errors raised by `blocks` pass through unchanged."""
+        check_write(self.name)
         with ExitStack() as writing:
             with self.errors("write", path):
                 scratch = f"{PARTIAL}/{secrets.token_hex(16)}.part"
@@ -114,12 +116,14 @@ class BackupTarget:
 
         This is always the first write to a target, so it also checks that the bucket exists.
         """
+        check_write(self.name)
         with self.errors("write", path):
             if isinstance(self._folder, Store) and (bucket := self._folder.missing_bucket()):
                 raise BadInput(f"{bucket} does not exist: create it first")
             self._folder.create(path).close()
 
     def remove(self, path: str) -> None:
+        check_write(self.name)
         with self.errors("delete", path):
             self._folder.remove([path])
 

@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.errors import BadInput, as_bad_input
+from peerdisco.client.runs.current import Steps
+from peerdisco.client.simulating import check_write
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.sources import sources_of
@@ -32,7 +34,7 @@ from peerdisco.dataflow.writing.content import Content, write_parquet, write_tex
 from peerdisco.dataflow.writing.exact_csv import ExactCsv
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import JSON, TextWriter
-from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET
+from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET, is_tag
 from peerdisco.stores.urls import open_store
 from peerdisco_common.local_paths import from_url_path, with_slashes
 from peerdisco_common.urls import FILE, has_scheme
@@ -101,6 +103,8 @@ def save(
                     tables = (with_columns(table, columns) for table in content.tables())
                     writer.exact = ExactCsv.of_file(tables)
                 write_text(content, writer)
+    if not is_tag(name):
+        Steps.current.note_saved(name)
     if warning := formulas.warning():
         warn(f"{name}: {warning}")
 
@@ -144,6 +148,7 @@ def _stage_file(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
         if target.exists() and not target.is_file():  # a pipe, or the terminal
             yield target
             return
+        check_write(target)
         target = target.resolve()  # replace the file that a link points to
         if not target.parent.is_dir():
             raise FileNotFoundError(f"cannot save to {name}: no directory {target.parent}")
@@ -153,6 +158,7 @@ def _stage_file(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
                 shutil.copymode(target, Path(folder) / "new")
             (Path(folder) / "new").replace(target)
         return
+    check_write(name)
     with tempfile.TemporaryDirectory(prefix="peerdisco-") as folder:
         stem = re.split(r"[.@]", name.rpartition("/")[2])[0]
         path = Path(folder) / f"{re.sub('[^A-Za-z0-9_-]+', '_', stem)}.{form}"

@@ -255,6 +255,9 @@ class Steps:
         """Return the tables that were passed to `note_reads`."""
         return ()
 
+    def note_saved(self, target: str) -> None:
+        """Note that the program has saved records to a file outside the cluster."""
+
     def note_ended(self, job: str, *, is_visible: bool = True) -> None:
         """Record that a job has ended.
 

@@ -16,7 +16,9 @@ from typing import Any
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.runs.journal import Journal
 from peerdisco.client.runs.stopping import mark_stopped_on_sigterm
+from peerdisco.client.runs.supervised import SupervisedJournal
 from peerdisco.client.runs.threads import watch_threads
+from peerdisco.client.simulating import is_supervised
 from peerdisco.spec.masking import Mask
 from peerdisco.worker.process.stacks import serve_stacks
 
@@ -35,7 +37,7 @@ def main() -> None:
     serve_stacks(int(sys.argv[1]), tick=lambda: None)
     del sys.argv[:2]
     Mask.current = Mask(os.environ[name] for name in attempt.secrets)
-    journal = Steps.current = Journal(attempt)
+    journal = Steps.current = (SupervisedJournal if is_supervised() else Journal)(attempt)
     os.register_at_fork(after_in_child=lambda: _detach(journal))
     # This handler runs last, after the program's threads and its own handlers.
     atexit.register(journal.check_complete)

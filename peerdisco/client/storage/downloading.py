@@ -20,6 +20,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.opening import open_any
 from peerdisco.client.parallel import Pool
+from peerdisco.client.simulating import check_write
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.formats import ReadOptions, identify
@@ -49,6 +50,7 @@ def download(
     progress: Callable[[int, int], None] | None,
 ) -> list[Path]:
     """Write the files of a tag into a folder; `DDFS.download` explains the arguments."""
+    check_write(folder)
     for entry in entries:
         if not entry[0].startswith((BLOB, JOB, RAW)):
             raise BadInput(

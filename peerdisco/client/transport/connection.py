@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from typing import BinaryIO
 
 from peerdisco.client.errors import WrongCluster
+from peerdisco.client.simulating import check_allowed
 from peerdisco.client.transport.liveness import (
     CHECK_AFTER_S,
     DEAD_AFTER_S,
@@ -97,6 +98,7 @@ class Connection(http.client.HTTPConnection):
 
     def connect(self) -> None:
         """Open the socket. The host name is not verified, because certificates identify nodes."""
+        check_allowed("connect", format_address(self.address))
         super().connect()
         if self._context is None:
             sock = self.sock

@@ -24,7 +24,9 @@ from peerdisco.client.jobs.side_results import values_of_job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.runs.current import current_run
 from peerdisco.client.runs.rewrites import classified_write
+from peerdisco.client.simulating import check_allowed, check_write
 from peerdisco.client.warnings import warn
+from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.jobs import run_database_job, warn_of_passwords
 from peerdisco.dataset.databases.lineage import identify_table, is_repeatable
 from peerdisco.dataset.databases.read_tables import was_target_read
@@ -50,6 +52,10 @@ MERGED_KEY = "merged"
 
 def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[str, Any]) -> Job:
     """Write a query's rows to a PostgreSQL table, and return the job that loaded them."""
+    if isinstance(target.address, Secret):
+        check_allowed("write", f"secret:{target.address.name}")
+    else:
+        check_write(target.address)
     if options.get("runner") and current_run():
         raise BadJob(
             f"a restart of this run would write {target} twice. Remove runner='inline' from the job"

@@ -25,6 +25,7 @@ from peerdisco.client.resolve import Peer
 from peerdisco.client.runs.appends import announce_file
 from peerdisco.client.runs.current import has_interval
 from peerdisco.client.runs.rewrites import classified_write
+from peerdisco.client.simulating import check_write
 from peerdisco.client.table_ids import table_id
 from peerdisco.dataflow.columns.folders import decode_note
 from peerdisco.dataset.execution.folders import Layout
@@ -64,6 +65,7 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
 
     Raises BadJob or BadQuery for an invalid request, or any exception from `Job.result`.
     """
+    check_write(request.target.location)
     with classified_write(is_rewrite=is_rewrite(rows, request)):
         return _write(rows, peer, request, options)
 

@@ -32,7 +32,7 @@ from peerdisco.security.secrets import SECRET_BYTES, ClusterSecret
 from peerdisco.security.tokens import make_grant
 from peerdisco_common.rest.messages import MemberList, MemberState
 from peerdisco_sim.real.abilities import Abilities
-from peerdisco_sim.real.daemons import RUN_VARIABLE, Daemon
+from peerdisco_sim.real.daemons import RUN_VARIABLE, Daemon, Launch
 from peerdisco_sim.real.descendants import end_marked, find_marked
 from peerdisco_sim.real.namespaces import PREFIX, Host, Switch
 from peerdisco_sim.real.power import PowerDisk
@@ -54,7 +54,10 @@ class RealCluster:
         client_host: The clients' host; None for loopback.
     """
 
-    def __init__(self, root: Path, switch: Switch | None, abilities: Abilities) -> None:
+    def __init__(
+        self, root: Path, switch: Switch | None, abilities: Abilities, launch: Launch | None = None
+    ) -> None:
+        self._launch = launch
         self.daemons: dict[str, Daemon] = {}
         self.client_host: Host | None = switch.add() if switch is not None else None
         self._root = root
@@ -76,7 +79,7 @@ class RealCluster:
         name = f"n{len(self.daemons) + 1}"
         host = self._switch.add() if self._switch is not None else None
         disk = None if self._abilities.no_power else PowerDisk(self._root, name)
-        daemon = Daemon(name, self._root, host, disk, options)
+        daemon = Daemon(name, self._root, host, disk, options, self._launch)
         others = list(self.daemons.values())[:3]
         self.daemons[name] = daemon
         if disk is not None:

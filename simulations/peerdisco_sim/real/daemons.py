@@ -17,6 +17,7 @@ import ssl
 import subprocess
 import sys
 import time
+from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
 from typing import TypeVar
@@ -52,6 +53,14 @@ _MARGIN = re.compile(r"^ +[+|] ", re.MULTILINE)
 _TRACEBACK = re.compile(r"(Exception Group )?Traceback \(most recent call last\):")
 
 
+@dataclass(frozen=True, slots=True)
+class Launch:
+    """The arguments of Python that start a daemon, and the environment that replaces our own."""
+
+    arguments: tuple[str, ...] = ("-m", "peerdisco")
+    environment: dict[str, str] | None = None
+
+
 class Daemon:
     """The daemon process of one node in a real cluster.
 
@@ -69,7 +78,9 @@ class Daemon:
         host: Host | None,
         disk: PowerDisk | None,
         options: tuple[str, ...] = (),
+        launch: Launch | None = None,
     ) -> None:
+        self._launch = launch or Launch()
         self._options = options
         self.name = name
         self.host = host
@@ -86,13 +97,18 @@ class Daemon:
         ip = host.address if host is not None else LOOPBACK
         self.peer_address: Address = (ip, peer)
         self.http_address: Address = (ip, http)
-        self._environment = _environment() | {RUN_VARIABLE: str(root)}
+        self._environment = (self._launch.environment or _environment()) | {RUN_VARIABLE: str(root)}
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
     def is_running(self) -> bool:
         """Whether the daemon's process exists, even if it is paused."""
         return self._process is not None and self._process.poll() is None
+
+    @property
+    def pid(self) -> int | None:
+        """The ID of the daemon's process, or None if it is not running."""
+        return self._process.pid if self._process is not None and self.is_running else None
 
     def prepare(self, secret: ClusterSecret) -> None:
         """Store the cluster's secret in the data directory."""
@@ -113,7 +129,7 @@ class Daemon:
         self.is_paused = False
         command = [
             *(self.host.enter() if self.host is not None else ()),
-            sys.executable, "-m", "peerdisco",
+            sys.executable, *self._launch.arguments,
             "--data", str(self.data), "--name", self.name, "--slots", str(SLOTS),
             "--listen", format_address(self.peer_address),
             "--http", format_address(self.http_address),

@@ -53,7 +53,8 @@ def job(
 
     FILE defines map and reduce functions or a Job class (FILE:CLASS), as for `peerdisco job
     submit`. Each simulated run must produce the same results as a run in a single process. The exit
-    status is 1 if any result differs.
+    status is 1 if any result differs. For datasets, maps and whole programs, use `peerdisco
+    simulate program`.
     """
 
     def replay(number: int) -> str:

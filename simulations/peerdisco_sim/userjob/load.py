@@ -14,7 +14,7 @@ from typing import Any
 
 from peerdisco.cli.program import load
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadInput
+from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.planning import JobPlan, collect_arguments, plan_job
@@ -25,6 +25,11 @@ from peerdisco_common.urls import FILE, RAW
 
 INPUT_BYTES_MAX = 64 << 20
 """The limit on a job's input, since a simulated cluster holds every copy in memory."""
+
+USE_PROGRAM = (
+    "To test datasets, peerdisco.map or a whole program, use `peerdisco simulate program FILE`, or "
+    "the pytest fixture simulate_program."
+)
 
 PIECES_PER_NODE = 4
 PIECE_BYTES_MIN = 1 << 10
@@ -74,7 +79,8 @@ def load_program(
     listed = [given] if isinstance(given, str | Path) else list(given or ())
     if not listed:
         raise BadInput(
-            "the job has no input: set its `input` attribute, or pass files with `--input`"
+            "the job has no input: set its `input` attribute, or pass files with `--input`. "
+            + USE_PROGRAM
         )
     # Drop the output options: the records are compared, and a real output must not be touched.
     plan = plan_job(arguments | dict.fromkeys(("output", "output_format", "output_columns")))
@@ -90,9 +96,15 @@ def _arguments(source: Source) -> dict[str, Any]:
     job: Any
     given: dict[str, Any] = {}
     if isinstance(source, str | Path):
-        job, given = load(str(source), None, Cluster(Session(Target((LOCAL,)))))  # never contacted
+        unused = Cluster(Session(Target((LOCAL,))))  # never contacted
+        try:
+            job, given = load(str(source), None, unused)
+        except BadJob as error:
+            raise BadJob(f"{error}\n{USE_PROGRAM}") from error
     else:
         job = source() if isinstance(source, type) else source
+        if not isinstance(job, Job):
+            raise BadJob(f"a {type(job).__name__} is not a MapReduce job. {USE_PROGRAM}")
     return {**collect_arguments(job, given), "name": job.name}
 
 
