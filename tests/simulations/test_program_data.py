@@ -9,7 +9,7 @@ import pytest
 import peerdisco
 from peerdisco.client.errors import BadJob
 from peerdisco.client.simulating import VARIABLE, check_write
-from peerdisco_sim.userprogram.rows import to_row
+from peerdisco_sim.userprogram.rows import compare_tables, to_row
 from peerdisco_sim.userprogram.supervisor import Supervisor
 from peerdisco_sim.userprogram.tables import read_tables
 
@@ -76,6 +76,16 @@ def test_a_process_that_outlives_its_simulation_may_write_nothing(tmp_path, monk
     monkeypatch.setenv(VARIABLE, supervisor.variable)
     with pytest.raises(BadJob, match="has ended"):
         check_write(tmp_path / "a")
+
+
+def test_sums_in_a_csv_file_may_be_rounded_but_long_ids_may_not(ddfs, tmp_path):
+    def read(line):
+        (tmp_path / "a.csv").write_text(f"id,sum\n{line}\n")
+        return read_tables(ddfs.cluster, tmp_path, [], [])
+
+    expected = read("10000000000000000,30")
+    assert not compare_tables(expected, read("10000000000000000,29.999999999999996"))
+    assert compare_tables(expected, read("10000000000000001,30"))
 
 
 def test_every_format_is_read_as_rows_without_the_ignored_columns(ddfs, tmp_path):

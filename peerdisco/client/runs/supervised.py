@@ -10,11 +10,13 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from peerdisco import jobpack
+from peerdisco.client.resolve import VARIABLE
 from peerdisco.client.runs.advice import find_program_frames
 from peerdisco.client.runs.current import Attempt, Parts
 from peerdisco.client.runs.journal import Journal
 from peerdisco.client.simulating import Event, EventKind, report
 from peerdisco.spec.written_output import shown
+from peerdisco_common.addresses import format_address
 
 T = TypeVar("T")
 
@@ -26,6 +28,10 @@ class SupervisedJournal(Journal):
         self._writes: dict[str, Event] = {}
         """The event to report when the program sees the end of a job that writes a table."""
         super().__init__(attempt)
+        # The node that receives a job usually coordinates it. With another node as the first
+        # choice, the program can outlive the coordinators and the workers of its jobs.
+        own, *others = self._log.cluster.session.addresses
+        os.environ[VARIABLE] = ",".join(map(format_address, (*others, own)))
 
     def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
         spec = jobpack.parse(pack, python=None).spec

@@ -52,10 +52,7 @@ MERGED_KEY = "merged"
 
 def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[str, Any]) -> Job:
     """Write a query's rows to a PostgreSQL table, and return the job that loaded them."""
-    if isinstance(target.address, Secret):
-        check_allowed("write", f"secret:{target.address.name}")
-    else:
-        check_write(target.address)
+    _check_simulation_allows(target)
     if options.get("runner") and current_run():
         raise BadJob(
             f"a restart of this run would write {target} twice. Remove runner='inline' from the job"
@@ -123,6 +120,13 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
         _warn_of_merged_keys(target, job)
     jobs.discard_staged(staged)
     return job
+
+
+def _check_simulation_allows(target: Target) -> None:
+    if isinstance(target.address, Secret):
+        check_allowed("write", f"secret:{target.address.name}")
+    else:
+        check_write(target.address)
 
 
 def _warn_of_merged_keys(target: Target, job: Job) -> None:

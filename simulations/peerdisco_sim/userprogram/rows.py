@@ -133,9 +133,10 @@ def _find_changed_columns(lost: Counter[Row], extra: Counter[Row]) -> list[str]:
 
 
 def _summarize(rows: Counter[Row]) -> Rows:
-    texts = (", ".join(f"{name}={_shorten(str(value))}" for name, value in row) for row in rows)
+    texts = (", ".join(f"{name}={_show(value)}" for name, value in row) for row in rows)
     return Rows(rows.total(), sorted(texts)[:ROWS_SHOWN_MAX])
 
 
-def _shorten(text: str) -> str:
+def _show(value: str | float) -> str:
+    text = value if isinstance(value, str) else f"{value:.{FLOAT_DIGITS + 2}g}"
     return text if len(text) <= CELL_CHARACTERS_MAX else f"{text[:CELL_CHARACTERS_MAX]}..."

@@ -55,8 +55,8 @@ class Settings:
             if isinstance(getattr(self, name), str):
                 raise BadInput(f"{name} must be a list of strings, not one string")
         program = None if self.run_options.get("module") else self.program
-        for file in filter(None, (program, self.setup, self.check)):
-            if not Path(file).is_file():
+        for file in (program, self.setup, self.check):
+            if file is not None and not Path(file).is_file():
                 raise BadInput(f"there is no file {file}. Pass the path of a Python program")
         if not all(self.allow_writes):
             raise BadInput("--allow-write is empty. Pass a folder, a URL or secret:NAME")

@@ -37,8 +37,8 @@ ROWS_MAX = 1_000_000
 """The limit for each table, because the rows of several trials are kept in memory."""
 _SQLITE = b"SQLite format 3\0"
 _SQLITE_LOGS = ("-wal", "-shm", "-journal")
-_FLOAT = re.compile(r"-?(?=[\d.]{16})\d+\.\d{5,}(e[-+]?\d+)?")
-"""Matches a CSV cell with so many digits that it may contain a rounding error."""
+_FLOAT = re.compile(r"-?(0|[1-9]\d{0,9})(\.\d+(e[-+]?\d\d?)?)?")
+"""Matches a CSV cell that may be a rounded sum. Longer numbers, such as IDs, must be equal."""
 
 Source = tuple[str, Iterable[object]]
 """The name of a table, and some of its records."""

@@ -28,6 +28,8 @@ SHARED_VARIABLE = "PEERDISCO_SHARED"
 SHARED_PLACEHOLDER = "{shared}"
 TAIL_LINES_MAX = 15
 _NODE_MODULE = "peerdisco_sim.userprogram.node"
+_NODE_OPTIONS = ("--set", "movers.bytes_min=1M", "--set", "layout.join_after_s=0.2")
+"""These shorten a trial: small data starts no further processes, and nodes store data at once."""
 _INHERITED = re.compile(
     r"PATH|HOME|USER|LOGNAME|LANG|TZ|LD_LIBRARY_PATH|VIRTUAL_ENV|CUDA_VISIBLE_DEVICES"
     r"|PYTHON(PATH|HOME|USERBASE|PYCACHEPREFIX|UTF8)|(LC|UV|PIP|SSL_CERT)_\w+|\w+_CA_BUNDLE"
@@ -74,7 +76,7 @@ class Testbed:
     def start(self) -> None:
         """Start the daemons, and wait until they all store data."""
         for _ in range(NODES):
-            self.cluster.add("--set", "movers.bytes_min=1M")  # the default of real clusters
+            self.cluster.add(*_NODE_OPTIONS)
         self.supervisor.addresses = [format_address(node.http_address) for node in self.daemons]
         self.cluster.wait_settled()
 
