@@ -102,7 +102,11 @@ class _Experiment:
                 report.notes.append(f"Only {check} checks the writes to {outside}.")
         elif outside:
             report.gaps.append(f"The writes to {outside} cannot be compared. Add --check FILE.")
-        elif not report.tables:
+        elif report.tables:
+            report.notes.append(
+                "Other side effects, such as inserts into your own database, need --check FILE."
+            )
+        else:
             intervals = self._settings.list_intervals()
             period = f" between {intervals[0][0]} and {intervals[-1][1]}" if intervals[0][0] else ""
             report.gaps.append(
