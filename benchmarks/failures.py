@@ -1,7 +1,7 @@
 """Measures the cost of machine failures for one program on peerdisco, Dask, Ray and Spark.
 
     make bench NAME=failures ARGS="--results runs.jsonl"    everything, which takes hours
-    make bench NAME=failures ARGS="--only ours --parallel 4"
+    make bench NAME=failures ARGS="--only ours"
     make bench NAME=failures ARGS="--only table --systems peerdisco,ray --rows first --rounds 1"
 
 Each cluster has three emulated machines. The part `table` runs each kind of fault (a row of the
@@ -11,11 +11,12 @@ machine at a random time. `benchmarks/README.md` describes the method.
 The last line of output is a JSON object with these figures:
 
     wrong_runs      The number of runs of `ours` without the exact result. The target is 0.
-    lost_s          The longest delay of those 40 runs beyond the ideal schedule. The target is at
+    no_fault_s      Our median delay without a fault. The target is at most 1.5.
+    lost_s          The longest delay of the 40 runs beyond the ideal schedule. The target is at
                     most 10.
     behind_peer_s   The largest amount by which our median delay exceeds that of the best other
-                    system with an exact result, over the faults that peerdisco survives. The
-                    target is at most 3.
+                    system with an exact result, over the faults that peerdisco survives. The last
+                    row, which needs an operator, is left out. The target is at most 1.
 
 The benchmark needs root, iproute2 and e2fsprogs. Ray needs Debian's redis-server, and Spark needs
 Java and libzookeeper-java. The machines have no route to the outside. Each run reports how busy the

@@ -85,11 +85,14 @@ def test_summary_figures_compare_only_exact_runs_in_cases_that_peerdisco_survive
         ("spark", "worker", "duplicates", 1),
         ("peerdisco", "first", "exact", 50),
         ("dask", "first", "unfinished", None),
-        ("peerdisco", "two", "unfinished", None),
+        *[("peerdisco", "none", "exact", lost_s) for lost_s in (1, 1.5, 3)],
+        ("peerdisco", "power", "unfinished", None),
+        ("ray", "power", "exact", 1),
+        ("peerdisco", "two", "exact", 40),
         ("ray", "two", "exact", 1),
     ]
     measured = make_results(results, runs)
-    keys = {"random_runs": 3, "wrong_runs": 2, "lost_s": 7, "behind_peer_s": 2}
+    keys = {"random_runs": 3, "wrong_runs": 2, "no_fault_s": 1.5, "lost_s": 7, "behind_peer_s": 2}
     assert keys == results.compute_keys(measured)
     assert dict.fromkeys(keys) | {"random_runs": 0} == results.compute_keys([])
     table = results.format_table(measured, {"peerdisco": (), "spark": ("ZooKeeper",)})
@@ -101,7 +104,7 @@ def test_saved_runs_are_found_again_by_their_case(load, tmp_path):
     results, failures = load("failures_parts.results"), load("failures")
     [result] = make_results(results, [("peerdisco", "two", "unfinished", None)])
     results.save(tmp_path / "runs", result)
-    options = SimpleNamespace(only=["table"], rows=["two"], rounds=3, seed=1)
+    options = SimpleNamespace(only=["table"], rows=["two"], rounds=1, seed=1)
     [case] = failures.list_cases(options, ["peerdisco"])
     assert {case: result} == results.load(tmp_path / "runs", seed=1)
     assert {} == results.load(tmp_path / "runs", seed=2)

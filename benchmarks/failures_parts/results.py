@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from failures_parts.rows import RANDOM, ROWS
+from failures_parts.rows import RANDOM, REPAIRED, ROWS
 
 OURS = "peerdisco"
 COLUMNS = (
@@ -102,14 +102,16 @@ def compute_keys(results: Sequence[Result]) -> dict[str, object]:
     gaps = []
     for row in ROWS:
         ours = _select(results, OURS, row)
-        if not ours or any(run.verdict != "exact" for run in ours):
+        if row == REPAIRED or not ours or any(run.verdict != "exact" for run in ours):
             continue
         theirs = [_compute_median_s(_select(results, peer, row)) for peer in peers]
         if exact := [delay for delay in theirs if delay is not None]:
             gaps.append(round(_compute_median_s(ours) - min(exact), 1))
+    no_fault_s = _compute_median_s(_select(results, OURS, "none"))
     return {
         "random_runs": len(random_runs),
         "wrong_runs": wrong_runs if random_runs else None,
+        "no_fault_s": None if no_fault_s is None else round(no_fault_s, 2),
         "lost_s": max(delays, default=None),
         "behind_peer_s": max(gaps, default=None),
     }

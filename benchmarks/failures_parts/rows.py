@@ -22,6 +22,8 @@ ROWS = {
     "power": "A power cut of all machines",
     "two": "Two of three lost for good",
 }
+REPAIRED = "two"
+"""The row in which peerdisco needs an operator, and which `behind_peer_s` therefore leaves out."""
 RANDOM = "random"
 """The name for runs that lose a random machine at a random time, instead of a planned fault."""
 
