@@ -42,6 +42,8 @@ SHARE_S = 0.05
 """How long a job's first tasks wait for its only process before they start another. A second
 process also needs a template process to fork from, so it costs more than twice as much as the
 first."""
+SHARING_TASKS_MAX = 16
+"""The tasks of a larger stage do not wait for `SHARE_S`, since they will need more processes."""
 STARTS_MAX = 3
 """A task fails after this many processes have exited without starting it."""
 CLOSE_S = 3.0
@@ -340,9 +342,9 @@ class WorkerPool:
             # Retry only in a new process. A new process reports that it has started the task, so a
             # crash in the task is not mistaken for another failure to start.
             if not failed:
-                worker = self._take_idle(pack, allocation) or await self._wait_for_idle(
-                    pack, allocation
-                )
+                worker = self._take_idle(pack, allocation)
+                if worker is None and request.assignment.stage_tasks <= SHARING_TASKS_MAX:
+                    worker = await self._wait_for_idle(pack, allocation)
             if worker is not None:
                 self._busy.append(worker)
             self._allocations.append(allocation)

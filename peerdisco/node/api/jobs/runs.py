@@ -11,6 +11,7 @@ import dataclasses
 from base64 import b64decode
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from weakref import WeakValueDictionary
 
 import msgspec
 from aiohttp import web
@@ -46,6 +47,8 @@ class RunsApi:
         self._jobs = jobs
         self._storage = storage
         self._cluster_id = cluster_id
+        self._printed: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
+        """An event for each followed run, which is set when it stores output through this node."""
 
     def routes(self) -> tuple[Route, ...]:
         return (
@@ -64,11 +67,14 @@ class RunsApi:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         while True:
+            printed = self._printed.setdefault(name, asyncio.Event())
             has_ended = (await self._read_run_status(name)).state.is_final
             entries = await self._read_log(run_logs.output_tag(name), after)
             if entries or has_ended or loop.time() >= deadline:
                 break
-            await asyncio.sleep(POLL_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_S):
+                    await printed.wait()
         records = await self._read_records(entries, PAGE_BYTES)
         chunks = tuple(
             OutputChunkView(
@@ -111,10 +117,15 @@ class RunsApi:
 
         async def handle(request: web.Request) -> web.StreamResponse:
             cluster, _, rest = request.headers.get(RUN_HEADER, "").partition("/")
-            if rest and cluster == self._cluster_id:
-                attempt, _, run = rest.partition("/")
-                await self._check_attempt(run, attempt)
-            return await route.handler(request)
+            if not rest or cluster != self._cluster_id:
+                return await route.handler(request)
+            attempt, _, run = rest.partition("/")
+            await self._check_attempt(run, attempt)
+            response = await route.handler(request)
+            is_output = run_logs.output_tag(run) in request.match_info.values()
+            if is_output and (printed := self._printed.pop(run, None)):
+                printed.set()
+            return response
 
         return dataclasses.replace(route, handler=handle)
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco.node.runner.config import ExecutionConfig
-from peerdisco.node.runner.pool import STARTS_MAX, NoSlot, WorkerLost, WorkerPool
+from peerdisco.node.runner.pool import SHARING_TASKS_MAX, STARTS_MAX, NoSlot, WorkerLost, WorkerPool
 from peerdisco.spec.task_messages import Finished
 from peerdisco.worker.messages import (
     InputsArrived,
@@ -49,6 +49,18 @@ async def test_short_tasks_of_one_job_share_a_process_up_to_the_task_limit(machi
     for _ in range(4):
         await run(pool, request)
     assert [False, True] == alive(machine)
+
+
+@pytest.mark.parametrize(
+    ("tasks", "processes"), [(SHARING_TASKS_MAX, 1), (SHARING_TASKS_MAX + 1, 2)]
+)
+async def test_only_the_tasks_of_a_small_stage_wait_for_a_busy_process(machine, tasks, processes):
+    pool = WorkerPool(machine.processes, ExecutionConfig(slots=2))
+    request = request_of(machine)
+    request = replace(request, assignment=replace(request.assignment, stage_tasks=tasks))
+    await run(pool, request)
+    await asyncio.gather(run(pool, request), run(pool, request))
+    assert processes == len(alive(machine))
 
 
 async def test_tasks_of_different_jobs_never_share_a_process(machine):
