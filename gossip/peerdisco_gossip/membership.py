@@ -151,6 +151,11 @@ class Membership:
         """Return the sorted IDs of all members that are alive or suspected, including this node."""
         return sorted(record.id for record in self._core.members.present())
 
+    def suspected(self) -> list[str]:
+        """Return the sorted IDs of the members that are suspected."""
+        present = self._core.members.present()
+        return sorted(record.id for record in present if record.state == MemberState.SUSPECT)
+
     def permanent(self) -> list[str]:
         """Return the sorted IDs of all alive or suspected members, except ephemeral ones."""
         return sorted(

@@ -102,6 +102,7 @@ class Feature(enum.Enum):
     WAIVERS = 8, "Garbage collection can free the blobs of permanently deleted tags at once."
     SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."
     WEBHOOK_FORMATS = 8, "Notifications can have the format of a chat program or a watchdog."
+    STANDBYS = 8, "Idle slots recompute the outputs of a node while it is only suspected."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

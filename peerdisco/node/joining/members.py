@@ -41,6 +41,10 @@ class ClusterMembers:
         """Return the sorted IDs of the nodes that are alive or suspected, including this node."""
         return self._membership.alive()
 
+    def suspected(self) -> list[str]:
+        """Return the sorted IDs of the nodes that do not respond, but are not declared dead yet."""
+        return self._membership.suspected()
+
     def permanent(self) -> list[str]:
         """Return the sorted IDs of the live nodes, except those that are known to be ephemeral."""
         return self._membership.permanent()

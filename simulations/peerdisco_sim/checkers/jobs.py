@@ -38,6 +38,8 @@ from peerdisco.node.coordination.state.log_events import (
     ResultsWithheld,
     StageOpened,
     StageRepeated,
+    StandbyAdopted,
+    StandbyAssigned,
 )
 from peerdisco.node.coordination.state.parts.items import can_item_cause
 from peerdisco.node.coordination.state.state import JobState
@@ -245,11 +247,11 @@ class JobChecker:
                 self._coordinators[job] = event.node
                 if _is_setback(event):
                     self._second_terms[job] = None
-            case Assigned():
-                self.marks["job.backup"] += event.backup
-                key = (event.stage, event.task)
-                now = self._arena.world.now
-                rules.assigned(job, event.attempt, key, event.node, now, backup=event.backup)
+            case Assigned() | StandbyAssigned():
+                self._assigned(job, event)
+            case StandbyAdopted():
+                self.marks["job.adopted"] += 1
+                rules.adopted(job, event.attempt)
             case AttemptEnded():
                 self.marks["job.inputs_lost"] += isinstance(event.outcome, InputsLost)
                 if isinstance(event.outcome, Finished):
@@ -295,10 +297,23 @@ class JobChecker:
                 rules.ended(job, event.phase.value, cause, self._arena.world.now, blobs)
                 self._note(job, event.phase.value)
 
+    def _assigned(self, job: str, event: Assigned | StandbyAssigned) -> None:
+        key = (event.stage, event.task)
+        now = self._arena.world.now
+        if isinstance(event, StandbyAssigned):
+            self.marks["job.standby"] += 1
+            self.rules.standby_assigned(job, event.attempt, key, event.node, now)
+        else:
+            self.marks["job.backup"] += event.backup
+            self.rules.assigned(job, event.attempt, key, event.node, now, backup=event.backup)
+
     def _submitted(self, job: str, spec: JobSpec) -> None:
         backups = spec.blocks is None if spec.options.backups is None else spec.options.backups
         exact = spec.owner == OWNER
-        self.rules.submitted(job, exact=exact, temporary=spec.temporary, backups=backups)
+        paid = [number for number, stage in enumerate(spec.stages) if stage.calls]
+        self.rules.submitted(
+            job, exact=exact, temporary=spec.temporary, backups=backups, paid_stages=paid
+        )
         self._note(job, "submitted")
         if spec.blocks is not None and job in self._second_terms:
             # An earlier coordinator may have run items without logging them.

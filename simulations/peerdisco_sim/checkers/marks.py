@@ -47,6 +47,8 @@ MARKS: Mapping[str, str] = {
     "job.gave_way": "an attempt that waited for inputs gave its slot to others",
     "job.summed": "nodes summed the sizes of outputs that the log does not list",
     "job.backup": "a slow attempt got a second copy",
+    "job.standby": "an idle slot recomputed an output of a suspected node",
+    "job.adopted": "a standby replaced an output that was lost",
     "job.attempt_lost": "an attempt vanished",
     "job.node_lost": "a node died under a job",
     "job.inputs_lost": "an attempt could not read what another had made",

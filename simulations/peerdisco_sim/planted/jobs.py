@@ -11,10 +11,11 @@ from peerdisco.messages import GPU, WIRE
 from peerdisco.node.coordination.agent.headroom import Devices, Headroom
 from peerdisco.node.coordination.leader.coordinator import Coordinator
 from peerdisco.node.coordination.leader.finalizer import Finalizer
+from peerdisco.node.coordination.scheduling import standbys
 from peerdisco.node.coordination.scheduling.decisions import Decisions
 from peerdisco.node.coordination.state import contributions, task_keys
 from peerdisco.node.coordination.state.grouping import InputGroup
-from peerdisco.node.coordination.state.log_events import JobPhase
+from peerdisco.node.coordination.state.log_events import JobPhase, StandbyAdopted
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import Attempt, JobTask, TaskKey
 from peerdisco.node.coordination.state.transitions import attempts, losses, mutations, revising
@@ -202,6 +203,46 @@ def stale_consumer() -> None:
     voiding = revising._make_void
     put(revising, "_undo_task", undo)
     put(revising, "_make_void", make_void)
+
+
+def _suspected_workers(
+    seed: int, kind: str, target: str, *, every_s: int, after_s: float = 0.0
+) -> Schedule:
+    """Build a schedule in which workers fall silent, and only some return before they are dead."""
+    draws = stream(seed, "planted", "suspected workers")
+    faults = [
+        Fault(
+            float(at), "power_cut", target, {"back_s": draws.choice((3.0, 8.0)), "after_s": after_s}
+        )
+        for at in range(2, int(DURATION_S), every_s)
+    ]
+    work = {kind: {"pause_s": 0.1}}
+    knobs = {"coordination.wire": WIRE}
+    return focus_schedule(seed, work=work, kinds=NO_FAULTS, faults=faults, knobs=knobs, nodes=5)
+
+
+@bug(
+    "J1 wrong result",
+    schedule=lambda seed: _suspected_workers(seed, "scatter", "source", every_s=3, after_s=0.1),
+)
+def unchecked_standby() -> None:
+    """Plant a bug that assumes that a standby has reproduced the outputs that it replaces."""
+    original = attempts.on_standby_adopted
+
+    def adopt(state: JobState, event: StandbyAdopted) -> None:
+        change_task(state, *state.lost_attempts[event.attempt].task_key, digest="")
+        original(state, event)
+
+    put(attempts, "on_standby_adopted", adopt)
+
+
+@bug(
+    "J8 forbidden backup",
+    schedule=lambda seed: _suspected_workers(seed, "resources", "worker", every_s=5),
+)
+def forbidden_standby() -> None:
+    """Plant a bug that repeats a suspected node's tasks although their job allows no backups."""
+    put(standbys, "can_speculate", lambda _state, _stage: True)
 
 
 def _hit_decisions(seed: int) -> Schedule:

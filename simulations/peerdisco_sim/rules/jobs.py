@@ -12,7 +12,7 @@ to clients. `checkers/jobs.py` observes real events; tests construct them.
     J5  an acknowledged job survives
     J6  no attempt starts long after its job has ended
     J7  slots and attempts are bounded, and retries are paced
-    J8  a task has a few backups at most, and none if its job has turned them off
+    J8  a task has a few backups at most, and none if they are turned off or it has call limits
     J9  no status, event or list says that a job is ready before its results are stored
 """
 
@@ -52,6 +52,7 @@ class _Job:
     exact: bool = False
     temporary: bool = False
     copies_max: int = COPIES_MAX
+    paid_stages: Sequence[int] = ()
     ended: str = ""
     ended_at: float = 0.0
     results: Sequence[str] = ()
@@ -108,16 +109,23 @@ class JobRules:
         return True
 
     def submitted(
-        self, name: str, *, exact: bool, temporary: bool = False, backups: bool = True
+        self,
+        name: str,
+        *,
+        exact: bool,
+        temporary: bool = False,
+        backups: bool = True,
+        paid_stages: Sequence[int] = (),
     ) -> None:
         """Record a job's submission.
 
         `exact` says that the job's functions read all of their input. A job with `temporary`
-        results becomes ready before its last log entry.
+        results becomes ready before its last log entry. `paid_stages` have call limits.
         """
         self.job(name).exact = exact
         self.job(name).temporary = temporary
         self.job(name).copies_max = COPIES_MAX if backups else 1
+        self.job(name).paid_stages = paid_stages
 
     def assigned(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, backup: bool
@@ -141,6 +149,8 @@ class JobRules:
         copies[attempt] = None
         if len(copies) > job.copies_max:
             self._fail("J8 too many copies", f"{name}: {list(copies)} of task {key}", node)
+        elif backup and (job.copies_max == 1 or key[0] in job.paid_stages):
+            self._fail("J8 forbidden backup", f"{name}: attempt {attempt} of task {key}", node)
         given = job.given.setdefault(key, [])
         given.append(now)
         if len(given) > ATTEMPTS_MAX:
@@ -148,6 +158,19 @@ class JobRules:
         if len(given) > STORM_ATTEMPTS and now - given[-STORM_ATTEMPTS - 1] < STORM_S:
             detail = f"{name}: task {key} has had {STORM_ATTEMPTS + 1} in {STORM_S:.0f} s"
             self._fail("J7 retry storm", detail, node)
+
+    def standby_assigned(
+        self, name: str, attempt: int, key: TaskKey, node: str, now: float
+    ) -> None:
+        """Record a backup of a finished task. It counts as running only once it is adopted."""
+        self.assigned(name, attempt, key, node, now, backup=True)
+        self.retired(name, attempt)
+
+    def adopted(self, name: str, attempt: int) -> None:
+        """Record that a standby has become an ordinary attempt."""
+        job = self.job(name)
+        if attempt in job.assigned:
+            job.running.setdefault(job.assigned[attempt][0], {})[attempt] = None
 
     def retired(self, name: str, attempt: int) -> None:
         """Record that an attempt has failed or was lost."""

@@ -652,6 +652,7 @@ class Coordinator:
             name_of=members.name_of,
             readiness=core.readiness,
             without_ephemeral=members.without_ephemeral,
+            suspected=members.suspected(),
         )
         self._eligibility_expires_at = now + self._config.offer_interval_s
 

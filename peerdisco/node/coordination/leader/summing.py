@@ -44,13 +44,16 @@ class StageSummer:
         self._config = config
         self._on_recorded = on_recorded
         self._task: asyncio.Future[None] | None = None
-        self._current: tuple[int, int] | None = None
-        """The number and the `changes` counter of the stage that is being summed."""
+        self._current: tuple[int, int, list[str]] | None = None
+        """The number and the `changes` counter of the stage that is being summed, and the nodes
+        with outputs. Standbys can replace a dead node's outputs without changing the counter."""
 
     def update(self, core: CoordinatorCore, spawn: Spawn) -> None:
         """Start collecting a stage's output sizes if needed, and cancel an outdated collection."""
         number = core.outputs.find_stage_to_sum()
-        wanted = None if number is None else (number, core.draft.stages[number].changes)
+        wanted = None
+        if number is not None:
+            wanted = (number, core.draft.stages[number].changes, list(core.draft.segments_on))
         if wanted == self._current:
             return
         if self._task is not None:

@@ -23,7 +23,7 @@ from peerdisco.node.coordination.state.bundled_inputs import (
 from peerdisco.node.coordination.state.bundles import OUTPUTS_LISTED_MAX
 from peerdisco.node.coordination.state.contributions import describe_contributions
 from peerdisco.node.coordination.state.dependencies import can_gain_inputs
-from peerdisco.node.coordination.state.log_events import Assigned
+from peerdisco.node.coordination.state.log_events import Assigned, StandbyAssigned
 from peerdisco.node.coordination.state.repetition import collect_findings
 from peerdisco.node.coordination.state.results import compute_logged_bytes_max
 from peerdisco.node.coordination.state.task_inputs import is_only_reader, list_initial_inputs
@@ -141,17 +141,13 @@ def _start_attempt(
     inputs = list_initial_inputs(draft, key)
     if draft.reads_bundles(stage):
         context.trackers.assigned_bundles[stage] = get_bundles(draft, stage)
-    context.record(
-        Assigned(
-            stage=stage,
-            task=task,
-            attempt=attempt,
-            node=node,
-            at=context.wall,
-            backup=is_speculative,
-        )
-    )
-    context.time_attempt(attempt, stage, now)
+    if is_speculative:
+        context.trackers.scheduler.standbys.on_speculation(draft, key, attempt)
+    if draft.task(key).done:
+        context.record(StandbyAssigned(stage, task, attempt, node, at=context.wall))
+    else:
+        context.record(Assigned(stage, task, attempt, node, at=context.wall, backup=is_speculative))
+        context.time_attempt(attempt, stage, now)
     return _build_assignment(context, key, attempt, inputs)
 
 

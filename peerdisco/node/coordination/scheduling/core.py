@@ -7,7 +7,8 @@ contains its new assignments. An *offer* invites a node to send a heartbeat.
 The coordinator works in *turns*. Heartbeats are queued between turns, and a turn takes these steps:
 
 1. Record the loss of dead nodes (`liveness.py`).
-2. Record the reports in the queued heartbeats (`reports.py`).
+2. Record the reports in the queued heartbeats (`reports.py`), and replace lost outputs with those
+   that were recomputed in advance (`standbys.py`).
 3. Open the stages that can start, or end the job if it is complete (`progress.py`).
 4. Assign tasks to the nodes that asked for them (`assigning.py`, `scheduler.py`).
 5. Choose the nodes that receive an offer (`offers.py`).
@@ -181,6 +182,7 @@ class CoordinatorCore:
         readiness_warnings = checks.check_readiness(context, responses, now)
         for response in responses:
             self._reports.process(response.node, response.heartbeat, now)
+        cancelling_nodes = self._liveness.settle_standbys(now)
         checks.check_node_faults(context, now)
         stranding_due_at = self._stranding.check(now)
 
@@ -194,8 +196,8 @@ class CoordinatorCore:
             checks.check_deadlock(context)
 
         offers, offers_due_at = context.trackers.offers.choose(alive, context.eligible_nodes, now)
-        # A node only learns from the response to its heartbeat that it can delete outputs.
-        offers += tuple(node for node in deleting_nodes if node not in offers)
+        # A node only learns from the response to its heartbeat what it can delete or cancel.
+        offers = tuple(dict.fromkeys((*offers, *deleting_nodes, *cancelling_nodes)))
         offers += self.readiness.choose_nodes_to_ask(eligibility.candidates, now)
 
         # Take the events first, because the responses say whether any events remain uncommitted.

@@ -18,7 +18,8 @@ class Choice:
 
     Attributes:
         task: The chosen task, or None if the node can have no task now.
-        is_speculative: True if the new attempt duplicates a running attempt that is slow.
+        is_speculative: True if the new attempt duplicates an attempt that is slow, or whose node is
+            suspected.
         again_at: If no task was chosen, the time at which one may become available.
     """
 

@@ -36,6 +36,7 @@ class NodeEligibility:
         stages: The eligible nodes for each stage. Empty if the job requests no resources.
         candidates: The nodes that could run each stage, whether or not they are ready. Empty if the
             job requires no libraries or environment.
+        suspected: The live nodes that gossip suspects of having failed.
     """
 
     excluded: Collection[str] = ()
@@ -44,6 +45,7 @@ class NodeEligibility:
     can_restart: bool = False
     stages: tuple[StageFit, ...] = ()
     candidates: tuple[Candidates, ...] = ()
+    suspected: Collection[str] = ()
 
     @property
     def may_gain_node(self) -> bool:
@@ -67,6 +69,7 @@ def evaluate_eligibility(
     name_of: Callable[[str], str],
     readiness: NodeReadiness,
     without_ephemeral: Callable[[Collection[str]], Sequence[str]],
+    suspected: Collection[str] = (),
 ) -> NodeEligibility:
     """Evaluate which nodes can run a job.
 
@@ -112,6 +115,7 @@ def evaluate_eligibility(
         can_restart=any(node not in paused for node in newer_release),
         stages=stages,
         candidates=candidates if readiness.has_requirements else (),
+        suspected=suspected,
     )
 
 

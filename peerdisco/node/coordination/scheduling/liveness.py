@@ -10,7 +10,8 @@ from collections.abc import Sequence
 
 from peerdisco.node.coordination.scheduling.absences import Absences
 from peerdisco.node.coordination.scheduling.context import Context
-from peerdisco.node.coordination.state.log_events import NodeLost
+from peerdisco.node.coordination.state.log_events import NodeLost, StandbyAdopted
+from peerdisco.spec.task_messages import Finished
 
 
 class Liveness:
@@ -54,6 +55,27 @@ class Liveness:
         for node in context.draft.holders():
             if self.is_dead(node) or (node not in alive_now and self._is_silent(node, now)):
                 context.record(NodeLost(node=node, at=context.wall))
+
+    def settle_standbys(self, now: float) -> list[str]:
+        """Adopt or cancel the attempts that were started for suspected nodes (`standbys.py`).
+
+        Returns the nodes whose attempts were cancelled.
+        """
+        context = self._context
+        scheduler = context.trackers.scheduler
+        scheduler.standbys.set_suspects(context.draft, context.eligibility.suspected)
+        cancelled_on = []
+        for event in scheduler.standbys.settle(context.draft, self.alive, context.wall):
+            attempt = context.draft.find_attempt(event.attempt)
+            assert attempt is not None
+            context.record(event)
+            if isinstance(event, StandbyAdopted):
+                context.time_attempt(event.attempt, attempt.stage, now)
+            elif isinstance(event.outcome, Finished):
+                scheduler.on_success(event.attempt, attempt.stage, now, bytes_read=None)
+            else:
+                cancelled_on.append(attempt.node)
+        return cancelled_on
 
     def is_dead(self, node: str) -> bool:
         """Return True if this coordinator once saw the node alive, but gossip now does not."""

@@ -155,7 +155,7 @@ class Offers:
         may have been lost.
         """
         idle_tasks = sum(map(len, self._draft.idle))
-        if not idle_tasks:
+        if not idle_tasks and not self._scheduler.standbys.may_have_work:
             speculation_due = self._scheduler.speculator.compute_earliest_due(self._draft)
             if speculation_due is None:
                 return

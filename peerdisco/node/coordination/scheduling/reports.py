@@ -92,6 +92,9 @@ class ReportProcessor:
             context.trackers.scheduler.speculator.stop_timing(report.attempt)
             return
         outcome = report.outcome
+        if report.attempt in context.trackers.scheduler.standbys:
+            context.trackers.scheduler.standbys.on_ended(self._describe_end(report, outcome))
+            return
         is_unfinished_batch = context.cutter is not None and not self._is_task_done(attempt)
         if is_unfinished_batch and isinstance(outcome, Finished):
             _, item_count = self._draft.item_range(attempt.task)
@@ -112,13 +115,14 @@ class ReportProcessor:
         return self._draft.task(attempt.task_key).done
 
     def _record_end(self, report: TaskReport, outcome: Outcome) -> None:
+        self._context.record(self._describe_end(report, outcome))
+
+    def _describe_end(self, report: TaskReport, outcome: Outcome) -> AttemptEnded:
         wall = self._context.wall
         # A report's times are relative, so that the nodes' clocks need not agree.
         since = wall - report.began_s if report.began_s else 0.0
         until = wall - report.ended_s if report.began_s else 0.0
-        self._context.record(
-            AttemptEnded(attempt=report.attempt, outcome=outcome, at=wall, since=since, until=until)
-        )
+        return AttemptEnded(report.attempt, outcome, at=wall, since=since, until=until)
 
     def _record_printed(self, all_printed: Sequence[Printed], now: float) -> None:
         """Record newly printed lines, up to PRINTED_MAX per second. The rest are only counted."""

@@ -5,8 +5,8 @@ Nothing is planned in advance. The node receives the best task available, in thi
 1. A task whose inputs or stored outputs are on that node, or on no particular node (`locality.py`).
 2. A task that has waited `locality_delay_s` for a node that holds its inputs (delay scheduling), or
    that has no such node alive.
-3. If no task is ready, a speculative attempt of a task that is much slower than usual
-   (`speculation.py`).
+3. If no task is ready, a speculative attempt of a task that would be lost with a suspected node
+   (`standbys.py`), or that is much slower than usual (`speculation.py`).
 4. A task of a concurrent stage, which will have to wait for the previous stage's outputs.
 
 Tasks that have never run take precedence over retries, with two exceptions (`retries.py`).
@@ -37,6 +37,7 @@ from peerdisco.node.coordination.scheduling.placement import Placement
 from peerdisco.node.coordination.scheduling.retries import RetryTimers
 from peerdisco.node.coordination.scheduling.reuse import Reusable
 from peerdisco.node.coordination.scheduling.speculation import Speculator
+from peerdisco.node.coordination.scheduling.standbys import Standbys
 from peerdisco.node.coordination.state.dependencies import (
     can_gain_inputs,
     can_start_early,
@@ -90,6 +91,7 @@ class Scheduler:
 
     Attributes:
         speculator: Times the running attempts, and chooses the slow ones to duplicate.
+        standbys: Chooses the tasks to repeat because a node is suspected.
         retries: Decides when and where a task may run again.
     """
 
@@ -106,6 +108,7 @@ class Scheduler:
         self._untried: dict[int, _UntriedIndex] = {}
         self.placement = placement or Placement()
         self.speculator = Speculator(config, self.placement, self._locality)
+        self.standbys = Standbys(self.placement)
         self.retries = RetryTimers(config, self.placement, self._locality)
 
     def on_success(
@@ -150,15 +153,23 @@ class Scheduler:
                 if not can_start_early(state, stage):
                     continue
                 # A task of this stage would only wait for inputs, so prefer a speculative attempt.
-                speculative = self.speculator.choose(state, node, eligible_nodes, now, need)
+                speculative = self._choose_speculative(search, need)
                 if speculative.task is not None:
                     return speculative
             number = self._choose_in_stage(search, stage)
             if number is not None:
                 return Choice((stage, number))
         if not search.has_ready_task and not state.ended:
-            return self.speculator.choose(state, node, eligible_nodes, now, need)
+            return self._choose_speculative(search, need)
         return Choice(again_at=min(search.due_times, default=None))
+
+    def _choose_speculative(self, search: _Search, need: Resources | None) -> Choice:
+        state = search.state
+        if self._config.copies_max > 1:
+            choice = self.standbys.choose(state, search.node, need)
+            if choice.task is not None:
+                return choice
+        return self.speculator.choose(state, search.node, search.eligible_nodes, search.now, need)
 
     def _choose_in_stage(self, search: _Search, stage: int) -> int | None:
         """Return the number of the stage's best idle task for the node, or None."""

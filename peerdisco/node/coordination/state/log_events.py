@@ -11,6 +11,7 @@ therefore needs a new wire version, and may only appear in jobs of that version 
 - Version 3 added `JobRestarted`, `ResultsWithheld`, `OutputsReleased`, `OutputsSummed`,
   `ForecastMade`, `NodesLacking`, `NodeChecked`, `RangesFixed`, `ItemsAdded` and `CacheOpened`.
 - Version 5 added `StageRepeated` and `CallsCounted`.
+- Version 8 added `StandbyAssigned` and `StandbyAdopted`.
 """
 
 from __future__ import annotations
@@ -150,6 +151,26 @@ class Assigned(Message, frozen=True, array_like=True, tag="assigned"):
     node: str
     at: float
     backup: bool = False
+
+
+class StandbyAssigned(Message, frozen=True, array_like=True, tag="standby"):
+    """Log event: a finished task runs again, because the node with its outputs is suspected.
+
+    The task stays done. See `scheduling/standbys.py`.
+    """
+
+    stage: int
+    task: int
+    attempt: int
+    node: str
+    at: float
+
+
+class StandbyAdopted(Message, frozen=True, array_like=True, tag="adopted"):
+    """Log event: a standby becomes an ordinary attempt, because its task's outputs are lost."""
+
+    attempt: int
+    at: float
 
 
 class AttemptEnded(Message, frozen=True, array_like=True, tag="ended"):
@@ -328,6 +349,8 @@ LogEvent = (
     | StageRepeated
     | CacheOpened
     | Assigned
+    | StandbyAssigned
+    | StandbyAdopted
     | AttemptEnded
     | AttemptLost
     | LinesPrinted

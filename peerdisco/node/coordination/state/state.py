@@ -65,7 +65,8 @@ class JobState:
         lacks_inputs: True while the input list is incomplete.
         stages: The stages that have been opened so far.
         attempts: The running attempts, by attempt number.
-        lost_attempts: Attempts that are presumed lost, but may still report a success.
+        lost_attempts: Attempts that are presumed lost, but may still report a success. Standbys
+            are listed here too (`scheduling/standbys.py`).
         attempts_given: The highest attempt number that has been assigned.
         phase: The job's phase, which is ACTIVE until `JobEnded`.
         fatal_error: The reason why the job can no longer succeed. When the coordinator sees it, it

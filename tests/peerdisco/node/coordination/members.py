@@ -23,6 +23,9 @@ class Members:
     def alive(self):
         return sorted(self.world.seen_alive)
 
+    def suspected(self):
+        return sorted(self.world.suspected)
+
     def known(self):
         return sorted({*self.world.seen_alive, *self.world.nodes})
 

@@ -79,6 +79,7 @@ class World:
     Attributes:
         nodes: The latest start of each node that coordinates.
         seen_alive: The nodes that gossip reports as alive.
+        suspected: The live nodes that gossip suspects.
         died_at: When gossip last saw the nodes that crashed.
         removed: The nodes that an operator has removed.
         are_strangers: Whether gossip has forgotten the nodes that are down.
@@ -98,6 +99,7 @@ class World:
         self.config = CONFIG
         self.nodes: dict[str, Node] = {}
         self.seen_alive, self.died_at, self.removed, self.are_strangers = [], {}, [], False
+        self.suspected = []
         self.wires, self.pythons, self.zones, self.equipment = {}, {}, {}, {}
         self.gates, self.effort, self.misbehave, self.is_chatty = {}, None, None, False
         self.open_gate = asyncio.Event()

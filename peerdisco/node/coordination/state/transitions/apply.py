@@ -39,6 +39,8 @@ from peerdisco.node.coordination.state.log_events import (
     ResultsWithheld,
     StageOpened,
     StageRepeated,
+    StandbyAdopted,
+    StandbyAssigned,
 )
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions import attempts, inputs, job, losses, stages
@@ -87,6 +89,10 @@ def apply(state: JobState, event: LogEvent) -> None:
             job.on_calls_counted(state, event)
         case OutputsSummed():
             stages.on_summed(state, event)
+        case StandbyAssigned():
+            attempts.on_standby_assigned(state, event)
+        case StandbyAdopted():
+            attempts.on_standby_adopted(state, event)
         case NodeLost():
             attempts.on_node_lost(state, event)
         case NodesPaused():

@@ -14,6 +14,8 @@ from peerdisco.node.coordination.state.log_events import (
     LinesPrinted,
     NodeLost,
     Printed,
+    StandbyAdopted,
+    StandbyAssigned,
 )
 from peerdisco.node.coordination.state.parts.items import Items, can_item_cause
 from peerdisco.node.coordination.state.state import JobState
@@ -62,28 +64,63 @@ LOST_ATTEMPTS_MAX = 1000
 
 
 def on_assigned(state: JobState, event: Assigned) -> None:
+    attempt = _create_attempt(state, event, backup=event.backup)
+    if attempt is None or state.task(attempt.task_key).done:
+        return
+    _add_running(state, event.attempt, attempt)
+    message = "Backup of %s:%d assigned" if event.backup else "%s:%d assigned"
+    stage_name = state.stage_name(event.stage)
+    state.history.add_event(event.at, event.node, message, stage_name, event.task)
+
+
+def on_standby_assigned(state: JobState, event: StandbyAssigned) -> None:
+    attempt = _create_attempt(state, event, backup=True)
+    if attempt is None:
+        return
+    _add_lost(state, event.attempt, attempt)
+    message = "Backup of %s:%d assigned, because the node with its outputs does not respond"
+    stage_name = state.stage_name(event.stage)
+    state.history.add_event(event.at, event.node, message, stage_name, event.task)
+
+
+def on_standby_adopted(state: JobState, event: StandbyAdopted) -> None:
+    attempt = state.lost_attempts.pop(event.attempt, None)
+    if attempt is not None and not state.task(attempt.task_key).done:
+        _add_running(state, event.attempt, attempt)
+
+
+def _create_attempt(
+    state: JobState, event: Assigned | StandbyAssigned, *, backup: bool
+) -> Attempt | None:
+    """Use up the event's attempt number. Return the attempt, or None if the event is invalid."""
     # Attempt numbers only grow, so a number that is not new marks a repeated event.
     if event.attempt <= state.attempts_given or not state.has_task(event.stage, event.task):
-        return
+        return None
     state.attempts_given = event.attempt
-    task = state.task((event.stage, event.task))
-    if task.done:
-        return
-    state.attempts[event.attempt] = Attempt(
+    return Attempt(
         stage=event.stage,
         task=event.task,
         node=event.node,
         at=event.at,
         version=state.version,
-        backup=event.backup,
+        backup=backup,
     )
-    state.attempts_on.setdefault(event.node, {})[event.attempt] = None
-    running = (*task.running, event.attempt)
-    change_task(state, event.stage, event.task, running=running, attempts=task.attempts + 1)
-    state.idle[event.stage].remove(event.task)
-    message = "Backup of %s:%d assigned" if event.backup else "%s:%d assigned"
-    stage_name = state.stage_name(event.stage)
-    state.history.add_event(event.at, event.node, message, stage_name, event.task)
+
+
+def _add_running(state: JobState, number: int, attempt: Attempt) -> None:
+    task = state.task(attempt.task_key)
+    state.attempts[number] = attempt
+    state.attempts_on.setdefault(attempt.node, {})[number] = None
+    running = (*task.running, number)
+    change_task(state, attempt.stage, attempt.task, running=running, attempts=task.attempts + 1)
+    state.idle[attempt.stage].remove(attempt.task)
+
+
+def _add_lost(state: JobState, number: int, attempt: Attempt) -> None:
+    state.lost_attempts[number] = attempt
+    if len(state.lost_attempts) > LOST_ATTEMPTS_MAX:
+        oldest = next(iter(state.lost_attempts))
+        del state.lost_attempts[oldest]
 
 
 def has_unrecorded_lines(state: JobState, printed: Printed) -> bool:
@@ -438,10 +475,7 @@ def on_lost(state: JobState, event: AttemptLost) -> None:
     attempt = retire_attempt(state, event.attempt, event.at, AttemptState.LOST, event.why)
     if attempt is None:
         return
-    state.lost_attempts[event.attempt] = attempt
-    if len(state.lost_attempts) > LOST_ATTEMPTS_MAX:
-        oldest = next(iter(state.lost_attempts))
-        del state.lost_attempts[oldest]
+    _add_lost(state, event.attempt, attempt)
     name = state.task_name(attempt.stage, attempt.task)
     state.history.add_event(event.at, attempt.node, "WARNING: [%s] lost: %s", name, event.why)
     group = create_group(Failing.LOST, Example(attempt.task, event.why))

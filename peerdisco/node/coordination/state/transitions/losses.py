@@ -79,9 +79,7 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
     # propagate through all stages in one pass.
     for stage in reversed(range(len(state.stages))):
         tasks = state.stages[stage].tasks
-        candidates = [
-            number for number in _list_needed(state, stage) if not tasks[number].available
-        ]
+        candidates = [number for number in list_needed(state, stage) if not tasks[number].available]
         candidates += (number for wanted_stage, number in wanted if wanted_stage == stage)
         reopened = 0
         for number in candidates:
@@ -108,7 +106,7 @@ def close_reopened(state: JobState) -> None:
             count_done(state, stage, number)
 
 
-def _list_needed(state: JobState, stage: int) -> Sequence[int]:
+def list_needed(state: JobState, stage: int) -> Sequence[int]:
     """Return the numbers of a stage's tasks whose outputs the job itself still needs."""
     producers = state.stages[stage].tasks
     if stage + 1 == len(state.stages):
