@@ -8,7 +8,8 @@ Real jobs run on six daemons with eight slots each, which share this machine's c
 records what each part costs, and `scaling_parts/model.py` computes the elapsed time if every slot
 had a core. These times are modelled, not measured. Jobs read tags. Queries read `file://` URLs, or
 plain paths with `--form path`. The first query warms up each system, and then every query runs
-once. With plain paths, every query runs twice, so that uploads do not count.
+once. With plain paths, every query runs twice, so that uploads do not count. Run the benchmark as
+root, so that it can give the daemons priority over the 48 workers.
 
 The last line of output is a JSON object. Ratios are geometric means, and PART is `jobs`, `queries`
 (twelve queries at scale 5) or `large` (six at scale 20):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict
 from functools import cache
 from pathlib import Path
@@ -27,18 +27,36 @@ from peerdisco.demo.nodes import daemons
 
 OPTIONS = {"backups": False}
 """Tasks that wait for a shared core would look slow, and would be run a second time."""
+SESSION_PRIORITY = Path("/proc/self/autogroup")
+DAEMONS_NICE = "-15"
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """Start this system, and yield its workloads by name for `common_parts.session`."""
     with (
+        _favour_daemons(),
         TemporaryDirectory(prefix="peerdisco-bench-") as directory,
         daemons(Path(directory), NODES, ["--slots", str(SLOTS_PER_NODE)]) as nodes,
     ):
         works = _Works(",".join(node.http for node in nodes), data)
         names = ("query", "long_query", "wordcount", "sort", "join", "sleep", "trace")
         yield {name: getattr(works, name) for name in names}
+
+
+@contextmanager
+def _favour_daemons() -> Iterator[None]:
+    """Raise the priority of the daemons' session during the block, if this user may do so.
+
+    Linux can divide the cores equally among sessions, and each worker has a session of its own. The
+    six daemons would then share the time of one worker, and would declare each other dead.
+    """
+    with ExitStack() as restoring:
+        with suppress(OSError, IndexError):
+            previous = SESSION_PRIORITY.read_text().split()[-1]
+            SESSION_PRIORITY.write_text(DAEMONS_NICE)
+            restoring.callback(SESSION_PRIORITY.write_text, previous)
+        yield
 
 
 class _Works:
