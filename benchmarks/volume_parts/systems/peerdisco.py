@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -37,6 +38,7 @@ class _Works:
 
     def __init__(self, nodes: list[DaemonProcess], data: Path) -> None:
         self._node = nodes[0]
+        self._slots = len(nodes)
         self._peers = ",".join(node.http for node in nodes)
         self._input = data / "input"
         self._output = data / "output"
@@ -53,6 +55,13 @@ class _Works:
             reduce=lambda records, params: [(0, sum(value for _, value in records))],
         )
         return [records for _, records in self._job.result()]
+
+    def sleep(self, seconds: str) -> None:
+        def wait(entry: str, params: None) -> list[Any]:
+            time.sleep(float(seconds))
+            return []
+
+        self._run(input=[f"raw://{slot}" for slot in range(self._slots)], map=wait)
 
     def chunk(self) -> None:
         storage = DDFS(self._peers)
