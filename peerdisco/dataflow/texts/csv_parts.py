@@ -137,6 +137,8 @@ class Layout:
         if not self._quoting or b'"' not in block:
             return len(block)
         delimiter = self._table.delimiter.encode()
+        if block.endswith(b"\n") and _ends_outside_quotes(block, delimiter):
+            return len(block)
         fields = block
         if delimiter != b",":  # 0xFF, which UTF-8 never has, replaces the commas that are data
             fields = block.replace(b",", b"\xff").replace(delimiter, b",")
@@ -159,6 +161,18 @@ def header_of(beginning: bytes) -> tuple[bytes, bool]:
     layout = Layout(beginning, Dialect())
     has_header, is_sure = layout.has_header()
     return beginning[: layout.header_end] if has_header else b"", is_sure
+
+
+def _ends_outside_quotes(block: bytes, delimiter: bytes) -> bool:
+    """Return True if the last quote of a block proves that no quoted field remains open.
+
+    A quote that follows text either closes its field, or is a plain character in an unquoted field.
+    """
+    before = block[: block.rindex(b'"')]
+    text = before.rstrip(b" ")
+    if not text or before.endswith(delimiter):
+        return False
+    return not text.endswith((delimiter, b'"', b"\r", b"\n"))
 
 
 def _rows(table: TableParser, text: Sequence[str]) -> Iterator[tuple[list[str], int]]:
