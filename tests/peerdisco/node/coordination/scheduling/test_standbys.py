@@ -206,3 +206,19 @@ async def test_some_tasks_are_never_repeated_for_a_suspicion(world, pack, case):
     await start(world, pack, **FORBIDDING.get(case, {}))
     await suspect(world, "n2")
     assert len(INPUTS) == len(list_maps(world))
+
+
+@pytest.mark.parametrize("are_running", [False, True])
+@pytest.mark.parametrize("is_adopted", [False, True])
+async def test_a_job_survives_the_loss_of_its_standbys(world, pack, are_running, is_adopted):
+    await start(world, pack)
+    await world.start("n3", "n4")
+    await asyncio.sleep(30 * STEP_S)
+    if are_running:
+        world.gates["map"] = asyncio.Event()
+    await suspect(world, "n2")
+    host = max(event.node for event in list_events(world, StandbyAssigned))
+    for node in ("n2", host) if is_adopted else (host, "n2"):
+        await lose(world, node)
+        await asyncio.sleep(60 * STEP_S)
+    assert ANSWER == await finish(world)
