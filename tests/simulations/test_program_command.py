@@ -21,6 +21,14 @@ with open(sys.argv[1], "a") as log:
     log.write("loaded\\n")
 peerdisco.DDFS().tag("loaded", [["raw://a"]])
 """
+CLAIM_FIRST = """import pathlib, sys, peerdisco
+claim = pathlib.Path(sys.argv[1], "claimed")
+is_new = not claim.exists()
+claim.touch()
+total = sum(peerdisco.map(abs, [1, 2]))
+if is_new:
+    claim.with_name("total").write_text(str(total))
+"""
 REACH_OUT = """import os, subprocess, sys, peerdisco
 def write(peer):
     peerdisco.DDFS(peer).tag("ledger", [["raw://a"]])
@@ -29,6 +37,8 @@ write(None)
 child = "import peerdisco; peerdisco.DDFS().exists('ledger')"
 assert subprocess.call([sys.executable, "-c", child], env=os.environ | {"PEERDISCO": sys.argv[1]})
 list(peerdisco.map(write, sys.argv[1:2], return_exceptions=True))
+shell = f'! PEERDISCO={sys.argv[1]} {sys.executable} -c "{child}" && test -d "$PEERDISCO_SHARED"'
+peerdisco.Job().run(input=["raw://a"], map=peerdisco.Command(shell)).wait()
 try:
     write(sys.argv[1])
 except peerdisco.PeerdiscoError:
@@ -66,6 +76,11 @@ def test_a_doubled_row_is_reported_with_the_fault_and_the_line():
         (d["table"], d["doubled"]["count"]) for d in trial["differences"]
     ]
     assert not report["passed"]
+
+
+def test_work_that_is_marked_as_done_before_its_job_is_reported_as_lost():
+    trial = simulate(CLAIM_FIRST, "load.py", "--fault", "program:1", "--", "{shared}")["trials"][-1]
+    assert ["{shared}/total"] == [difference["table"] for difference in trial["differences"]]
 
 
 def test_the_printed_command_repeats_a_fault_that_only_the_check_notices(tmp_path):

@@ -3,6 +3,7 @@
 import contextlib
 import gzip
 import io
+import sqlite3
 
 import pytest
 
@@ -86,6 +87,15 @@ def test_sums_in_a_csv_file_may_be_rounded_but_long_ids_may_not(ddfs, tmp_path):
     expected = read("10000000000000000,30")
     assert not compare_tables(expected, read("10000000000000000,29.999999999999996"))
     assert compare_tables(expected, read("10000000000000001,30"))
+    assert not compare_tables(read("1,30000000000.3"), read("1,30000000000.300003"))
+
+
+def test_only_the_logs_of_a_sqlite_database_are_left_out(ddfs, tmp_path):
+    (tmp_path / "sales-journal").write_text("a")
+    with contextlib.closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+        database.executescript("pragma journal_mode = wal; create table t (a)")
+        tables = read_tables(ddfs.cluster, tmp_path, [], [])
+    assert ["{shared}/sales-journal", "{shared}/shop.db:t"] == list(tables)
 
 
 def test_every_format_is_read_as_rows_without_the_ignored_columns(ddfs, tmp_path):

@@ -35,6 +35,11 @@ def test_every_write_is_followed_by_a_restart_and_by_a_failed_night(seed):
     assert faults == [choose_fault(STEPS, fault.kind, fault.step.number) for fault in faults]
 
 
+def test_the_program_is_also_lost_at_a_job_that_writes_no_table():
+    faults = plan_faults([STEPS[0], STEPS[3]], nights=0, seed=1)
+    assert choose_fault(STEPS, FaultKind.PROGRAM, 1) in faults
+
+
 def test_a_fault_at_an_unsuitable_step_lists_the_choices():
     with pytest.raises(BadInput, match="worker:5"):
         choose_fault(STEPS, FaultKind.WORKER, 2)
@@ -55,11 +60,22 @@ def test_rows_are_lost_doubled_or_unexpected():
         ([1e9], [1e9 + 0.01], False),
         ([10**18], [10**18 + 1], False),
         ([None], ["None"], False),
+        ([None, None, 3], [3, None, None], True),
+        ([{"a": []}], [{"a": None}], False),
+        ([{"a": 1}], [{"a": 1, "b": 1}], False),
+        ([{"a": {"b": 1, "c": 2}}], [{"a": {"c": 2, "b": 1}}], True),
         ([("a", 1.0), ("b", 2.0)], [("a", 2.0), ("b", 1.0)], False),
     ],
 )
 def test_only_order_and_rounding_errors_are_tolerated(old, new, is_same):
     assert is_same == (not compare_tables(table(*old), table(*new)))
+
+
+def test_a_column_in_the_value_of_a_pair_can_be_ignored():
+    first, later, wrong = (
+        to_row(("a", {"total": total, "at": at}), ["at"]) for total, at in ((1, 1), (1, 2), (2, 2))
+    )
+    assert first == later != wrong
 
 
 SAME = Outcome(after=table(1), strikes=["killed n1"])
@@ -98,6 +114,16 @@ def test_nothing_runs_without_consent():
     assert 2 == result.exit_code
     assert "up to 10 times" in result.output
     assert "Pass --yes" in result.output
+
+
+def test_the_command_that_repeats_a_fault_contains_no_password(monkeypatch):
+    monkeypatch.setattr(
+        "peerdisco_sim.userprogram.experiment.try_program",
+        lambda settings, replay, show: Report(notes=[replay("all:1")]),
+    )
+    variables = ["--env", "SHOP=postgresql://me:hunter2@/shop", "--env", "DAYS=2"]
+    result = CliRunner().invoke(program_command, [__file__, "-y", *variables])
+    assert "--env SHOP --env DAYS=2" in result.output
 
 
 def test_simulate_job_points_to_simulate_program(tmp_path, monkeypatch):

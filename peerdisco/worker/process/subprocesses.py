@@ -34,7 +34,9 @@ INPUT_CHARACTERS_MAX = 4096
 """Limits an input's URL, which may contain its whole text; the system limits each variable."""
 FIRST_LINE_BYTES_MAX = 256
 """Linux reads no more of a `#!` line."""
-INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE)
+SIMULATION_VARIABLES = ("PEERDISCO_SIMULATING", "PEERDISCO_SHARED")
+"""Without the first, a `peerdisco` command in a simulated job would use this machine's node."""
+INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE, *SIMULATION_VARIABLES)
 """The only variables that programs inherit. The node finds and ends them by OWNER_VARIABLE."""
 
 _HERE = re.compile(r"(?<![\w./])\./[\w./+@-]+")

@@ -16,6 +16,7 @@ from click.core import ParameterSource
 from peerdisco.cli.output import warnings_printed
 from peerdisco.cli.run import program_flags, program_options
 from peerdisco.cli.signals import exit_on_signals
+from peerdisco.spec.variables import find_passwords
 from peerdisco_common.plural import plural
 from peerdisco_sim.userprogram.settings import (
     CLEAN_TRIALS,
@@ -125,6 +126,9 @@ def _describe_risks(settings: Settings) -> str:
 def _format_replay(context: click.Context, settings: Settings, fault: str) -> str:
     """Return the user's command with only one fault, and with the same intervals on any day."""
     words = ["peerdisco", "simulate", "program", str(settings.program)]
+    # Reports end up in logs. `--env NAME` takes the value from the shell instead.
+    passwords = find_passwords(tuple((settings.env or {}).items()))
+    hidden = {f"{name}={value}": name for name, value in passwords}
     for option in context.command.params:
         name = option.name or ""
         is_given = context.get_parameter_source(name) is ParameterSource.COMMANDLINE
@@ -135,7 +139,7 @@ def _format_replay(context: click.Context, settings: Settings, fault: str) -> st
             words.append((option.opts if value else option.secondary_opts)[-1])
         else:
             for item in value if option.multiple else [value]:
-                words += [option.opts[-1], str(item)]
+                words += [option.opts[-1], hidden.get(str(item), str(item))]
     intervals = settings.list_intervals()
     if since := intervals[0][0]:
         words += ["--since", since.isoformat()]

@@ -32,7 +32,7 @@ _PHRASES = {
     FaultKind.ALL: "all nodes are lost",
     FaultKind.NIGHT: "the run fails",
 }
-_DURING_JOBS = (FaultKind.WORKER, FaultKind.COORDINATOR)
+DURING_JOBS = (FaultKind.WORKER, FaultKind.COORDINATOR)
 
 
 class Place(msgspec.Struct, frozen=True):
@@ -111,12 +111,19 @@ def plan_faults(steps: Sequence[Step], nights: int, seed: int) -> list[Fault]:
     others = [Fault(FaultKind.COORDINATOR, rng.choice(jobs))] if jobs else []
     if pauses:
         others.append(Fault(FaultKind.ALL, rng.choice(rng.choice(pauses[1:] or pauses))))
+    # A program that stores a job's results by itself has no recorded write to strike after.
+    writing = {group[0].place.stack for group in pauses if group[0].place.kind == "written"}
+    restarts += [Fault(FaultKind.PROGRAM, step) for step in jobs if step.place.stack not in writing]
     return [*restarts[:1], *failures, *workers[:1], *others, *restarts[1:], *workers[1:]]
 
 
 def choose_fault(steps: Sequence[Step], kind: FaultKind, number: int) -> Fault:
     """Return the fault that `--fault` names. Raises BadInput if it cannot strike at that step."""
-    faults = [Fault(kind, step) for step in steps if step.is_job == (kind in _DURING_JOBS)]
+    faults = [
+        Fault(kind, step)
+        for step in steps
+        if kind is FaultKind.PROGRAM or step.is_job == (kind in DURING_JOBS)
+    ]
     for fault in faults:
         if fault.step.number == number:
             return fault

@@ -53,7 +53,9 @@ class Difference(msgspec.Struct, frozen=True):
 def to_row(record: object, ignored_columns: Collection[str] = ()) -> Row:
     """Convert a dictionary, a key-value pair or any other record to a row."""
     if isinstance(record, tuple) and len(record) == 2:
-        record = {"key": record[0], "value": record[1]}
+        key, value = record
+        has_columns = isinstance(value, Mapping) and not value.keys() & {"key", "value"}
+        record = {"key": key, **(value if has_columns else {"value": value})}
     fields = record if isinstance(record, Mapping) else {"value": record}
     cells = (
         (str(name), value if type(value) is float and math.isfinite(value) else _to_text(value))

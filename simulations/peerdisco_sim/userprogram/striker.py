@@ -12,7 +12,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound
 from peerdisco.client.simulating import Event
 from peerdisco_sim.real.daemons import Daemon
-from peerdisco_sim.userprogram.plan import Fault, FaultKind, Place, Step
+from peerdisco_sim.userprogram.plan import DURING_JOBS, Fault, FaultKind, Place, Step
 from peerdisco_sim.userprogram.testbed import Testbed
 
 DOWN_S = 5.0
@@ -73,7 +73,7 @@ class Striker:
         self._steps.append((Step(len(self._steps) + 1, place, subject), event.job))
         if self._fault is None or place != self._fault.step.place:
             return ""
-        if self._fault.step.is_job:
+        if self._fault.kind in DURING_JOBS:
             self._target_job = event.job
         elif self._fault.kind is FaultKind.NIGHT:
             self.strikes.append(f"failed night {self.night}")

@@ -37,8 +37,8 @@ ROWS_MAX = 1_000_000
 """The limit for each table, because the rows of several trials are kept in memory."""
 _SQLITE = b"SQLite format 3\0"
 _SQLITE_LOGS = ("-wal", "-shm", "-journal")
-_FLOAT = re.compile(r"-?(0|[1-9]\d{0,9})(\.\d+(e[-+]?\d\d?)?)?")
-"""Matches a CSV cell that may be a rounded sum. Longer numbers, such as IDs, must be equal."""
+_FLOAT = re.compile(r"-?(0|[1-9]\d{0,9}|(0|[1-9]\d{0,15})\.\d+(e[-+]?\d\d?)?)")
+"""Matches a CSV cell that may be a rounded sum. Longer integers, such as IDs, must be equal."""
 
 Source = tuple[str, Iterable[object]]
 """The name of a table, and some of its records."""
@@ -87,12 +87,14 @@ def _read_tag(ddfs: DDFS, name: str) -> Iterator[object]:
 
 def _list_files(shared: Path) -> Iterator[Source]:
     paths = sorted(path for path in shared.rglob("*") if path.is_file())
+    logs: set[str] = set()  # A database is sorted before its logs.
     for path in only_committed(paths, named=()):
-        if path.name == SUCCESS or path.name.endswith(_SQLITE_LOGS):
+        if path.name == SUCCESS or str(path) in logs:
             continue
         name = Path("{shared}", path.relative_to(shared))
         data = path.read_bytes()
         if data.startswith(_SQLITE):
+            logs.update(f"{path}{suffix}" for suffix in _SQLITE_LOGS)
             for table in _query(path, "select name from sqlite_master where type = 'table'"):
                 quoted = table["name"].replace('"', '""')
                 yield f"{name}:{table['name']}", _query(path, f'select * from "{quoted}"')  # noqa: S608
