@@ -75,7 +75,7 @@ test-all: $(ALL_STAMPS) ## Run the tests of all tiers. Without ARGS, also run `m
 test-releases: $(ALL_STAMPS) ## Run the tests of earlier releases. ARGS=--sample runs only a few.
 	$(BIN)/python -m tests.released.judge $(PYTEST_OPTIONS) $(ARGS)
 
-test-deployments: $(STAMP) ## Test the Dockerfile, Slurm and a bare host, as root on Debian.
+test-deployments: $(DATA_STAMP) ## Test the Dockerfile, Slurm and a bare host, as root on Debian.
 	$(BIN)/python -m pytest -q --durations 3 tests/deploy/real_services.py \
 	  tests/deploy/real_machine.py $(ARGS)
 

@@ -14,6 +14,7 @@ import tomllib
 from pathlib import Path
 
 from peerdisco.deploy.build import Build
+from tests.deploy.dockerfiles import image_extras
 from tests.ssh_hosts import UNSHARE
 
 REPOSITORY = Path(__file__).parents[2]
@@ -79,10 +80,11 @@ def root_archive(packages, suite=SUITE):
 
 
 def wheels(folder):
-    """Fetch all that pip needs to install peerdisco with `[packages]` on such a system."""
+    """Fetch all that pip needs to install peerdisco with the image's extras on such a system."""
     about = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
     with tempfile.TemporaryDirectory() as scratch:
-        wanted = Build(["packages"], Path(scratch)).pins + about["build-system"]["requires"]
+        build = Build(image_extras(), Path(scratch))
+    wanted = build.pins + build.requirements + about["build-system"]["requires"]
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary", ":all:"]
     subprocess.run([*pip, "--python-version", PYTHON, "--dest", folder, *wanted], check=True)
     return folder

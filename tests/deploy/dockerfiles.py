@@ -12,3 +12,8 @@ DOCKERFILE = DEPLOY / "docker/Dockerfile"
 def instructions(name):
     """The arguments of an instruction of the Dockerfile."""
     return re.findall(rf"^{name} (.*)", DOCKERFILE.read_text().replace("\\\n", ""), re.MULTILINE)
+
+
+def image_extras():
+    """Return the extras that the default image installs."""
+    return dict(argument.split("=") for argument in instructions("ARG"))["EXTRAS"].split(",")

@@ -6,6 +6,7 @@ They need root, mmdebstrap, buildah and some gigabytes, so no other target colle
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import shutil
 import sys
@@ -44,6 +45,14 @@ echo "user $(id -un)"
 python -c 'import peerdisco.native as one; print("lacks", repr(one.missing or ""))'
 python -c 'import peerdisco, tiny; print(*peerdisco.map(lambda _: tiny.__version__, [0]))'
 python -c 'from peerdisco.host.installer import own_installer; print(own_installer())'
+python -c 'import openpyxl, psycopg, xlrd'
+python -c 'import peerdisco; print(*peerdisco.map(
+    lambda name: __import__(name).__version__, ["brought"], packages=["brought"]))'
+cd "$(mktemp -d)"
+for example in {examples}; do
+    printf %s "$example" >example.py
+    python example.py >&2
+done
 kill $node
 wait $node
 echo stopped
@@ -138,6 +147,7 @@ print(*peerdisco.map(lambda _: f"{sys.version[:4]} {tiny.__version__} {os.getenv
 def variables(tmp_path_factory):
     wheels = debian.wheels(tmp_path_factory.mktemp("wheels"))
     build_wheel(wheels, "tiny", "1.0")
+    build_wheel(wheels, "brought", "2.0")
     return {
         "FULL": debian.root_archive(debian.FULL),
         "SLIM": debian.root_archive(debian.SLIM),
@@ -155,14 +165,20 @@ def folder(tmp_path):
     shutil.rmtree(tmp_path)
 
 
-def test_the_image_is_built_runs_a_job_as_its_user_and_stops(variables, folder):
+def test_the_image_is_built_runs_the_readme_as_its_user_and_stops(variables, folder):
+    """There is no network, so a local wheel replaces the examples that bring their libraries."""
+    readme = (debian.REPOSITORY / "README.md").read_text(encoding="utf-8")
+    blocks = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
+    examples = [block for block in blocks if "packages=" not in block]
+    assert examples
     inside = IN_THE_IMAGE.format(
+        examples=shlex.join(examples),
         entrypoint=shlex.join(json.loads(instructions("ENTRYPOINT")[0])),
         health=shlex.join(json.loads(instructions("HEALTHCHECK")[0].partition("CMD")[2])),
     )
     said = debian.run_isolated(IMAGE, folder, INSIDE=debian.AWAIT + inside, **variables)
     advice = "in its image, as root: /opt/peerdisco/bin/python -m pip install"
-    assert ["user peerdisco", "lacks ''", "1.0", advice, "stopped"] == said.splitlines()
+    assert ["user peerdisco", "lacks ''", "1.0", advice, "2.0", "stopped"] == said.splitlines()
 
 
 def test_a_slurm_node_leaves_the_cluster_when_cancelled_or_near_its_time_limit(variables, folder):

@@ -12,6 +12,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tomllib
 from contextlib import chdir
 from pathlib import Path
 
@@ -19,7 +20,7 @@ import pytest
 
 from peerdisco.deploy.units import system_unit, user_unit
 from peerdisco.errors import ConfigurationError
-from tests.deploy.dockerfiles import DEPLOY, instructions
+from tests.deploy.dockerfiles import DEPLOY, image_extras, instructions
 from tests.deploy.machines import NETWORK, WAIT_S, Network, until
 
 COMPOSE = DEPLOY / "docker/compose.yaml"
@@ -265,3 +266,10 @@ def test_the_stateful_set_stays_one_cluster_through_restarts_and_a_lost_volume(n
     pods.wait_until_whole()
     assert "founding_cluster" not in first.log + second.log + third.log
     assert SBATCH.read_text() == peerdisco(first, "ddfs", "cat", "kept")
+
+
+@pytest.mark.ci
+def test_the_default_image_has_the_extras_that_the_readme_needs():
+    """pip would only warn about a misspelled extra."""
+    project = tomllib.loads((DEPLOY.parent / "pyproject.toml").read_text())["project"]
+    assert {"data", "packages"} <= set(image_extras()) <= set(project["optional-dependencies"])
