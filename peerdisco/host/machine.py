@@ -39,6 +39,7 @@ from peerdisco.security.socket_owner import SocketOwners
 from peerdisco.slow_seeds import while_slow
 from peerdisco.spec.disk_space import reserve_of
 from peerdisco.worker.foreign.user import WorkerUser
+from peerdisco.worker.process.call_resources import raise_open_file_limit
 from peerdisco_common.proxies import proxy_for
 
 TURNED_OFF = "environments are turned off for this node; start it without --no-environments"
@@ -62,6 +63,7 @@ def host_machine(
         worker_user: The user that runs non-Python workers, or None for the node's own user.
         has_environments: False to refuse jobs that bring their own Python environment.
     """
+    raise_open_file_limit()
     _make_subdirectories_private(root)
     metadata = root / "metadata"
     make_private(metadata)

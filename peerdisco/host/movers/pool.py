@@ -12,9 +12,9 @@ import signal
 import socket
 import sys
 import zlib
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager, closing, suppress
+from contextlib import ExitStack, aclosing, asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -62,6 +62,8 @@ generous, because giving up aborts the connection."""
 PINGS_MISSED_MAX = 2
 PINGS_AT_START = 10
 """The number of additional pings that a mover may miss while it starts."""
+HOLDS_SENT_DESCRIPTORS = sys.platform == "darwin"
+"""macOS may break a socket that its sender closes before the other process has received it."""
 
 
 class HostMovers:
@@ -276,7 +278,12 @@ class _Process:
         """The timeout for an order that hangs on a disk, while its mover still answers pings."""
         self._ours, self._theirs = socket.socketpair()
         self._ours.setblocking(False)
-        self._ours.sendall(encode_frame(setup) + PING)
+        self._ours.sendall(encode_frame(setup))
+        self._sent = ExitStack()
+        """Holds duplicates of the descriptors that were sent since the last ping."""
+        self._pings: deque[ExitStack] = deque()
+        """The duplicates that each unanswered ping releases. The socket's buffer limits this."""
+        self._ping()
 
     async def start(self) -> asyncio.subprocess.Process:
         with self._theirs as theirs:
@@ -305,14 +312,21 @@ class _Process:
                     raise TimeoutError(
                         f"the data transfer process did not respond for {config.timeout_s:g} s"
                     ) from None
-                with suppress(BlockingIOError):
-                    self._ours.send(PING)
+                self._ping()
                 continue
             replies = self._ours.recv(4096)
             if not replies:
                 raise ConnectionResetError("it has exited")
             self.load[SERVE] -= replies.count(SERVE)
+            for _ in range(replies.count(PING)):
+                self._pings.popleft().close()
             missed_pings = 0
+
+    def _ping(self) -> None:
+        """Send a ping, whose reply shows that the process has received all earlier commands."""
+        with suppress(BlockingIOError):
+            self._ours.send(PING)
+            self._pings.append(self._sent.pop_all())
 
     def send(self, kind: bytes, descriptors: Sequence[int]) -> None:
         """Send a command with file descriptors to the data transfer process.
@@ -320,6 +334,11 @@ class _Process:
         Raises OSError if the process has exited, or has too many unread commands.
         """
         socket.send_fds(self._ours, [kind], descriptors)
+        if HOLDS_SENT_DESCRIPTORS:
+            with suppress(OSError):  # The command has been sent, so the caller must not repeat it.
+                for descriptor in descriptors:
+                    self._sent.callback(os.close, os.dup(descriptor))
+                self._ping()
         self.load[SERVE if kind in (SERVE, RELAY) else ORDER] += 1
         self._used_at = self._loop.time()
 
@@ -357,6 +376,8 @@ class _Process:
     def close(self) -> None:
         self._ours.close()
         self._theirs.close()
+        for duplicates in (self._sent, *self._pings):
+            duplicates.close()
 
 
 class _Loan:

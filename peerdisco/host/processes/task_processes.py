@@ -29,7 +29,7 @@ from peerdisco.host.processes.variables import worker_variables
 from peerdisco.machine import PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
-from peerdisco.worker.process.handover import Descriptors, ProcessRequest, send
+from peerdisco.worker.process.handover import SYSTEM_CANNOT_FORK, Descriptors, ProcessRequest, send
 from peerdisco.worker.process.stacks import ASK, INSIST, LISTENER, send_request
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
@@ -43,7 +43,7 @@ READ_BYTES = 1 << 16
 READS_MAX = 64
 """The limit on consecutive reads of a process's output, so that the loop is not starved."""
 
-NOT_FORKED = "" if sys.platform == "linux" else "processes cannot be forked safely on this system"
+NOT_FORKED = "" if sys.platform == "linux" else SYSTEM_CANNOT_FORK
 
 STACKS_WAIT_S = 1.5
 """How long a process has to write its stack traces after each signal."""
@@ -93,25 +93,28 @@ class HostProcesses:
         output, their_output = os.pipe()
         status, their_status = os.pipe()
         stacks, their_stacks = os.pipe()
-        descriptors = Descriptors(their_frames.detach(), their_output, their_status, their_stacks)
+        descriptors = Descriptors(their_frames.fileno(), their_output, their_status, their_stacks)
         try:
             environment = self._build_environment(inherited)
             request = ProcessRequest(pack, path, no_fork_reason, variables, environment)
             _send_blocking(parent.control, request, descriptors)
         except BaseException:
             frames.close()
+            their_frames.close()
             os.close(output)
             os.close(status)
             os.close(stacks)
             raise
         finally:
-            descriptors.close()
+            for pipe in (their_output, their_status, their_stacks):
+                os.close(pipe)
 
         def on_fresh(reason: str) -> None:
             self._no_fork_reasons.setdefault(pack, {})[variables] = reason
 
         return HostProcess(
             frames=frames,
+            their_frames=their_frames,
             output=output,
             status=status,
             stacks=stacks,
@@ -230,6 +233,8 @@ class HostProcess:
 
     Args:
         frames: The socket for messages.
+        their_frames: The process's end of that socket. It stays open here until the parent has
+            received it, because macOS may break a socket that is closed while it is being passed.
         output: The pipe that carries what the process prints.
         status: The pipe on which the parent reports the process's start and exit (`handover.py`).
         stacks: The pipe to which the process writes its stack traces on request.
@@ -240,6 +245,7 @@ class HostProcess:
     def __init__(
         self,
         frames: socket.socket,
+        their_frames: socket.socket,
         output: int,
         status: int,
         stacks: int,
@@ -248,6 +254,7 @@ class HostProcess:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._frames = frames
+        self._their_frames = their_frames
         self._received = b""
         self._output = output
         self._sink: PrintSink | None = None
@@ -365,6 +372,7 @@ class HostProcess:
 
         A closed pipe also means that the worker has exited.
         """
+        self._their_frames.close()
         data = os.read(self._status, 4096)
         *lines, self._partial_report = (self._partial_report + data).split(b"\n")
         for line in lines:

@@ -23,6 +23,7 @@ Counting runs no Python code per entry: `itertools.repeat` counts how often it w
 from __future__ import annotations
 
 import io
+import os
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
@@ -99,6 +100,9 @@ TINY_BYTES = 16 << 10
 """A bundled stage's outputs below this average size are read as one; errors do not name them."""
 
 WARNINGS_MAX = 20
+
+OPEN_FRACTION_MAX = 0.25
+"""The fraction of the limit on open files that inputs may use. DuckDB opens each of them again."""
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
@@ -178,6 +182,7 @@ class Entries:
         self._counter = ticks or EntryCounter()
         self._remote = remote or RemoteInputs(files, "", {})
         self._input_began = 0
+        self._open_files: list[BinaryIO] = []
         self.url = ""
         self.bytes_in = 0
         self.warnings: dict[str, None] = {}
@@ -302,7 +307,8 @@ class Entries:
     def open_local(self, name: str, ending: ExitStack) -> list[tuple[LocalInput, BinaryIO]]:
         """Open all files of a named input, provided that all are on this machine's disk.
 
-        Otherwise, no file is opened and the list is empty.
+        Otherwise, or if the process may not open that many files, no file is opened and the list is
+        empty.
 
         Closing `ending` closes the files, and raises InputError if a file has changed. The caller
         reports what it has read with `count_read`.
@@ -310,9 +316,13 @@ class Entries:
         inputs = [local for local in self._inputs if local.name == name]
         if any(local.stream or not local.path for local in inputs):
             return []
+        if len(self._open_files) + len(inputs) > OPEN_FRACTION_MAX * os.sysconf("SC_OPEN_MAX"):
+            return []
         opened = []
         for local in inputs:
             raw = ending.enter_context(open_input(self._files, local))
+            self._open_files.append(raw)
+            ending.callback(self._open_files.remove, raw)
             watching = _one_version(local, raw, self._remote.versions, may_grow=False)
             opened.append((local, ending.enter_context(watching)))
         return opened

@@ -1,4 +1,4 @@
-"""Raises a task process's resource limits, so that it can make many concurrent calls."""
+"""Raises a process's resource limits, so that it can use many files, connections and threads."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _changing = _thread.allocate_lock()
 
 
 def raise_open_file_limit() -> None:
-    """Raise the limit on open files, since each call in flight may need a connection."""
+    """Raise the soft limit on open files of this process and its future children, if possible."""
     if sys.platform == "win32":
         return
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -25,6 +25,7 @@ from peerdisco_common.codec import Message, decode, encode
 REQUEST_BYTES_MAX = 4 << 20
 OWNER_VARIABLE = "PEERDISCO_TASKS_OF"
 """Marks the processes of tasks, so that the node can end them."""
+SYSTEM_CANNOT_FORK = "processes cannot be forked safely on this system"
 _LENGTH = struct.Struct(">I")
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.environment import replace_environment, set_variables
-from peerdisco.worker.process.handover import Descriptors, ProcessRequest
+from peerdisco.worker.process.handover import SYSTEM_CANNOT_FORK, Descriptors, ProcessRequest
 from peerdisco.worker.process.libraries import libraries_of
 from peerdisco.worker.process.rehearsal import rehearse
 from peerdisco.worker.process.search_path import SearchPath
@@ -94,7 +94,7 @@ class Parent:
             os.set_inheritable(descriptor, True)
         numbers = map(str, descriptors.of_task)
         os.environ.update(request.variables)
-        # No notice for a job that has asked for threads or a GPU.
-        reason = "" if request.variables else request.fresh
+        # No notice for a job that has asked for threads or a GPU, or where no job can be forked.
+        reason = "" if request.variables or request.fresh == SYSTEM_CANNOT_FORK else request.fresh
         command = [sys.executable, "-m", "peerdisco.worker", TASK_ROLE, *numbers, reason]
         os.execv(sys.executable, command)  # noqa: S606 - our own interpreter, without a shell

@@ -8,6 +8,7 @@ import itertools
 import os
 import random
 import signal
+import socket
 import sys
 from functools import partial
 
@@ -329,3 +330,31 @@ async def test_mover_cpu_time_is_counted_apart_from_tasks_and_movers_end_with_th
     assert tasks_s - tasks_before_s < tree.movers_cpu_s
     node.task.cancel()
     await until(lambda: not psutil.pid_exists(pid))
+
+
+@pytest.mark.parametrize("ending", [signal.SIGCONT, signal.SIGKILL])
+async def test_on_macos_a_sent_socket_stays_open_until_the_mover_has_it_or_dies(
+    start, monkeypatch, ending
+):
+    monkeypatch.setattr(pool, "HOLDS_SENT_DESCRIPTORS", True)
+    here, there = await start(processes_max=1), await start()
+    assert b"".join(contents(CHUNKS)) == await here.copy(there, CHUNKS)
+
+    def is_open_here():
+        for name in os.listdir("/dev/fd"):
+            with contextlib.suppress(OSError):
+                if os.path.samestat(identity, os.fstat(int(name))):
+                    return True
+        return False
+
+    (mover,) = here.pids
+    os.kill(mover, signal.SIGSTOP)
+    ours, theirs = socket.socketpair()
+    with ours:
+        with theirs:
+            identity = os.fstat(theirs.fileno())
+            here.movers.serve(there.id, theirs.fileno())
+        await there.movers.hash(CHUNKS)
+        assert is_open_here()
+        os.kill(mover, ending)
+        await until(lambda: not is_open_here())

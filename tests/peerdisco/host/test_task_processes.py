@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from peerdisco.host.processes import task_processes
 from peerdisco.host.processes.oom_kills import OomKills
+from peerdisco.worker.process.handover import SYSTEM_CANNOT_FORK
 from tests.peerdisco.worker.processes import Tasks, is_gone, until
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="tasks are forked on Linux only")
@@ -180,3 +182,18 @@ def test_oom_kills_are_counted_in_the_nodes_own_cgroup(tmp_path, groups, file, t
     (tmp_path / "groups" / file).parent.mkdir(parents=True)
     (tmp_path / "groups" / file).write_text(text)
     assert OomKills(tmp_path / "proc", tmp_path / "groups").count() == 3
+
+
+@pytest.mark.ci
+async def test_a_system_that_never_forks_does_not_warn_about_it(tasks, monkeypatch):
+    monkeypatch.setattr(task_processes, "NOT_FORKED", SYSTEM_CANNOT_FORK)
+    done = await tasks.complete(tasks.pack(lambda line, _: [(line, sys.orig_argv[3])]))
+    assert (["task"], ()) == (tasks.read(done), done.outcome.warnings)
+
+
+async def test_a_passed_socket_stays_open_until_its_process_has_started(tasks):
+    pack = tasks.pack(lineage)
+    process = await tasks.start(pack)
+    assert process._their_frames.fileno() >= 0
+    assert await tasks.answer(process, tasks.request(pack)) is not None
+    await until(lambda: process._their_frames.fileno() < 0)
