@@ -26,6 +26,7 @@ AZURITE_STAMP = $(VENV)/.azurite
 CLIENTS_STAMP = $(VENV)/.api-clients
 DOCS_STAMP = $(VENV)/.mkdocs
 FUZZ_STAMP = $(VENV)/.fuzzer
+OPENAPI_STAMP = $(VENV)/.openapi-tools
 ALL_STAMPS = $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP) $(CLIENTS_STAMP)
 
 # The tests start hundreds of interpreters, and each would otherwise compile the source again.
@@ -78,6 +79,11 @@ test-releases: $(ALL_STAMPS) ## Run the tests of earlier releases. ARGS=--sample
 test-deployments: $(DATA_STAMP) ## Test the Dockerfile, Slurm and a bare host, as root on Debian.
 	$(BIN)/python -m pytest -q --durations 3 tests/deploy/real_services.py \
 	  tests/deploy/real_machine.py $(ARGS)
+
+test-openapi: export OPENAPI_TOOLS = $(abspath $(VENV))/openapi-tools
+test-openapi: $(STAMP) $(OPENAPI_STAMP) ## Test the REST API with generated requests, as root.
+	unshare --net sh -c 'ip link set lo up && exec "$$@"' - \
+	  $(BIN)/python -m pytest -q tests/peerdisco/node/api/openapi/real_tools.py $(ARGS)
 
 test-windows: export WINDOWS ?= $(abspath $(VENV))/windows
 test-windows: $(DATA_STAMP) ## Test a Windows client under Wine, as root on Debian.
@@ -182,6 +188,10 @@ $(CLIENTS_STAMP): PIP += --no-warn-conflicts
 $(CLIENTS_STAMP): tests/api_clients.txt requirements.lock | $(STAMP)
 	@rm -rf $(VENV)/api-clients
 	@PIP_TARGET=$(VENV)/api-clients $(INSTALL) || $(call skip,$<)
+
+$(OPENAPI_STAMP): tests/peerdisco/node/api/openapi/requirements.txt requirements.lock | $(STAMP)
+	@$(VENV)/bin/python -m venv --clear $(VENV)/openapi-tools
+	@$(subst $(BIN)/python,$(VENV)/openapi-tools/bin/python,$(INSTALL))
 
 $(DOCS_STAMP): docs/requirements.txt requirements.lock | $(STAMP)
 	@$(INSTALL)

@@ -8,6 +8,7 @@ in `variables.toml`. `tests/test_documents.py` fails when a page is out of date.
 from __future__ import annotations
 
 import inspect
+import json
 import re
 import textwrap
 import tomllib
@@ -24,6 +25,8 @@ from peerdisco.cli.start import peerdisco as root_command
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.schedules import Schedules
 from peerdisco.client.webhook import Webhook
+from peerdisco.node.api.openapi.document import build_document
+from peerdisco.node.api.openapi.schemas import Json
 from peerdisco.node.startup.settings import describe_settings
 from peerdisco.spec.job_options import OPTIONS, Option, Source
 from peerdisco.spec.running_task import TaskFacts
@@ -58,6 +61,38 @@ RESULT = re.compile(r"^(Returns|Yields):\n((?: {4}.*\n?)+)", re.MULTILINE)
 EXAMPLE = re.compile(r"^Examples?:\n((?: {4}.*\n?|\n(?= {4}))+)", re.MULTILINE)
 ENTRY = re.compile(r"^ {4}(\S.*?): (.*(?:\n {8}.*)*)", re.MULTILINE)
 
+REST_INTRODUCTION = """\
+Every node serves this API on its client port, together with [Disco's API](disco-rest-api.md). For
+example, this command appends a text file to the tag `notes`:
+
+```sh
+curl -H 'X-Peerdisco: 1' -T notes.txt -X POST localhost:8989/api/v1/tags/notes/chunks
+```
+
+## Generate a client
+
+This page is generated from the OpenAPI 3.1 description that every node serves:
+
+```sh
+curl -O localhost:8989/api/v1/openapi.json
+openapi-python-client generate --path openapi.json
+```
+
+Let the client follow redirects, and generate it again after an upgrade. That generator warns that
+it cannot parse certificates, ZIP files and images, but their bytes are in the response's `content`.
+If the client port is [open to the network](../security.md#tokens-for-other-machines), use
+`https://` and a token."""
+REST_GUIDES = {
+    "Jobs": "[shell jobs](../shell-commands.md) and "
+    "[bad records](../failures-and-scheduling.md#bad-records)",
+    "Outputs": "[caching and resuming](../reuse.md)",
+    "Blobs": "[what is durable when](../architecture.md#what-is-durable-when)",
+    "Schedules": "the guide to [schedules](../schedules.md)",
+    "Monitoring": "the guide to [monitoring](../monitoring.md)",
+    "Deployments": "[adding machines](../deploy.md#adding-machines-from-the-pages)",
+    "Access": "[read-only tokens](../security.md#read-only-tokens) and [secrets](../secrets.md)",
+}
+
 Blocks = Iterator[str]
 """Headings, paragraphs, tables and code of a page."""
 
@@ -70,6 +105,7 @@ def pages() -> dict[str, str]:
         "job-options.md": job_options,
         "settings.md": settings,
         "environment.md": environment,
+        "rest-api.md": rest_api,
     }
     if "read" in dir(peerdisco):  # it needs the extra `data`
         makers[DATASETS] = datasets
@@ -361,6 +397,118 @@ def environment() -> Blocks:
         ("variable", "option"),
         ((f"`{one.envvar}`", f"`{one.opts[0]}`") for one in _options(root_command) if one.envvar),
     )
+
+
+def rest_api() -> Blocks:
+    """The operations and types of the OpenAPI description."""
+    document = build_document()
+    operations = [
+        (f"`{method.upper()} {path}`", operation)
+        for path, methods in document["paths"].items()
+        for method, operation in methods.items()
+    ]
+    titles = [*(section["name"] for section in document["tags"]), "Types"]
+    yield from ("# REST API", ", ".join(map(_link, titles)), REST_INTRODUCTION)
+    yield from ("## General rules", document["info"]["description"])
+    parameters = [parameter for _, operation in operations for parameter in operation["parameters"]]
+    for title, location in (("Path parameters", "path"), ("Headers", "header")):
+        shared = {found["name"]: found for found in parameters if found["in"] == location}
+        yield from (
+            f"### {title}",
+            _parameter_table("name", map(shared.__getitem__, sorted(shared))),
+        )
+    errors = document["components"]["responses"].items()
+    rows = [(name.removeprefix("Error"), error["description"]) for name, error in errors]
+    yield from ("### Errors", "The body of an error is a [Problem](#problem).")
+    yield _table(("status", "meaning"), rows)
+    for section in document["tags"]:
+        yield from _rest_section(section, operations)
+    yield "## Types"
+    for name, schema in document["components"]["schemas"].items():
+        yield from (f"### {name}", _prose(schema["description"]))
+        if "enum" in schema:
+            yield f"The value is {_json_type(schema)}."
+        fields = (
+            {"name": key, "schema": field, "required": key in schema["required"], **field}
+            for key, field in schema.get("properties", {}).items()
+        )
+        yield _parameter_table("field", fields)
+
+
+def _rest_section(section: Json, operations: Sequence[tuple[str, Json]]) -> Blocks:
+    title = section["name"]
+    own = {request: operation for request, operation in operations if title in operation["tags"]}
+    yield from (f"## {title}", section["description"])
+    if title in REST_GUIDES:
+        yield f"See also {REST_GUIDES[title]}."
+    rows = [(_link(operation["operationId"]), request) for request, operation in own.items()]
+    yield _table(("operation", "request"), rows)
+    for request, operation in own.items():
+        yield from (f"### {operation['operationId']}", request)
+        yield from (_described(request, operation["summary"]), _prose(operation["description"]))
+        query = (parameter for parameter in operation["parameters"] if parameter["in"] == "query")
+        yield _parameter_table("parameter", query)
+        yield "\n".join(_operation_facts(operation))
+
+
+def _operation_facts(operation: Json) -> Iterator[str]:
+    checks_token = operation["x-access"] == "public" and operation["security"]
+    yield f"- Access: {'the token above' if checks_token else operation['x-access']}"
+    if headers := [found["name"] for found in operation["parameters"] if found["in"] == "header"]:
+        yield f"- [Headers](#headers): `{'`, `'.join(headers)}`"
+    if body := operation.get("requestBody"):
+        yield f"- {'Body' if body['required'] else 'Optional body'}: {_body_types(body)}"
+    errors = [status for status, response in operation["responses"].items() if "$ref" in response]
+    for status, response in operation["responses"].items():
+        if status not in errors:
+            yield f"- Status {status}: {_body_types(response) or 'no body'}"
+    yield f"- [Errors](#errors): {', '.join(errors)}"
+
+
+def _body_types(body: Json) -> str:
+    return " or ".join(
+        _json_type(content["schema"]) if "$ref" in content["schema"] else f"`{media_type}`"
+        for media_type, content in body.get("content", {}).items()
+    )
+
+
+def _parameter_table(head: str, parameters: Iterable[Json]) -> str:
+    rows = []
+    for parameter in parameters:
+        schema = parameter["schema"]
+        default = "required" if parameter["required"] else ""
+        if "default" in schema and not default:
+            default = f"`{json.dumps(schema['default'])}`"
+        meaning = parameter.get("description", "")
+        rows.append((f"`{parameter['name']}`", _json_type(schema), default, meaning))
+    return _table((head, "type", "default", "meaning"), rows)
+
+
+def _json_type(schema: Json) -> str:
+    match schema:
+        case {"$ref": reference}:
+            return _link(reference.rpartition("/")[2])
+        case {"anyOf": alternatives}:
+            return " or ".join(map(_json_type, alternatives))
+        case {"enum": values}:
+            return "one of " + ", ".join(f"`{value}`" for value in values)
+        case {"prefixItems": members}:
+            return f"({', '.join(map(_json_type, members))})"
+        case {"items": {"anyOf": _} as item}:
+            return f"array of ({_json_type(item)})"
+        case {"items": item}:
+            return f"array of {_json_type(item)}"
+        case {"additionalProperties": value}:
+            return f"map of {_json_type(value)}"
+        case {"contentEncoding": "base64"}:
+            return "Base64 string"
+        case {"type": "integer", "minimum": 0, "maximum": 1}:
+            return "0 or 1"
+    return str(schema["type"])
+
+
+def _link(heading: str) -> str:
+    return f"[{heading}](#{heading.lower()})"
 
 
 def _doc(value: Any) -> str:

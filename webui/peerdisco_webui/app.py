@@ -33,7 +33,7 @@ from peerdisco_webui.http.listener import (
     UnauthenticatedConnections,
     listening,
 )
-from peerdisco_webui.http.routes import Handler, Route
+from peerdisco_webui.http.routes import Handler, Route, list_routes
 from peerdisco_webui.http.security import (
     GRANTED,
     ISOLATING_HEADERS,
@@ -124,7 +124,7 @@ def _make_login_routes(logins: Logins, frame: Frame) -> tuple[Route, ...]:
     """Return the routes of the login page and of the request that creates a browser session."""
     return (
         Route("GET", "/login", frame.login, Access.PUBLIC),
-        Route("POST", "/api/v1/login", logins.redeem, Access.PUBLIC),
+        *list_routes(logins),
     )
 
 

@@ -17,7 +17,8 @@ from aiohttp import web
 
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import Forbidden
-from peerdisco_webui.http.security import session_cookie, token_of
+from peerdisco_webui.http.routes import Operation
+from peerdisco_webui.http.security import Access, session_cookie, token_of
 
 LINK_LIFE_S = 600.0
 LINKS_MAX = 1000
@@ -67,6 +68,7 @@ class Logins:
         self._links[token] = _Link(self._now(), session, life_s)
         return f"{self._address()}login#{token}"
 
+    @Operation("log_in", "POST /api/v1/login", Access.PUBLIC, checks_token=True)
     async def redeem(self, request: web.Request) -> web.Response:
         """Exchange the request's login-link token or cluster token for a session cookie."""
         token = token_of(request)

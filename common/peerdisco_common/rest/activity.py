@@ -142,7 +142,9 @@ class ClusterEvent(View, frozen=True, kw_only=True):
 
     Attributes:
         number: A sequence number that increases with each event on the responding node.
-        kind: The event's type, for programs; `peerdisco/node/api/README.md` lists the types.
+        kind: The event's type, for programs: `started`, `joined`, `suspect`, `dead`, `stopped`,
+            `left`, `back`, `upgraded`, `slots`, `paused`, `resumed`, `stores`, `draining`,
+            `drained`, `removed`, `layout`, `disk_low`, `disk_full`, `disk_ok` or `ephemeral`.
         text: The event's description. If the event is about a node, display it after the node's
             name.
         node: The node's id; this and `name` are empty if the event is not about one node.

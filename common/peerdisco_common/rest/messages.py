@@ -35,6 +35,22 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     """The base class of the REST API's request and response bodies."""
 
 
+class Liveness(View, frozen=True, kw_only=True):
+    """The response of a node whose process is alive.
+
+    Attributes:
+        peerdisco: The node's version.
+    """
+
+    peerdisco: str
+
+
+class Readiness(View, frozen=True, kw_only=True):
+    """The response of a node that accepts requests."""
+
+    ready: bool
+
+
 class MemberState(enum.StrEnum):
     """The state of a node in the cluster's membership list."""
 

@@ -7,14 +7,14 @@ into calls to those packages, and translates results and errors into the message
 A method named `_handle_...` parses an HTTP request and builds the response. The public methods
 beside it take plain arguments, so that the web UI and Disco's API can call them too.
 
-`client_ports.py` registers the routes with the web server, and README.md lists all routes.
+`client_ports.py` registers the routes with the web server, and `openapi/` describes them.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from peerdisco.config import NodeConfig
 from peerdisco.machine import Machine, with_overrides
@@ -50,6 +50,7 @@ from peerdisco.node.api.jobs.rerun import RerunApi
 from peerdisco.node.api.jobs.runs import RunsApi
 from peerdisco.node.api.jobs.submissions import Submissions
 from peerdisco.node.api.jobs.tasks import TasksApi
+from peerdisco.node.api.openapi.document import DocumentApi
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.files import FilesApi
 from peerdisco.node.api.storage.space import SpaceApi
@@ -74,17 +75,9 @@ from peerdisco.node.status.slots import Slots
 from peerdisco.node.status.usage import UsageReader
 from peerdisco_dht import Storage
 from peerdisco_gossip import Membership
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.routes import Route, list_routes
 
-
-class Resource(Protocol):
-    """A part of the API that has its own routes, such as jobs or tags."""
-
-    def routes(self) -> tuple[Route, ...]:
-        """Return the routes that serve this resource."""
-
-
-R = TypeVar("R", bound=Resource)
+R = TypeVar("R")
 
 
 class Api:
@@ -127,7 +120,7 @@ class Api:
         recovery: ClusterRecovery,
         former_address: Callable[[], str],
     ) -> None:
-        self._routes: list[Route] = []
+        self._routes = list(list_routes(DocumentApi()))
         add = self._add
         submissions = Submissions(machine.wall_time, machine.entropy, storage)
         cluster = ClusterApi(
@@ -177,7 +170,7 @@ class Api:
         return tuple(map(self.runs.add_fence, self._routes))
 
     def _add(self, resource: R) -> R:
-        self._routes += resource.routes()
+        self._routes += list_routes(resource)
         return resource
 
     def _add_secrets(
@@ -243,7 +236,7 @@ class Api:
             segments=self.outputs,
         )
         tags = DiscoTags(self.tags, self.storage, access.policy().verify)
-        resources: tuple[Resource, ...] = (
+        resources = (
             DiscoBlobs(self.blobs, self.cluster.members, machine.wall_time, tags.identify_caller),
             tags,
             jobs,

@@ -17,7 +17,7 @@ from aiohttp import hdrs, web
 from msgspec.structs import replace
 
 from peerdisco import jobpack
-from peerdisco.node.api.exporting import ExportInput, ExportRunner
+from peerdisco.node.api.exporting import MEDIA_TYPES, ExportInput, ExportRunner
 from peerdisco.node.api.jobs.jobs import WAIT_S_MAX, JobsApi, translate_job_errors
 from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.api.storage.blobs import BlobsApi
@@ -50,7 +50,16 @@ from peerdisco_common.rest.file_names import (
 )
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import BLOB, blob_id, split_token
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import (
+    BLOB_READ,
+    FIRST,
+    TAG_TOKEN,
+    Query,
+    choice,
+    long_poll,
+    page_limit,
+)
+from peerdisco_webui.http.routes import BYTES, Operation
 from peerdisco_webui.http.security import GRANTED, Access
 from peerdisco_webui.http.wire import (
     ANONYMOUS,
@@ -71,6 +80,14 @@ SIZE_LOOKUPS_MAX = 200
 """How many blob sizes one request for a page of files looks up. Later requests add more sizes."""
 COUNTED_BLOBS_MAX = 100
 PART_COLUMNS = ("part", "records")
+
+_PREVIEW = {200: Preview, 202: Preview}
+_PREVIEW_WAIT = long_poll("the preview", WAIT_S_MAX, WAIT_S_MAX)
+_FORMATS = tuple(media_type.partition(";")[0] for media_type in MEDIA_TYPES.values())
+_CONVERSION = (
+    choice("format", "The format to convert to. The default for records is `csv`.", FORMATS),
+    Query("columns", "The column names, separated by commas."),
+)
 
 
 class _Listing(NamedTuple):
@@ -117,21 +134,14 @@ class ExportsApi:
         )
         self._sizes: BoundedDict[str, int] = BoundedDict(SIZES_CACHED_MAX)
 
-    def routes(self) -> tuple[Route, ...]:
-        results = "/api/v1/jobs/{name}/results"
-        tag = "/api/v1/tags/{name}"
-        return (
-            Route("GET", f"{results}/preview", self._handle_preview_results, Access.READ),
-            Route("GET", f"{results}/download", self._handle_download_results, Access.READ),
-            Route("GET", f"{tag}/preview", self._handle_preview_file, Access.READ),
-            Route("GET", f"{tag}/download", self._handle_download_file, Access.READ),
-            Route("GET", f"{tag}/copies", self._handle_copies, Access.READ),
-            Route("GET", f"{tag}/files", self._handle_list_files, Access.READ),
-            Route("GET", f"{tag}/files/{{file}}", self._handle_download_file, Access.READ),
-            Route("GET", f"{tag}/files/{{file}}/preview", self._handle_preview_file, Access.READ),
-            Route("GET", f"{tag}/files/{{file}}/image", self._handle_image, Access.READ),
-        )
-
+    @Operation(
+        "preview_results",
+        "GET /api/v1/jobs/{name}/results/preview",
+        Access.READ,
+        parameters=(_PREVIEW_WAIT,),
+        returns=_PREVIEW,
+        errors=(409,),
+    )
     async def _handle_preview_results(self, request: web.Request) -> web.Response:
         """Preview the first rows of a job's results.
 
@@ -142,16 +152,31 @@ class ExportsApi:
             await self.results_preview(job, wait_s=_parse_wait_s(request))
         )
 
+    @Operation(
+        "download_results",
+        "GET /api/v1/jobs/{name}/results/download",
+        Access.READ,
+        parameters=_CONVERSION,
+        returns=_FORMATS,
+        errors=(409, 422),
+    )
     async def _handle_download_results(self, request: web.Request) -> web.StreamResponse:
-        """Download a job's results in the given `format`, with the column names in `columns`."""
+        """Download all records of a job's results as one file."""
         job = await self._jobs.status(request.match_info["name"])
         _check_ready(job)
         may_write = request[GRANTED] >= Access.WRITE
         export_input = (await self._find_results(job))._replace(recomputes=may_write)
         return await self.runner.download(request, _apply_format(request, export_input))
 
+    @Operation(
+        "list_files",
+        "GET /api/v1/tags/{name}/files",
+        Access.READ,
+        parameters=(FIRST, page_limit(FILES_DEFAULT, FILES_MAX), TAG_TOKEN),
+        returns=FilePage,
+    )
     async def _handle_list_files(self, request: web.Request) -> web.Response:
-        """List a tag's files, paged by `first` and `limit`."""
+        """List a tag's files, showing a chunked file once."""
         page = await self.files(
             tag_name(request),
             first=query_int(request, "first", 0, most=1 << 53),
@@ -160,11 +185,36 @@ class ExportsApi:
         )
         return json_response(page)
 
+    @Operation(
+        "count_copies",
+        "GET /api/v1/tags/{name}/copies",
+        Access.READ,
+        parameters=(TAG_TOKEN,),
+        returns=TagCopies,
+    )
     async def _handle_copies(self, request: web.Request) -> web.Response:
+        """Compare the reachable and the desired replicas of a tag's newest 100 blobs."""
         return json_response(await self.copies(tag_name(request), caller=caller_of(request)))
 
+    @Operation(
+        "preview_tag",
+        "GET /api/v1/tags/{name}/preview",
+        Access.READ,
+        parameters=(_PREVIEW_WAIT, TAG_TOKEN),
+        returns=_PREVIEW,
+        errors=(409,),
+        summary="Preview a whole tag.",
+    )
+    @Operation(
+        "preview_file",
+        "GET /api/v1/tags/{name}/files/{file}/preview",
+        Access.READ,
+        parameters=(_PREVIEW_WAIT, TAG_TOKEN),
+        returns=_PREVIEW,
+        errors=(409,),
+    )
     async def _handle_preview_file(self, request: web.Request) -> web.Response:
-        """Preview a file or a whole tag.
+        """Preview a file.
 
         The status is 202 if the preview is not ready within `wait_s` seconds.
         """
@@ -176,8 +226,29 @@ class ExportsApi:
         )
         return _build_preview_response(preview)
 
+    @Operation(
+        "download_tag",
+        "GET /api/v1/tags/{name}/download",
+        Access.READ,
+        parameters=(*_CONVERSION, TAG_TOKEN),
+        returns={200: _FORMATS, 307: None},
+        errors=(409, 422),
+        summary="Download a whole tag.",
+    )
+    @Operation(
+        "download_file",
+        "GET /api/v1/tags/{name}/files/{file}",
+        Access.READ,
+        parameters=(*_CONVERSION, TAG_TOKEN, *BLOB_READ),
+        returns={200: _FORMATS, 206: BYTES, 304: None, 307: None},
+        errors=(409, 412, 416, 422),
+    )
     async def _handle_download_file(self, request: web.Request) -> web.StreamResponse:
-        """Download a file or a whole tag. Records and Parquet can be converted to a `format`."""
+        """Download a file.
+
+        Clients must follow redirects. A file that is stored whole and is not converted is served
+        under its ID, and supports ranges and conditions like a blob.
+        """
         tag = tag_name(request)
         requested = request.match_info.get("file", "")
         content_id, files = await self._select_files(tag, requested, caller_of(request))
@@ -195,8 +266,20 @@ class ExportsApi:
             return _redirect(f"/api/v1/tags/{tag}/files/{content_id}")
         return await self._blobs.send(request, _list_blobs(files[0])[0], export_input.name)
 
+    @Operation(
+        "get_image",
+        "GET /api/v1/tags/{name}/files/{file}/image",
+        Access.READ,
+        parameters=(TAG_TOKEN, *BLOB_READ),
+        returns={200: "image/*", 206: "image/*", 304: None, 307: None},
+        errors=(409, 412, 416, 422),
+    )
     async def _handle_image(self, request: web.Request) -> web.StreamResponse:
-        """Serve a file for display in a browser, if its first bytes identify a raster image."""
+        """Serve a PNG, JPEG, GIF or WebP file for display in a browser.
+
+        The format is identified by the file's first bytes. No other route lets a browser display
+        stored content inline.
+        """
         tag = tag_name(request)
         content_id, [file] = await self._select_files(
             tag, request.match_info["file"], caller_of(request)

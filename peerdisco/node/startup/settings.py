@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import difflib
 import functools
-import inspect
-import re
 import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
@@ -23,6 +21,7 @@ from peerdisco.node.output_cache.sweeper import ReuseConfig
 from peerdisco.node.runner import ExecutionConfig
 from peerdisco.node.runner.config import ExportConfig
 from peerdisco.spec.moves import MoversConfig
+from peerdisco_common.docstrings import parse_attributes
 from peerdisco_common.units import SIZE_UNITS, parse_size
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
@@ -50,7 +49,6 @@ COMPONENTS: Mapping[str, DataclassInstance] = {
     "retention": RetentionConfig(),
     "notifications": NotificationsConfig(),
 }
-_ATTRIBUTE = re.compile(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", re.MULTILINE)
 
 
 def known_settings() -> Mapping[str, Number]:
@@ -81,13 +79,7 @@ def describe_settings() -> tuple[Setting, ...]:
 def _find_description(name: str) -> str:
     component, *path, field = name.split(".")
     config = functools.reduce(getattr, path, COMPONENTS[component])
-    return _parse_attributes(type(config).__doc__).get(field, "")
-
-
-@functools.cache
-def _parse_attributes(docstring: str | None) -> Mapping[str, str]:
-    entries = _ATTRIBUTE.findall(inspect.cleandoc(docstring or ""))
-    return {name: " ".join(text.split()) for name, text in entries}
+    return parse_attributes(type(config).__doc__).get(field, "")
 
 
 def parse_settings(texts: Sequence[str]) -> Mapping[str, Number]:

@@ -59,7 +59,6 @@ def run(program, folder, hard, nodes=1):
     return done.stdout.split()
 
 
-@pytest.mark.ci
 def test_a_node_raises_the_limit_for_its_tasks(tmp_path):
     program = "print(*next(iter(peerdisco.map(resource.getrlimit, [resource.RLIMIT_NOFILE]))))"
     assert ["1000", "1000"] == run(program, tmp_path, hard=1000)

@@ -10,10 +10,18 @@ from peerdisco.node.api.cluster.cluster import ClusterApi
 from peerdisco.node.api.cluster.nodes import NodesApi
 from peerdisco.node.status.feed import EVENTS_MAX, Feed
 from peerdisco.node.status.report_fetcher import ROUND_TIMEOUT_S, ReportFetcher
-from peerdisco_common.rest.activity import ClusterEvent, ClusterEvents, NodeLog, NodeView
+from peerdisco_common.rest.activity import (
+    Agreement,
+    ClusterEvent,
+    ClusterEvents,
+    History,
+    NodeLog,
+    NodeView,
+)
 from peerdisco_common.rest.errors import Unavailable
 from peerdisco_common.rest.messages import MemberState, MemberView
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import Query, page_limit
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
 
@@ -35,39 +43,67 @@ class ActivityApi:
         self.history = report_fetcher.history
         self.agreement = report_fetcher.agreement
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/api/v1/nodes/{name}", self._handle_node, Access.READ),
-            Route("GET", "/api/v1/nodes/{name}/history", self._handle_history, Access.READ),
-            # A log may quote paths, URLs and errors from any user's jobs, so it needs write access.
-            Route("GET", "/api/v1/nodes/{name}/log", self._handle_log, Access.WRITE),
-            Route("GET", "/api/v1/cluster/history", self._handle_history, Access.READ),
-            Route("GET", "/api/v1/cluster/events", self._handle_events, Access.READ),
-            Route("GET", "/api/v1/cluster/agreement", self._handle_agreement, Access.READ),
-        )
-
+    @Operation("get_node", "GET /api/v1/nodes/{name}", Access.READ, returns=NodeView)
     async def _handle_node(self, request: web.Request) -> web.Response:
+        """Read a node's resource usage, tasks, jobs and environments.
+
+        If the node's details are unavailable, `missing` contains the reason.
+        """
         await self._cluster.refresh()
         return json_response(await self.node(self.find(request.match_info["name"]), WAIT_S))
 
+    @Operation("get_node_history", "GET /api/v1/nodes/{name}/history", Access.READ, returns=History)
+    @Operation(
+        "get_cluster_history",
+        "GET /api/v1/cluster/history",
+        Access.READ,
+        returns=History,
+        summary="Read the metrics of the last hour, summed over all nodes.",
+    )
     async def _handle_history(self, request: web.Request) -> web.Response:
+        """Read a node's metrics for the last hour.
+
+        A history omits intervals that have no samples, and lists unresponsive nodes in `missing`.
+        """
         name = request.match_info.get("name")
         return json_response(await self.history(self.find(name).id if name else "", WAIT_S))
 
+    @Operation("get_node_log", "GET /api/v1/nodes/{name}/log", Access.WRITE, returns=NodeLog)
     async def _handle_log(self, request: web.Request) -> web.Response:
+        """Read a node's last 100 log lines.
+
+        A log may quote paths, URLs and errors from any user's jobs, so it needs full access.
+        """
         member = self.find(request.match_info["name"])
         log = await self.log(member, WAIT_S)
         if isinstance(log, str):
             raise Unavailable(f"the log of node {member.name} is unavailable: {log}")
         return json_response(log)
 
+    @Operation(
+        "list_cluster_events",
+        "GET /api/v1/cluster/events",
+        Access.READ,
+        parameters=(
+            Query("node", "The name or ID of the node that the events are about."),
+            page_limit(EVENTS_MAX, EVENTS_MAX),
+        ),
+        returns=ClusterEvents,
+        errors=(404,),
+    )
     async def _handle_events(self, request: web.Request) -> web.Response:
+        """List the events that this node has seen, newest first."""
         limit = query_int(request, "limit", EVENTS_MAX, least=1, most=EVENTS_MAX)
         name = request.query.get("node")
         events = self.events(self.find(name).id if name else "")
         return json_response(ClusterEvents(events=tuple(events[:limit])))
 
+    @Operation("get_agreement", "GET /api/v1/cluster/agreement", Access.READ, returns=Agreement)
     async def _handle_agreement(self, request: web.Request) -> web.Response:
+        """Compare this node's view of the cluster with the views of three other nodes.
+
+        A difference is reported as `undecided` until requests have observed it for 15 seconds.
+        """
         del request
         return json_response(await self.agreement(WAIT_S))
 

@@ -62,15 +62,18 @@ from peerdisco_common.fault_tolerance import NODES_FOR_SAFETY, judge, summarize
 from peerdisco_common.rest.errors import NotFound, Unavailable
 from peerdisco_common.rest.messages import (
     ClusterFacts,
+    ClusterView,
     Lack,
+    Liveness,
     MemberList,
     MemberState,
     MemberView,
+    Readiness,
 )
 from peerdisco_dht import Layout, NodeState
 from peerdisco_dht.capacity.space import SpaceState
 from peerdisco_gossip import Member, MemberChanged
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
 
@@ -135,45 +138,56 @@ class ClusterApi:
         self._join_after_s = join_after_s
         members.subscribe(self._on_member)
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/healthz", self._handle_healthz, Access.PUBLIC),
-            Route("GET", "/readyz", self._handle_readyz, Access.PUBLIC),
-            Route("GET", "/ca.pem", self._handle_certificate, Access.PUBLIC),
-            Route("GET", "/api/v1/status", self._handle_status, Access.READ),
-            Route("GET", "/api/v1/members", self._handle_members, Access.READ),
-        )
-
+    @Operation("check_alive", "GET /healthz", Access.PUBLIC, returns=Liveness)
     async def _handle_healthz(self, request: web.Request) -> web.Response:
-        """Confirm that the event loop is running. The cost does not grow with the cluster."""
+        """Check that the process is alive.
+
+        The cost does not grow with the cluster.
+        """
         del request
-        return json_response({"peerdisco": __version__})
+        return json_response(Liveness(peerdisco=__version__))
 
+    @Operation("check_ready", "GET /readyz", Access.PUBLIC, returns=Readiness)
     async def _handle_readyz(self, request: web.Request) -> web.Response:
-        """Report whether this node has joined its cluster and is ready for requests.
+        """Check that the node has joined its cluster and accepts requests.
 
-        A node with a full disk counts as ready, because reads still work.
+        This route is intended for load balancers. A node with a full disk remains ready, because
+        reads still work. It rejects blob uploads with status 507, and clients then try the next
+        node.
         """
         del request
         facts = self.status()
         if not facts.ready:
             raise Unavailable(facts.reason or "the node is not ready yet")
-        return json_response({"ready": True})
+        return json_response(Readiness(ready=True))
 
+    @Operation(
+        "get_certificate",
+        "GET /ca.pem",
+        Access.PUBLIC,
+        returns="application/x-pem-file",
+        errors=(404,),
+    )
     async def _handle_certificate(self, request: web.Request) -> web.Response:
-        """Return the cluster's CA certificate, whose fingerprint the client must verify."""
+        """Download the cluster's CA certificate, whose fingerprint the client must verify."""
         del request
         if self.authority_pem is None:
             raise NotFound("this node serves plain HTTP, and has no certificate authority")
         return web.Response(body=self.authority_pem, content_type="application/x-pem-file")
 
+    @Operation("get_status", "GET /api/v1/status", Access.READ, returns=ClusterView)
     async def _handle_status(self, request: web.Request) -> web.Response:
-        """Respond with a summary of the cluster, including an assessment of its health."""
+        """Read the cluster's status and fault tolerance.
+
+        The status contains `verdict.caution` if this node cannot see a majority.
+        """
         del request
         await self.refresh()
         return json_response(summarize(self.status(), self.members()))
 
+    @Operation("list_members", "GET /api/v1/members", Access.READ, returns=MemberList)
     async def _handle_members(self, request: web.Request) -> web.Response:
+        """List the nodes."""
         del request
         await self.refresh()
         return json_response(MemberList(members=tuple(self.members())))

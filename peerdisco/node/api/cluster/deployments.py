@@ -28,7 +28,7 @@ from peerdisco_common.rest.deployments import (
 )
 from peerdisco_common.rest.errors import BadRequest, Conflict, Forbidden, NotFound
 from peerdisco_common.rest.tokens import TokenKind
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
 
@@ -63,26 +63,49 @@ class DeploymentsApi:
         self._deployments: dict[str, Deployment] = {}
         self._runs: dict[str, DeployRun] = {}
 
-    def routes(self) -> tuple[Route, ...]:
-        path = "/api/v1/deployments"
-        return (
-            Route("GET", path, self._handle_list, Access.ADMIN),
-            Route("POST", path, self._handle_start, Access.ADMIN),
-            Route("GET", f"{path}/{{id}}", self._handle_show, Access.ADMIN),
-            Route("POST", f"{path}/{{id}}/confirm", self._handle_confirm, Access.ADMIN),
-        )
-
+    @Operation("list_deployments", "GET /api/v1/deployments", Access.ADMIN, returns=DeploymentList)
     async def _handle_list(self, request: web.Request) -> web.Response:
+        """List this node's last 32 deployments over SSH.
+
+        `available` shows whether the node can add machines, `patterns` lists the permitted hosts,
+        and `setup` explains how to enable the feature.
+        """
         del request
         return json_response(self.deployments())
 
+    @Operation(
+        "start_deployment",
+        "POST /api/v1/deployments",
+        Access.ADMIN,
+        body=NewDeployment,
+        returns={202: Deployment},
+    )
     async def _handle_start(self, request: web.Request) -> web.Response:
+        """Start installing a node on another machine over SSH.
+
+        The status is 403 if the host is not permitted, and 409 if deployment is not enabled or four
+        deployments are already running.
+        """
         return json_response(self.start((await read_json(request, NewDeployment)).host), status=202)
 
+    @Operation("get_deployment", "GET /api/v1/deployments/{id}", Access.ADMIN, returns=Deployment)
     async def _handle_show(self, request: web.Request) -> web.Response:
+        """Read a deployment's progress, which is in `steps`.
+
+        Poll the node that started the deployment until `state` is `done` or `failed`. If the state
+        is `unknown-key`, ask the user to verify the host key's `fingerprint`, and then confirm it.
+        """
         return json_response(self.deployment(request.match_info["id"]))
 
+    @Operation(
+        "confirm_deployment",
+        "POST /api/v1/deployments/{id}/confirm",
+        Access.ADMIN,
+        body=HostKeyConfirmation,
+        returns={202: Deployment},
+    )
     async def _handle_confirm(self, request: web.Request) -> web.Response:
+        """Continue a deployment, accepting only the host key with this fingerprint."""
         fingerprint = (await read_json(request, HostKeyConfirmation)).fingerprint
         return json_response(self.confirm(request.match_info["id"], fingerprint), status=202)
 

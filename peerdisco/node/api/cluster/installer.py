@@ -28,7 +28,7 @@ from peerdisco_common.rest.deployments import JoinLines
 from peerdisco_common.rest.errors import Forbidden, Unavailable
 from peerdisco_common.rest.tokens import NewToken, TokenKind
 from peerdisco_webui.http.listener import UNAUTHENTICATED
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access, token_of
 from peerdisco_webui.http.wire import json_response
 
@@ -64,14 +64,9 @@ class InstallerApi:
         self._pack_installer = machine.pack_installer
         self._downloads = 0
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("POST", "/api/v1/join-lines", self._handle_join_lines, Access.ADMIN),
-            # A join token grants no access level, so the handler checks the token itself.
-            Route("GET", PATH, self._handle_download, Access.PUBLIC),
-        )
-
+    @Operation("create_join_lines", "POST /api/v1/join-lines", Access.ADMIN, returns=JoinLines)
     async def _handle_join_lines(self, request: web.Request) -> web.Response:
+        """Create shell commands that install a node and join it to the cluster."""
         grant, entry = await self._tokens.create(request, TokenKind.JOIN, NewToken())
         arguments = self._issuer.join_command(grant).split()[1:]
         arguments += self._issuer.join_options()
@@ -105,7 +100,18 @@ class InstallerApi:
             f"  -H 'Authorization: Bearer {grant}'"
         )
 
+    @Operation(
+        "download_installer",
+        f"GET {PATH}",
+        Access.PUBLIC,
+        returns="application/zip",
+        checks_token=True,
+    )
     async def _handle_download(self, request: web.Request) -> web.StreamResponse:
+        """Download the installer, using the token from the commands of `create_join_lines`.
+
+        That join token grants access to no other route.
+        """
         token_id = await self._check_join_token(request)
         response = web.StreamResponse(
             headers={

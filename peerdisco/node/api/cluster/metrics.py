@@ -20,10 +20,10 @@ from peerdisco.node.api.cluster.cluster import ClusterApi
 from peerdisco.node.status.usage import Usage, UsageReader
 from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest.errors import ApiError
-from peerdisco_common.rest.messages import ClusterFacts, Level, MemberState, MemberView
+from peerdisco_common.rest.messages import ClusterFacts, Level, MemberState, MemberView, Verdict
 from peerdisco_common.rest.schedules import SchedulePage, ScheduleView
 from peerdisco_dht.capacity.space import SpaceState
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
 
@@ -50,12 +50,6 @@ class MetricsApi:
         self._list_schedules = list_schedules
         self._cluster = cluster
         self.usage = usage.snapshot
-
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/metrics", self._handle_metrics, Access.READ),
-            Route("GET", "/api/v1/health", self._handle_health, Access.READ),
-        )
 
     async def exposition(self) -> bytes:
         """Return all metrics in Prometheus's text format."""
@@ -84,11 +78,16 @@ class MetricsApi:
                     return (await self._list_schedules()).schedules
         return ()
 
+    @Operation("get_metrics", "GET /metrics", Access.READ, returns="text/plain")
     async def _handle_metrics(self, request: web.Request) -> web.Response:
+        """Read this node's Prometheus metrics."""
         del request
         headers = {hdrs.CONTENT_TYPE: TEXT_FORMAT, hdrs.CACHE_CONTROL: "no-store"}
         return web.Response(body=await self.exposition(), headers=headers)
 
+    @Operation(
+        "get_health", "GET /api/v1/health", Access.READ, returns={200: Verdict, 503: Verdict}
+    )
     async def _handle_health(self, request: web.Request) -> web.Response:
         """Return the cluster's health, with status 503 if any jobs or data are unavailable."""
         del request

@@ -10,7 +10,7 @@ from peerdisco.node.status.pauses import REASON_BYTES_MAX, Pauses
 from peerdisco.node.status.slots import SLOTS_MAX, Slots
 from peerdisco_common.rest.errors import BadRequest, NotFound, Unavailable
 from peerdisco_common.rest.messages import MemberState, MemberView, PauseRequest, SlotsRequest
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
 
@@ -25,23 +25,33 @@ class NodesApi:
         self._pauses = pauses
         self._slots = slots
 
-    def routes(self) -> tuple[Route, ...]:
-        node = "/api/v1/nodes/{name}"
-        return (
-            Route("POST", f"{node}/pause", self._handle_pause, Access.ADMIN),
-            Route("POST", f"{node}/resume", self._handle_resume, Access.ADMIN),
-            Route("POST", f"{node}/slots", self._handle_set_slots, Access.ADMIN),
-        )
-
+    @Operation(
+        "pause_node",
+        "POST /api/v1/nodes/{name}/pause",
+        Access.ADMIN,
+        body=(PauseRequest, None),
+        returns=MemberView,
+    )
     async def _handle_pause(self, request: web.Request) -> web.Response:
+        """Stop assigning tasks to a node."""
         body = await read_json(request, PauseRequest) if request.can_read_body else PauseRequest()
         await self._cluster.refresh()  # The response shows how many tasks are still running.
         return json_response(await self.pause(request.match_info["name"], body.reason))
 
+    @Operation("resume_node", "POST /api/v1/nodes/{name}/resume", Access.ADMIN, returns=MemberView)
     async def _handle_resume(self, request: web.Request) -> web.Response:
+        """Assign tasks to a paused node again."""
         return json_response(await self.resume(request.match_info["name"]))
 
+    @Operation(
+        "set_slots",
+        "POST /api/v1/nodes/{name}/slots",
+        Access.ADMIN,
+        body=SlotsRequest,
+        returns=MemberView,
+    )
     async def _handle_set_slots(self, request: web.Request) -> web.Response:
+        """Set a node's slots, until the node starts with a different `--slots`."""
         slots = (await read_json(request, SlotsRequest)).slots
         if not 1 <= slots <= SLOTS_MAX:
             raise BadRequest(

@@ -19,7 +19,7 @@ from peerdisco_common.rest.raft import (
     Recovery,
 )
 from peerdisco_election import Dropped, Inspector, MemberReport, Overview, describe_recovery
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
 
@@ -36,22 +36,26 @@ class RaftApi:
         self._groups = groups
         self._name_of = name_of
 
-    def routes(self) -> tuple[Route, ...]:
-        group = "/api/v1/raft/{name}"
-        return (
-            Route("GET", "/api/v1/raft", self._handle_list, Access.READ),
-            Route("GET", group, self._handle_show, Access.READ),
-            Route("POST", f"{group}/recover", self._handle_recover, Access.ADMIN),
-        )
-
+    @Operation("list_raft_groups", "GET /api/v1/raft", Access.READ, returns=GroupList)
     async def _handle_list(self, request: web.Request) -> web.Response:
+        """List the Raft groups."""
         del request
         return json_response(await self.list())
 
+    @Operation("get_raft_group", "GET /api/v1/raft/{name}", Access.READ, returns=GroupDetail)
     async def _handle_show(self, request: web.Request) -> web.Response:
+        """Inspect a Raft group and its members."""
         return json_response(await self.show(request.match_info["name"]))
 
+    @Operation(
+        "recover_raft_group",
+        "POST /api/v1/raft/{name}/recover",
+        Access.ADMIN,
+        body=Recover,
+        returns=Recovery,
+    )
     async def _handle_recover(self, request: web.Request) -> web.Response:
+        """Force the recovery of a Raft group from one member."""
         body = await read_json(request, Recover)
         name = request.match_info["name"]
         return json_response(await self.recover(name, body.keep, confirmed=body.confirmed))

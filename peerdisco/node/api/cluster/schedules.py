@@ -35,7 +35,8 @@ from peerdisco_common.rest.schedules import (
 )
 from peerdisco_common.urls import split_token, tag_name
 from peerdisco_dht.errors import Denied, Limit
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import USER, Query
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access, token_of
 from peerdisco_webui.http.wire import caller_of, json_response, read_json
 
@@ -43,6 +44,7 @@ logger = logging.getLogger(__name__)
 
 ID_CHARACTERS_MAX = 64
 COMMAND_CHARACTERS_MAX = 200
+_REQUEST_ID = Query("id", "An idempotency key. A retry with the same key has no further effect.")
 _PROTECTED = "a schedule cannot watch a tag that has a read token"
 
 Change = Callable[[Schedule, Now], Schedule]
@@ -59,21 +61,6 @@ class SchedulesApi:
         self._ports = scheduler.ports
         self._access = access
         self._programs = SchedulePrograms(scheduler.ports, entropy)
-
-    def routes(self) -> tuple[Route, ...]:
-        schedule = "/api/v1/schedules/{name}"
-        return (
-            Route("GET", "/api/v1/schedules", self._handle_list, Access.READ),
-            Route("GET", schedule, self._handle_show, Access.READ),
-            Route("PUT", schedule, self._handle_add, Access.WRITE),
-            Route("DELETE", schedule, self._handle_remove, Access.WRITE),
-            Route("POST", f"{schedule}/pause", self._handle_pause, Access.WRITE),
-            Route("POST", f"{schedule}/resume", self._handle_resume, Access.WRITE),
-            Route("POST", f"{schedule}/trigger", self._handle_trigger, Access.WRITE),
-            Route("POST", f"{schedule}/resolve", self._handle_resolve, Access.WRITE),
-            Route("POST", f"{schedule}/backfill", self._handle_backfill, Access.WRITE),
-            Route("POST", f"{schedule}/rollback", self._handle_roll_back, Access.WRITE),
-        )
 
     async def list(self) -> SchedulePage:
         """Return all schedules. Raises ApiError."""
@@ -100,28 +87,63 @@ class SchedulesApi:
         with translate_storage_errors("the schedules"):
             return _require(name, (await self._store.read()).get(name))
 
+    @Operation("list_schedules", "GET /api/v1/schedules", Access.READ, returns=SchedulePage)
     async def _handle_list(self, _request: web.Request) -> web.Response:
+        """List the schedules with their recent runs."""
         return json_response(await self.list())
 
+    @Operation("get_schedule", "GET /api/v1/schedules/{name}", Access.READ, returns=ScheduleView)
     async def _handle_show(self, request: web.Request) -> web.Response:
+        """Read a schedule, including the options of its program."""
         return json_response(await self.show(_parse_name(request)))
 
+    @Operation(
+        "pause_schedule",
+        "POST /api/v1/schedules/{name}/pause",
+        Access.WRITE,
+        parameters=(USER,),
+        returns=ScheduleView,
+    )
     async def _handle_pause(self, request: web.Request) -> web.Response:
+        """Pause a schedule."""
         reason = f"by {caller_of(request).user}"
         return await self._change(request, "paused", lambda old, _: requests.pause(old, reason))
 
+    @Operation(
+        "resume_schedule",
+        "POST /api/v1/schedules/{name}/resume",
+        Access.WRITE,
+        returns=ScheduleView,
+    )
     async def _handle_resume(self, request: web.Request) -> web.Response:
+        """Resume a paused schedule."""
         return await self._change(request, "resumed", lambda old, _: replace(old, paused=""))
 
+    @Operation(
+        "trigger_schedule",
+        "POST /api/v1/schedules/{name}/trigger",
+        Access.WRITE,
+        parameters=(_REQUEST_ID,),
+        returns=ScheduleView,
+    )
     async def _handle_trigger(self, request: web.Request) -> web.Response:
-        """Ask a schedule to run now. A retry with the same query parameter `id` has no effect."""
+        """Request a run now."""
         return await self._change(
             request,
             "triggered",
             lambda old, now: requests.trigger(old, _parse_request_id(request), now),
         )
 
+    @Operation(
+        "backfill_schedule",
+        "POST /api/v1/schedules/{name}/backfill",
+        Access.WRITE,
+        parameters=(_REQUEST_ID,),
+        body=Backfill,
+        returns=ScheduleView,
+    )
     async def _handle_backfill(self, request: web.Request) -> web.Response:
+        """Request a run for a past interval."""
         body = await read_json(request, Backfill)
         self._require_upgrade("backfills")
         if body.allow_shrink:
@@ -139,7 +161,16 @@ class SchedulesApi:
 
         return await self._change_once(request, "backfilled", add_backfill)
 
+    @Operation(
+        "resolve_schedule",
+        "POST /api/v1/schedules/{name}/resolve",
+        Access.WRITE,
+        parameters=(_REQUEST_ID,),
+        body=Resolution,
+        returns=ScheduleView,
+    )
     async def _handle_resolve(self, request: web.Request) -> web.Response:
+        """Resolve a hold, by undoing, accepting or repeating the run that has caused it."""
         body = await read_json(request, Resolution)
         if body.allow_shrink:
             self._require_shrink_checks()
@@ -187,6 +218,13 @@ class SchedulesApi:
                 "interval again, remove the run's rows yourself, and then use --repeat"
             ) from None
 
+    @Operation(
+        "roll_back_schedule",
+        "POST /api/v1/schedules/{name}/rollback",
+        Access.WRITE,
+        parameters=(_REQUEST_ID,),
+        returns=ScheduleView,
+    )
     async def _handle_roll_back(self, request: web.Request) -> web.Response:
         """Switch a schedule back to its previous program.
 
@@ -213,7 +251,12 @@ class SchedulesApi:
 
         return await self._change_once(request, "rolled_back", roll_back)
 
+    @Operation(
+        "remove_schedule", "DELETE /api/v1/schedules/{name}", Access.WRITE, returns=ScheduleView
+    )
     async def _handle_remove(self, request: web.Request) -> web.Response:
+        """Remove a schedule."""
+
         def remove(old: Schedule, _now: Now) -> Schedule:
             return replace(requests.pause(old, "removed"), is_removed=True)
 
@@ -245,8 +288,21 @@ class SchedulesApi:
         options = await self._programs.list_options(schedule.definition.pack)
         return json_response(replace(_describe(name, schedule, now), options=options))
 
+    @Operation(
+        "add_schedule",
+        "PUT /api/v1/schedules/{name}",
+        Access.WRITE,
+        body=NewSchedule,
+        returns=ScheduleView,
+        errors=(422,),
+    )
     async def _handle_add(self, request: web.Request) -> web.Response:
-        """Add or replace a schedule. Repeating a request is harmless."""
+        """Add or replace a schedule.
+
+        `pack` is the ID of a blob that contains a run's job pack. To schedule an earlier run's
+        program without Python, download `/api/v1/jobs/{job}/pack` and upload it to
+        `/api/v1/blobs`. Repeating a request is harmless.
+        """
         name = _parse_name(request)
         user = caller_of(request).user
         body = await read_json(request, NewSchedule)

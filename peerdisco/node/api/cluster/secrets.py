@@ -12,7 +12,8 @@ from peerdisco.node.notifications.store import NotificationStore
 from peerdisco.spec.variables import SECRET_BYTES_MAX, SECRET_NAME, SECRET_NAME_RULE, is_valid_value
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.secrets import NewSecret, SecretPage
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import USER
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import caller_of, json_response, read_json
 
@@ -26,18 +27,17 @@ class SecretsApi:
         self._store = store
         self._notifications = notifications
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/api/v1/secrets", self._handle_list, Access.ADMIN),
-            Route("PUT", "/api/v1/secrets/{name}", self._handle_set, Access.ADMIN),
-            Route("DELETE", "/api/v1/secrets/{name}", self._handle_remove, Access.ADMIN),
-        )
-
+    @Operation("list_secrets", "GET /api/v1/secrets", Access.ADMIN, returns=SecretPage)
     async def _handle_list(self, _request: web.Request) -> web.Response:
+        """List the secrets for jobs, without their values."""
         with translate_storage_errors():
             return json_response(SecretPage(secrets=await self._store.list()))
 
+    @Operation(
+        "set_secret", "PUT /api/v1/secrets/{name}", Access.ADMIN, parameters=(USER,), body=NewSecret
+    )
     async def _handle_set(self, request: web.Request) -> web.Response:
+        """Set a secret's value."""
         name = _parse_name(request)
         value = (await read_json(request, NewSecret)).value
         if not value:
@@ -53,7 +53,9 @@ class SecretsApi:
         logger.info("secret_set name=%s by=%r", name, user)
         return web.Response(status=204)
 
+    @Operation("remove_secret", "DELETE /api/v1/secrets/{name}", Access.ADMIN)
     async def _handle_remove(self, request: web.Request) -> web.Response:
+        """Remove a secret."""
         name = _parse_name(request)
         with translate_storage_errors():
             webhook = (await self._notifications.read()).webhook

@@ -15,7 +15,7 @@ from peerdisco.machine import Machine, Setting
 from peerdisco.node.startup.settings import Number, describe_settings
 from peerdisco_common.addresses import format_address
 from peerdisco_common.rest.settings import SettingList, SettingView
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
 
@@ -29,9 +29,6 @@ class SettingsApi:
         self._machine = machine
         self._config = config
         self._defaults: dict[str, Number] = {}
-
-    def routes(self) -> tuple[Route, ...]:
-        return (Route("GET", "/api/v1/settings", self._handle_list, Access.READ),)
 
     def look_up(self, name: str, default: T) -> T:
         """Return the value of a setting on this node.
@@ -57,7 +54,9 @@ class SettingsApi:
         views = (SettingView(**asdict(setting)) for setting in settings.values())
         return SettingList(node=self._config.name, settings=tuple(views))
 
+    @Operation("list_settings", "GET /api/v1/settings", Access.READ, returns=SettingList)
     async def _handle_list(self, request: web.Request) -> web.Response:
+        """List this node's settings, with their values, defaults, origins and meanings."""
         del request
         return json_response(self.list())
 

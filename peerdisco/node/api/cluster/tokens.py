@@ -27,7 +27,7 @@ from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.messages import ClientString, JoinCommand, LoginLink
 from peerdisco_common.rest.tokens import NewToken, Revoke, Revoked, TokenKind, TokenPage, TokenView
 from peerdisco_gossip import Member
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access, session_cookie, token_of
 from peerdisco_webui.http.wire import caller_of, json_response, read_body, read_json
 from peerdisco_webui.logins import SESSION_LIFE_S, Logins
@@ -91,17 +91,15 @@ class TokensApi:
         now = asyncio.get_running_loop().time
         self.logins = Logins(lambda: issuer.web_address, access.confirm, machine.entropy, now)
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("POST", "/api/v1/tokens", self._handle_create_client, Access.ADMIN),
-            Route("POST", "/api/v1/join-command", self._handle_create_join, Access.ADMIN),
-            Route("POST", "/api/v1/login-links", self._handle_create_session, Access.ADMIN),
-            Route("GET", "/api/v1/tokens", self._handle_list, Access.ADMIN),
-            Route("POST", "/api/v1/tokens/revoke", self._handle_revoke, Access.ADMIN),
-            Route("POST", "/api/v1/logout", self._handle_log_out, Access.PUBLIC),
-        )
-
+    @Operation(
+        "create_token",
+        "POST /api/v1/tokens",
+        Access.ADMIN,
+        body=(NewToken, None),
+        returns=ClientString,
+    )
     async def _handle_create_client(self, request: web.Request) -> web.Response:
+        """Create a token for a program."""
         options = await _read_options(request)
         if options == _DEFAULT_OPTIONS and self._access.is_open:
             return json_response(ClientString(client=self._issuer.client_string()))
@@ -114,7 +112,15 @@ class TokensApi:
             )
         )
 
+    @Operation(
+        "create_join_command",
+        "POST /api/v1/join-command",
+        Access.ADMIN,
+        body=(NewToken, None),
+        returns=JoinCommand,
+    )
     async def _handle_create_join(self, request: web.Request) -> web.Response:
+        """Create a token with which a machine joins the cluster."""
         options = await _read_options(request)
         if options.read_only:
             raise BadRequest(
@@ -130,19 +136,39 @@ class TokensApi:
             )
         )
 
+    @Operation(
+        "create_login_link",
+        "POST /api/v1/login-links",
+        Access.ADMIN,
+        body=(NewToken, None),
+        returns=LoginLink,
+    )
     async def _handle_create_session(self, request: web.Request) -> web.Response:
+        """Create a login link for a browser."""
         options = await _read_options(request)
         grant, entry = await self.create(request, TokenKind.SESSION, options)
         link = self.logins.link(grant, options.ttl_s or SESSION_LIFE_S)
         return json_response(LoginLink(link=link, id=entry.id))
 
+    @Operation("list_tokens", "GET /api/v1/tokens", Access.ADMIN, returns=TokenPage)
     async def _handle_list(self, request: web.Request) -> web.Response:
+        """List the tokens, without their secret values."""
         del request
         return json_response(await self.tokens())
 
+    @Operation(
+        "revoke_token",
+        "POST /api/v1/tokens/revoke",
+        Access.ADMIN,
+        body=Revoke,
+        returns=Revoked,
+        errors=(404,),
+    )
     async def _handle_revoke(self, request: web.Request) -> web.Response:
+        """Revoke a token by its ID, name or value."""
         return json_response(await self.revoke((await read_json(request, Revoke)).token))
 
+    @Operation("log_out", "POST /api/v1/logout", Access.PUBLIC)
     async def _handle_log_out(self, request: web.Request) -> web.Response:
         """Log a browser out, by deleting its session cookie and revoking the session.
 

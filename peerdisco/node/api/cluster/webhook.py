@@ -24,7 +24,8 @@ from peerdisco.spec.variables import SECRET_NAME, SECRET_NAME_RULE
 from peerdisco.spec.wire_versions import Feature, common_wire, supports
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.webhook import Event, Format, NewWebhook, WebhookTest, WebhookView
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import USER
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import caller_of, json_response, read_json
 
@@ -49,19 +50,22 @@ class WebhookApi:
         self._entropy = entropy
         self._node = node
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/api/v1/webhook", self._handle_show, Access.ADMIN),
-            Route("PUT", "/api/v1/webhook", self._handle_set, Access.ADMIN),
-            Route("DELETE", "/api/v1/webhook", self._handle_remove, Access.ADMIN),
-            Route("POST", "/api/v1/webhook/test", self._handle_test, Access.ADMIN),
-        )
-
+    @Operation("get_webhook", "GET /api/v1/webhook", Access.ADMIN, returns=WebhookView)
     async def _handle_show(self, _request: web.Request) -> web.Response:
+        """Read the webhook's settings and undelivered notifications, without its URL."""
         with translate_storage_errors(_SUBJECT):
             return json_response(self._describe(await self._store.read()))
 
+    @Operation(
+        "set_webhook",
+        "PUT /api/v1/webhook",
+        Access.ADMIN,
+        parameters=(USER,),
+        body=NewWebhook,
+        returns=WebhookView,
+    )
     async def _handle_set(self, request: web.Request) -> web.Response:
+        """Set the webhook, with either a `url` or the name of a `secret` that contains the URL."""
         body = await read_json(request, NewWebhook)
         user = caller_of(request).user
         wire = common_wire(self._notifier.ports.members.wires())
@@ -107,7 +111,10 @@ class WebhookApi:
         except NotDelivered as error:
             raise BadRequest(str(error)) from None
 
+    @Operation("remove_webhook", "DELETE /api/v1/webhook", Access.ADMIN)
     async def _handle_remove(self, request: web.Request) -> web.Response:
+        """Remove the webhook, and discard its undelivered notifications."""
+
         async def clear(_: State) -> State:
             return State()
 
@@ -118,6 +125,13 @@ class WebhookApi:
         await self._notifier.wake()
         return web.Response(status=204)
 
+    @Operation(
+        "test_webhook",
+        "POST /api/v1/webhook/test",
+        Access.ADMIN,
+        returns=WebhookTest,
+        errors=(404,),
+    )
     async def _handle_test(self, _request: web.Request) -> web.Response:
         """Send a test message directly from this node, without queueing or retrying it."""
         now = self._notifier.ports.wall_time()

@@ -19,7 +19,8 @@ from peerdisco_common.codec import decode
 from peerdisco_common.rest.bad_records import BadRecordList, BadRecordView
 from peerdisco_common.urls import blob_id
 from peerdisco_dht import Blobs
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import page_limit
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
 
@@ -33,10 +34,16 @@ class BadRecordsApi:
         self._jobs = jobs
         self._blobs = blobs
 
-    def routes(self) -> tuple[Route, ...]:
-        return (Route("GET", "/api/v1/jobs/{name}/bad-records", self._handle_list, Access.READ),)
-
+    @Operation(
+        "list_bad_records",
+        "GET /api/v1/jobs/{name}/bad-records",
+        Access.READ,
+        parameters=(page_limit(LISTED_MAX, LISTED_MAX),),
+        returns=BadRecordList,
+        errors=(409,),
+    )
     async def _handle_list(self, request: web.Request) -> web.Response:
+        """Count the records that a job has skipped, and list the first 1,000."""
         limit = query_int(request, "limit", LISTED_MAX, least=1, most=LISTED_MAX)
         return json_response(
             await self.first(request.match_info["name"], limit, choose_mask(request))

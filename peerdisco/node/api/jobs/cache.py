@@ -21,11 +21,17 @@ from peerdisco_common.background import each
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.cache import CachedStage, CacheList, Dropped, KeptFor
 from peerdisco_dht import Unavailable
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import Count, Query, flag
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_flag, query_int
 
-SELECTORS = ("job", "owner", "stage")
+_FILTERS = (
+    Query("job", "The job's full name, or its name without the unique suffix."),
+    Query("owner", "The owner of the stored outputs."),
+    Query("stage", "The name of the stage."),
+)
+SELECTORS = tuple(parameter.name for parameter in _FILTERS)
 TASKS_PER_PAGE = 1000
 TASK_MAX = 10**9
 
@@ -37,17 +43,11 @@ class CacheApi:
         self._entries = entries
         self._details = details
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/api/v1/cache", self._handle_list, Access.READ),
-            Route("DELETE", "/api/v1/cache", self._handle_drop, Access.WRITE),
-        )
-
+    @Operation(
+        "list_cache", "GET /api/v1/cache", Access.READ, parameters=_FILTERS, returns=CacheList
+    )
     async def _handle_list(self, request: web.Request) -> web.Response:
-        """List the stages that have cached outputs, most recently used first.
-
-        The query parameters `job`, `owner` and `stage` filter the list.
-        """
+        """List the stages that have stored outputs, most recently used first."""
         with translate_storage_errors():
             headings, is_complete = await self._select_stages(request.query)
         # The stages are read one at a time, because each may be large.
@@ -57,11 +57,24 @@ class CacheApi:
         )
         return json_response(CacheList(stages=tuple(stages), incomplete=not is_complete))
 
+    @Operation(
+        "drop_cache",
+        "DELETE /api/v1/cache",
+        Access.WRITE,
+        parameters=(
+            *_FILTERS,
+            Query("task", "The number of a task.", Count),
+            Query("input", "A substring of the tasks' inputs."),
+            flag("all", "Drop the stored outputs of all jobs."),
+        ),
+        returns=Dropped,
+        errors=(404,),
+    )
     async def _handle_drop(self, request: web.Request) -> web.Response:
-        """Delete the cached outputs of the stages that the query selects.
+        """Drop stored outputs.
 
-        With the parameter `task` or `input`, only the outputs of the matching tasks of a job are
-        deleted.
+        Pass either `job` or `all=1`. To drop individual outputs, pass the job's full name with
+        `task` or `input`.
         """
         _check_drop_query(request)
         with translate_storage_errors():

@@ -14,7 +14,8 @@ from peerdisco.node.coordination.state.captured_output import PRINTED
 from peerdisco.node.coordination.state.messages import AddItems, DoneRequest
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, NewItems, Said
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import Count, Query, flag, long_poll
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int, query_seconds, read_json
 
@@ -27,13 +28,7 @@ class ItemsApi:
     def __init__(self, jobs: ItemJobs) -> None:
         self._jobs = jobs
 
-    def routes(self) -> tuple[Route, ...]:
-        job = "/api/v1/jobs/{name}"
-        return (
-            Route("POST", f"{job}/items", self._handle_add, Access.WRITE),
-            Route("GET", f"{job}/batches", self._handle_list_batches, Access.READ),
-        )
-
+    @Operation("add_items", "POST /api/v1/jobs/{name}/items", Access.WRITE, body=NewItems)
     async def _handle_add(self, request: web.Request) -> web.Response:
         """Add items (arguments of calls) to a job, or close the job to further items.
 
@@ -56,13 +51,21 @@ class ItemsApi:
             raise errors.Conflict(f"job {name!r} accepts no more items: submit a new job")
         return web.Response(status=204)
 
+    @Operation(
+        "list_batches",
+        "GET /api/v1/jobs/{name}/batches",
+        Access.READ,
+        parameters=(
+            Query("after", "The number of batches to skip.", Count, 0),
+            long_poll("a new batch", 0.0, WAIT_S_MAX),
+            Query("said_after", "Include the calls' warnings after this number.", Count),
+            flag("lines", "With `said_after`, also include the lines that the calls printed."),
+        ),
+        returns=DoneBatches,
+        errors=(409,),
+    )
     async def _handle_list_batches(self, request: web.Request) -> web.Response:
-        """List a job's finished batches of calls, skipping the first `after` batches.
-
-        The request waits up to `wait_s` for a new batch. With `said_after`, the response includes
-        the calls' warnings after that number. With `lines=1`, it also includes the lines that the
-        calls have printed.
-        """
+        """List a job's finished batches of calls."""
         after = query_int(request, "after", 0, most=NUMBER_MAX)
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         wants_output = "said_after" in request.query

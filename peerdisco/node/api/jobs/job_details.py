@@ -30,7 +30,8 @@ from peerdisco_common.rest.job_details import (
 from peerdisco_common.rest.jobs import JobView
 from peerdisco_common.units import size, span
 from peerdisco_common.urls import BLOB, FILE_VERSION
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import FIRST, page_limit
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
 
@@ -45,17 +46,39 @@ class JobDetailsApi:
         self._details = details
         self._name_of = name_of
 
-    def routes(self) -> tuple[Route, ...]:
-        job = "/api/v1/jobs/{name}"
-        return (
-            Route("GET", f"{job}/errors", self._handle_errors, Access.READ),
-            Route("GET", f"{job}/description", self._handle_description, Access.READ),
-        )
-
+    @Operation(
+        "list_job_errors",
+        "GET /api/v1/jobs/{name}/errors",
+        Access.READ,
+        returns=ErrorGroups,
+        errors=(409,),
+    )
     async def _handle_errors(self, request: web.Request) -> web.Response:
+        """List a job's errors, grouped by traceback.
+
+        This reports failed attempts, lost attempts and failed items, even for a successful job.
+        Errors are grouped by stage, exception type and the last four stack frames. Each group
+        contains a `count`, the first traceback, the affected nodes and the first ten tasks or
+        items. A job has at most 20 groups, and a batch of items has at most three. Further errors
+        are counted as "other errors". For jobs from releases before 0.3.0, `is_recorded` is false.
+        """
         return json_response(await self.errors(await self._jobs.status(request.match_info["name"])))
 
+    @Operation(
+        "describe_job",
+        "GET /api/v1/jobs/{name}/description",
+        Access.READ,
+        parameters=(FIRST, page_limit(100, LIST_MAX)),
+        returns=JobDescription,
+        errors=(409,),
+    )
     async def _handle_description(self, request: web.Request) -> web.Response:
+        """Read a job's options and one page of its inputs.
+
+        The inputs appear as they were submitted, and the options that the cluster knows appear as
+        strings. Functions and parameters are never included. For a query, `plan` lists each step
+        with its rows and its time, and marks the steps that failed.
+        """
         first = query_int(request, "first", 0, most=10**9)
         limit = query_int(request, "limit", 100, least=1, most=LIST_MAX)
         job = await self._jobs.status(request.match_info["name"])

@@ -13,6 +13,7 @@ from msgspec.structs import asdict
 from peerdisco import jobpack
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.calls import describe_calls
+from peerdisco.node.api.jobs.submissions import CommandJob
 from peerdisco.node.api.masking import Mask, choose_mask, mask_credentials
 from peerdisco.node.coordination import (
     JobPhase,
@@ -62,9 +63,21 @@ from peerdisco_common.rest.jobs import (
 from peerdisco_common.rest.space import PURGES_MAX, JobNames
 from peerdisco_common.rest.tasks import TimingView
 from peerdisco_common.urls import FILE_VERSION, SEGMENT
-from peerdisco_webui.events import PRINTED, EventFilter
+from peerdisco_webui.events import LEVELS, PRINTED, EventFilter
 from peerdisco_webui.http.conditions import bytes_response
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import (
+    AFTER,
+    RANGE,
+    TAG_TOKEN,
+    USER,
+    Count,
+    Query,
+    choice,
+    flag,
+    long_poll,
+    page_limit,
+)
+from peerdisco_webui.http.routes import BYTES, Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
     Caller,
@@ -124,21 +137,15 @@ class JobsApi:
         self._name_of = name_of
         self._build_pack = pack
 
-    def routes(self) -> tuple[Route, ...]:
-        job = "/api/v1/jobs/{name}"
-        return (
-            Route("GET", "/api/v1/jobs", self._handle_list, Access.READ),
-            Route("POST", "/api/v1/jobs", self._handle_submit, Access.WRITE),
-            Route("GET", job, self._handle_show, Access.READ),
-            Route("DELETE", job, self._handle_purge, Access.WRITE),
-            Route("POST", "/api/v1/purges", self._handle_purge_many, Access.WRITE),
-            Route("GET", f"{job}/results", self._handle_results, Access.READ),
-            Route("GET", f"{job}/events", self._handle_events, Access.READ),
-            Route("GET", f"{job}/pack", self._handle_pack, Access.WRITE),
-            Route("GET", f"{job}/resumable", self._handle_resumable, Access.READ),
-            Route("POST", f"{job}/kill", self._handle_kill, Access.WRITE),
-        )
-
+    @Operation(
+        "submit_job",
+        "POST /api/v1/jobs",
+        Access.WRITE,
+        parameters=(TAG_TOKEN, USER),
+        body=(CommandJob, BYTES),
+        returns={201: Submitted},
+        errors=(404, 422),
+    )
     async def _handle_submit(self, request: web.Request) -> web.Response:
         """Submit a job.
 
@@ -151,8 +158,41 @@ class JobsApi:
             job = await self._directory.submit(pack)
         return json_response(Submitted(name=job.name), status=201)
 
+    @Operation(
+        "list_jobs",
+        "GET /api/v1/jobs",
+        Access.READ,
+        parameters=(
+            Query("prefix", "The start of the job name."),
+            Query("name", "A case-insensitive substring of the job name."),
+            Query("owner", "A user name or `user@host`."),
+            Query("state", f"A comma-separated list of these states: {', '.join(STATE_FILTERS)}."),
+            AFTER,
+            page_limit(100, LIST_MAX),
+            flag("stages", "Include each job's stages."),
+            flag("periodic", "Optimize for a client that polls every few seconds."),
+            long_poll("the details of jobs", PAGE_WAIT_S, WAIT_S_MAX),
+        ),
+        returns=JobPage,
+    )
     async def _handle_list(self, request: web.Request) -> web.Response:
-        """List the jobs that the query selects, newest first."""
+        """List and search jobs, newest first.
+
+        Each row's `state` uses Disco's state names. `outcome` distinguishes failed jobs from killed
+        jobs, and `reason` explains why the job ended. Nodes older than 0.3.0 ignore the filters and
+        omit `outcome`. A job that processes items includes its `function`, and can be `ready` even
+        if `items_failed` or `commands_failed` is nonzero.
+
+        A node loads each finished job once, and continues loading in the background for ten seconds
+        after a request. The request waits up to `wait_s` for the search, and again for the sizes.
+        If time runs out, `bytes` may be -1 and `unsearched` may be greater than 0. In that case,
+        follow `next` until it is empty, or repeat the request. A page that is marked both
+        `incomplete` and `lacks_only_details` contains every job but lacks some details, for example
+        while a job is being submitted.
+
+        With `periodic=1`, the node tracks the jobs that other nodes report as archived or purged,
+        and reloads the full list of names only every two minutes.
+        """
         page = await self.list(
             prefix=request.query.get("prefix", ""),
             after=request.query.get("after", ""),
@@ -166,10 +206,26 @@ class JobsApi:
         )
         return json_response(page)
 
+    @Operation(
+        "get_job",
+        "GET /api/v1/jobs/{name}",
+        Access.READ,
+        parameters=(
+            Query("since", "The `version` of the status that you already have.", Count, 0),
+            long_poll("a newer version or the job's end", 0.0, WAIT_S_MAX),
+        ),
+        returns=JobView,
+        errors=(409,),
+    )
     async def _handle_show(self, request: web.Request) -> web.Response:
-        """Return a job's status.
+        """Read a job's status, or wait for it to change.
 
-        The request waits up to `wait_s` seconds until the status's version number exceeds `since`.
+        `stages` contains the record and byte counts of the finished tasks. As in Disco, `failed`
+        counts attempts rather than tasks. For a job that has ended, `failed_tasks` is the number of
+        `pending` tasks that failed, and `skipped` is the number of `done` tasks that failed.
+        `ends_at` is a running stage's estimated finish time, or 0 if there is no estimate. The
+        estimate is valid until `estimate_expires_at`. A stage with a dataset's parallel step also
+        has `rows`, `rows_done` and `rows_per_s`.
         """
         name = request.match_info["name"]
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
@@ -178,6 +234,13 @@ class JobsApi:
             return json_response(await self.wait(name, since, wait_s, choose_mask(request)))
         return json_response(await self.status(name, choose_mask(request)))
 
+    @Operation(
+        "list_results",
+        "GET /api/v1/jobs/{name}/results",
+        Access.READ,
+        returns=JobResults,
+        errors=(409,),
+    )
     async def _handle_results(self, request: web.Request) -> web.Response:
         """List the URLs of a job's results, which are empty until the job has succeeded.
 
@@ -195,8 +258,22 @@ class JobsApi:
                 )
         return json_response(JobResults(state=job.state, results=job.results))
 
+    @Operation(
+        "list_job_events",
+        "GET /api/v1/jobs/{name}/events",
+        Access.READ,
+        parameters=(
+            Query("after", "The `number` of the last event that you already have.", Count, 0),
+            page_limit(100, LIST_MAX),
+            Query("text", "A case-insensitive substring of the event's text."),
+            Query("node", "The name of the node that reported the event."),
+            choice("level", "The event's level, where `warning` includes errors.", LEVELS),
+        ),
+        returns=EventList,
+        errors=(409,),
+    )
     async def _handle_events(self, request: web.Request) -> web.Response:
-        """List the events after number `after`, filtered by `text`, `node` and `level`."""
+        """List a job's events, oldest first."""
         after = query_int(request, "after", 0, most=1 << 53)
         limit = query_int(request, "limit", 100, least=1, most=LIST_MAX)
         event_filter = EventFilter.of(request.query)
@@ -205,28 +282,51 @@ class JobsApi:
         events = await self.events(name, after=after, limit=sys.maxsize, mask=mask)
         return json_response(EventList(events=tuple(filter(event_filter.selects, events))[:limit]))
 
+    @Operation(
+        "download_job_pack",
+        "GET /api/v1/jobs/{name}/pack",
+        Access.WRITE,
+        parameters=(RANGE,),
+        returns={200: BYTES, 206: BYTES},
+        errors=(409, 416),
+    )
     async def _handle_pack(self, request: web.Request) -> web.Response:
+        """Download a job's pack, which contains its functions, options and inputs."""
         pack = await self.pack(request.match_info["name"])
         return bytes_response(request, pack, "application/octet-stream")
 
+    @Operation(
+        "list_resumable_stages",
+        "GET /api/v1/jobs/{name}/resumable",
+        Access.READ,
+        returns=ResumableStages,
+        errors=(409,),
+    )
     async def _handle_resumable(self, request: web.Request) -> web.Response:
+        """List the reusable stages of a failed or killed job."""
         stages = await self.resumable_stages(request.match_info["name"])
         return json_response(ResumableStages(stages=tuple(stages)))
 
+    @Operation("kill_job", "POST /api/v1/jobs/{name}/kill", Access.WRITE, parameters=(USER,))
     async def _handle_kill(self, request: web.Request) -> web.Response:
         """Kill a job. A job that has already ended is not changed."""
         with translate_job_errors():
             await self._directory.kill(request.match_info["name"], by=caller_of(request).user)
         return web.Response(status=204)
 
+    @Operation("purge_job", "DELETE /api/v1/jobs/{name}", Access.WRITE, parameters=(USER,))
     async def _handle_purge(self, request: web.Request) -> web.Response:
         """Stop a job, and delete the job with its results and its temporary inputs."""
         with translate_job_errors():
             await self._directory.purge(request.match_info["name"], by=caller_of(request).user)
         return web.Response(status=204)
 
+    @Operation("purge_jobs", "POST /api/v1/purges", Access.WRITE, parameters=(USER,), body=JobNames)
     async def _handle_purge_many(self, request: web.Request) -> web.Response:
-        """Purge several jobs, which is much cheaper than purging them one by one."""
+        """Purge up to 64 jobs, even if other jobs or tags still need them.
+
+        This is much cheaper than purging the jobs one by one.
+        """
         names = (await read_json(request, JobNames)).jobs
         if len(names) > PURGES_MAX:
             raise errors.BadRequest(f"too many jobs: a request purges at most {PURGES_MAX}")

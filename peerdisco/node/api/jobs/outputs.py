@@ -28,7 +28,8 @@ from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import OutputList, OutputView
 from peerdisco_common.urls import BLOB
 from peerdisco_webui.http.conditions import byte_range
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import RANGE, Query, flag
+from peerdisco_webui.http.routes import BYTES, Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, slices
 
@@ -53,15 +54,15 @@ class OutputsApi:
         self._read_segment = read
         self._check_segment = check
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/api/v1/jobs/{name}/stages/{stage}", self._handle_list, Access.WRITE),
-            Route("GET", "/api/v1/outputs", self._handle_locate, Access.WRITE),
-            Route("GET", "/api/v1/segments", self._handle_download, Access.READ),
-        )
-
+    @Operation(
+        "list_stage_outputs",
+        "GET /api/v1/jobs/{name}/stages/{stage}",
+        Access.WRITE,
+        parameters=(flag("partial", "Allow a stage that is unfinished."),),
+        returns=OutputList,
+    )
     async def _handle_list(self, request: web.Request) -> web.Response:
-        """List a finished stage's output URLs. With `partial=1`, the stage may be unfinished."""
+        """List the URLs of a finished stage's retained outputs."""
         job = request.match_info["name"]
         stage = request.match_info["stage"]
         if not stage.isdecimal() or len(stage) > 9:
@@ -81,11 +82,22 @@ class OutputsApi:
             urls = tuple(dict.fromkeys(output_urls(job, int(stage), found.outputs)))
         return json_response(OutputList(outputs=urls))
 
+    @Operation(
+        "locate_output",
+        "GET /api/v1/outputs",
+        Access.WRITE,
+        parameters=(
+            Query("url", "A URL from `list_stage_outputs`.", required=True),
+            flag("pending", "Return an empty `path` instead of status 503."),
+        ),
+        returns=OutputView,
+        errors=(404,),
+    )
     async def _handle_locate(self, request: web.Request) -> web.Response:
-        """Return the path from which to download the task output in the query parameter `url`.
+        """Verify a retained output, and return the path from which to download it.
 
-        While a lost output is being recomputed, the status is 503. With `pending=1`, the response
-        has an empty path instead.
+        The status is 503 while a lost output is being recomputed, and 404 if that version of the
+        output no longer exists.
         """
         segment = await self.locate(request.query.get("url", ""))
         if segment is None and request.query.get("pending") != "1":
@@ -119,7 +131,16 @@ class OutputsApi:
             raise errors.NotFound(str(error.args[0])) from error
         return None if place is None else place.urls[0]
 
+    @Operation(
+        "download_segment",
+        "GET /api/v1/segments",
+        Access.READ,
+        parameters=(Query("url", "The URL within that path.", required=True), RANGE),
+        returns={200: BYTES, 206: BYTES},
+        errors=(416,),
+    )
     async def _handle_download(self, request: web.Request) -> web.StreamResponse:
+        """Download a retained output from the path that `locate_output` returned."""
         return await self.send(request, request.query.get("url", ""))
 
     async def send(self, request: web.Request, url: str) -> web.StreamResponse:

@@ -26,7 +26,8 @@ from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import Submitted
 from peerdisco_common.urls import BLOB, INPUT_TAG, JOB, JOB_TAG
 from peerdisco_dht import Caller, Storage, StorageError
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import TAG_TOKEN, USER, Query
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import caller_of, json_response
 
@@ -51,13 +52,23 @@ class RerunApi:
         self._outputs = coordination.outputs
         self._unique_name = unique_name
 
-    def routes(self) -> tuple[Route, ...]:
-        return (Route("POST", "/api/v1/jobs/{name}/rerun", self._handle_rerun, Access.WRITE),)
-
+    @Operation(
+        "rerun_job",
+        "POST /api/v1/jobs/{name}/rerun",
+        Access.WRITE,
+        parameters=(
+            Query("name", "A unique name for the new job, which makes the request idempotent."),
+            TAG_TOKEN,
+            USER,
+        ),
+        returns={201: Submitted},
+        errors=(422,),
+    )
     async def _handle_rerun(self, request: web.Request) -> web.Response:
-        """Submit a job again under a new name.
+        """Submit the same job again under a new name, without resuming.
 
-        If the request specifies that name with `name`, repeating the request creates no second job.
+        The status is 404 if the job's functions or an input no longer exist. It is 401 if the job
+        read a protected tag, and the request does not contain that tag's token.
         """
         new_name = request.query.get("name", "")
         if new_name and jobpack.NAME.fullmatch(new_name) is None:

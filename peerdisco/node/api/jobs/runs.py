@@ -26,7 +26,8 @@ from peerdisco_common.rest.jobs import JobView
 from peerdisco_common.rest.runs import OutputChunkView, OutputPage, PurgedJob, RunView
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import Storage
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import Count, Query, long_poll
+from peerdisco_webui.http.routes import Operation, Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int, query_seconds
 
@@ -50,18 +51,27 @@ class RunsApi:
         self._printed: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
         """An event for each followed run, which is set when it stores output through this node."""
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/api/v1/jobs/{name}/run", self._handle_show, Access.READ),
-            Route("GET", "/api/v1/jobs/{name}/output", self._handle_output, Access.READ),
-        )
-
+    @Operation(
+        "get_run", "GET /api/v1/jobs/{name}/run", Access.READ, returns=RunView, errors=(409,)
+    )
     async def _handle_show(self, request: web.Request) -> web.Response:
+        """Read a run's exit status, its number of attempts and its jobs."""
         run = await self._read_run_status(request.match_info["name"])
         return json_response(await self.details(run.name))
 
+    @Operation(
+        "get_run_output",
+        "GET /api/v1/jobs/{name}/output",
+        Access.READ,
+        parameters=(
+            Query("after", "The `next` position of the previous page.", Count, 0),
+            long_poll("more output", 0.0, WAIT_S_MAX),
+        ),
+        returns=OutputPage,
+        errors=(409,),
+    )
     async def _handle_output(self, request: web.Request) -> web.Response:
-        """Return a program's output after position `after`, waiting up to `wait_s` for more."""
+        """Read what a run has printed."""
         name = request.match_info["name"]
         after = query_int(request, "after", 0, most=1 << 53)
         loop = asyncio.get_running_loop()

@@ -40,7 +40,8 @@ from peerdisco_common.rest.tasks import (
     TaskState,
     TaskView,
 )
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import FIRST, Query, page_limit
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
 
@@ -55,21 +56,27 @@ class TasksApi:
         self._details = details
         self._name_of = name_of
 
-    def routes(self) -> tuple[Route, ...]:
-        job = "/api/v1/jobs/{name}"
-        return (
-            Route("GET", f"{job}/stages/{{stage}}/tasks", self._handle_list, Access.READ),
-            Route(
-                "GET",
-                f"{job}/stages/{{stage}}/tasks/{{task}}/stack",
-                self._handle_stack,
-                Access.READ,
-            ),
-            Route("GET", f"{job}/timeline", self._handle_timeline, Access.READ),
-        )
-
+    @Operation(
+        "list_tasks",
+        "GET /api/v1/jobs/{name}/stages/{stage}/tasks",
+        Access.READ,
+        parameters=(
+            Query("only", "The tasks to list.", TaskFilter, TaskFilter.ALL),
+            FIRST,
+            page_limit(100, LIMIT_MAX),
+        ),
+        returns=TaskList,
+        errors=(409,),
+    )
     async def _handle_list(self, request: web.Request) -> web.Response:
-        """List a stage's tasks, filtered by `only` and paged by `first` and `limit`."""
+        """List a stage's tasks.
+
+        The list shows each task's input, size, duration, records, output and last eight attempts.
+        `only=failed` selects the tasks with a failed or lost attempt.
+
+        Jobs that ran on release 0.1.0 have no task details. For jobs with more than 200,000 tasks,
+        only the timeline is archived.
+        """
         page = await self.tasks(
             request.match_info["name"],
             _parse_path_number(request, "stage"),
@@ -80,12 +87,34 @@ class TasksApi:
         )
         return json_response(page)
 
+    @Operation(
+        "get_task_stacks",
+        "GET /api/v1/jobs/{name}/stages/{stage}/tasks/{task}/stack",
+        Access.READ,
+        returns=StackList,
+        errors=(409,),
+    )
     async def _handle_stack(self, request: web.Request) -> web.Response:
+        """Read the stack traces of a task's running attempts."""
         stage = _parse_path_number(request, "stage")
         task = _parse_path_number(request, "task")
         return json_response(await self.stacks(request.match_info["name"], stage, task))
 
+    @Operation(
+        "get_timeline",
+        "GET /api/v1/jobs/{name}/timeline",
+        Access.READ,
+        returns=JobTimeline,
+        errors=(409,),
+    )
     async def _handle_timeline(self, request: web.Request) -> web.Response:
+        """Read a job's timeline and task statistics.
+
+        The timeline shows when each node ran each attempt, along with coordinator changes and
+        environment builds. It also reports each stage's quantiles, unusually slow or large tasks,
+        and the job's bottleneck. For large jobs, consecutive short attempts on one node are merged
+        into a single span.
+        """
         return json_response(await self.timeline(request.match_info["name"], choose_mask(request)))
 
     async def tasks(

@@ -45,7 +45,8 @@ from peerdisco_dht import TAG_OWNER, Durability, Storage
 from peerdisco_dht.blobs.identity import CHUNK_BYTES
 from peerdisco_dht.blobs.moving import Piece
 from peerdisco_webui.http.conditions import byte_range, check_match, not_modified, range_holds
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import BLOB_READ, DURABILITY, USER, Count, Header, Query
+from peerdisco_webui.http.routes import BYTES, Operation
 from peerdisco_webui.http.security import Access, may_write, refuse_read_only
 from peerdisco_webui.http.wire import (
     ANONYMOUS,
@@ -64,6 +65,7 @@ OWNER_MAX = 255
 OFFSET_MAX = 1 << 60
 READER_TIMEOUT_S = 3600.0
 """A download is aborted if the client reads nothing for this long. Clients may be slow programs."""
+_BLOB_OWNER = Query("owner", "The owner of the blobs. A job's blobs are deleted when it is purged.")
 _BLOB_ID = re.compile("b3-[0-9a-f]{64}")
 _PLAIN_FILENAME = re.compile(r"[A-Za-z0-9 _.,:;=@$+()\-]+")
 _OWNER = re.compile(rf"[A-Za-z0-9_.:@\-]{{0,{OWNER_MAX}}}")
@@ -82,28 +84,26 @@ class BlobsApi:
         self._movers = movers or NoMovers()
         self.uploads = Uploads(self._movers)
 
-    def routes(self) -> tuple[Route, ...]:
-        upload = "/api/v1/uploads/{name}"
-        return (
-            Route("POST", "/api/v1/blobs", self._handle_upload, Access.WRITE),
-            Route("GET", "/api/v1/blobs", self._handle_list, Access.READ),
-            Route("GET", "/api/v1/blobs/{id}", self._handle_download, Access.READ),
-            Route("POST", "/api/v1/pins", self._handle_pin, Access.WRITE),
-            Route("GET", RELAY_PATH, self._handle_relay, Access.WRITE),
-            Route("POST", upload, self._handle_interrupt, Access.WRITE),
-            Route("PUT", upload, self._handle_resume, Access.WRITE),
-        )
-
+    @Operation(
+        "upload_blob",
+        "POST /api/v1/blobs",
+        Access.WRITE,
+        parameters=(
+            _BLOB_OWNER,
+            Query("replicas", "The number of copies that the upload creates.", Count),
+            DURABILITY,
+            Query("tag", "The tag that will list the blob, so that a quota can reject it early."),
+            Header(UPLOAD_HEADER, "A random name of 16 to 64 characters for a resumable upload."),
+            USER,
+        ),
+        body=BYTES,
+        returns={201: BlobView},
+    )
     async def _handle_upload(self, request: web.Request) -> web.Response:
         """Store the request body as a blob.
 
-        The query may have these parameters:
-        - `owner` names the blob's owner. A job's blobs are deleted when the job is purged.
-        - `replicas` is the number of copies that the upload creates.
-        - `durability` sets what the response guarantees, and defaults to the tag's setting.
-        - `tag` is the tag that will list the blob, so that a quota can reject the blob early.
-
-        With a name in the header `X-Peerdisco-Upload`, the upload can be resumed (`uploads.py`).
+        To make the upload resumable, send the headers `Content-Length` and `X-Peerdisco-Upload`.
+        After a lost connection, call `interrupt_upload` and then `resume_upload`.
         """
         replicas = query_int(request, "replicas", 0, most=COUNT_MAX)
         owner = _parse_owner(request)
@@ -127,8 +127,16 @@ class BlobsApi:
                 return json_response(await put(body), status=201)
         return json_response(await self.uploads.begin(name, request, put), status=201)
 
+    @Operation(
+        "pin_blobs",
+        "POST /api/v1/pins",
+        Access.WRITE,
+        parameters=(_BLOB_OWNER,),
+        body=BlobIds,
+        returns=BlobIds,
+    )
     async def _handle_pin(self, request: web.Request) -> web.Response:
-        """Protect existing blobs as if `owner` had uploaded them, and list the protected blobs."""
+        """Keep up to 1,000 existing blobs for an owner, and list those that need no upload."""
         owner = _parse_owner(request) or TAG_OWNER
         ids = (await read_json(request, BlobIds)).ids
         if len(ids) > PINNED_BLOBS_MAX:
@@ -137,24 +145,50 @@ class BlobsApi:
             pinned = await self._storage.blobs.pin_existing(ids, owner=owner)
         return json_response(BlobIds(ids=tuple(pinned)))
 
+    @Operation("relay_connection", f"GET {RELAY_PATH}", Access.WRITE)
     async def _handle_relay(self, request: web.Request) -> web.Response:
-        """Prepare a large upload, by passing the TLS connection to a data transfer process."""
+        """Prepare a large upload, by passing the TLS connection to a data transfer process.
+
+        Only peerdisco's own clients can ask for this. For other clients, the request does nothing.
+        """
         await relay_if_large(request, self._movers)
         return web.Response(status=204)
 
+    @Operation("interrupt_upload", "POST /api/v1/uploads/{name}", Access.WRITE, returns=UploadView)
     async def _handle_interrupt(self, request: web.Request) -> web.Response:
-        """Tell a client that lost its connection how many bytes of its upload have arrived."""
+        """Tell a client that lost its connection how many bytes of its upload have arrived.
+
+        If the status is 404, restart the upload. A node keeps its four most recent interrupted
+        uploads for 180 seconds. During that time the blob is invisible, but it still uses quota,
+        disk space and one of the node's `transfers_max` slots. The files of abandoned uploads are
+        deleted.
+        """
         size = await self.uploads.interrupt(request.match_info["name"])
         return json_response(UploadView(size=size))
 
+    @Operation(
+        "resume_upload",
+        "PUT /api/v1/uploads/{name}",
+        Access.WRITE,
+        parameters=(Query("offset", "The size that `interrupt_upload` returned.", Count, 0),),
+        body=BYTES,
+        returns={201: BlobView},
+    )
     async def _handle_resume(self, request: web.Request) -> web.Response:
-        """Resume an upload at byte `offset`. The response is the same as for a whole upload."""
+        """Send the remaining bytes of an interrupted upload."""
         offset = query_int(request, "offset", 0, most=OFFSET_MAX)
         blob = await self.uploads.resume(request.match_info["name"], offset, request)
         return json_response(blob, status=201)
 
+    @Operation(
+        "list_blobs",
+        "GET /api/v1/blobs",
+        Access.READ,
+        parameters=(Query("ids", "The IDs of the blobs, separated by commas."),),
+        returns=BlobList,
+    )
     async def _handle_list(self, request: web.Request) -> web.Response:
-        """List the sizes of the blobs in the comma-separated `ids`, omitting any missing blob."""
+        """List the sizes of up to 100 blobs, omitting any missing blob."""
         ids = request.query.get("ids", "").split(",")
         if len(ids) > LISTED_BLOBS_MAX:
             raise BadRequest(f"too many ids: ask for at most {LISTED_BLOBS_MAX} blobs at a time")
@@ -167,8 +201,16 @@ class BlobsApi:
         await each(ids, look_up)
         return json_response(BlobList(blobs=tuple(found[blob] for blob in ids if blob in found)))
 
+    @Operation(
+        "download_blob",
+        "GET /api/v1/blobs/{id}",
+        Access.READ,
+        parameters=(Query("name", "The file name under which a browser saves it."), *BLOB_READ),
+        returns={200: BYTES, 206: BYTES, 304: None},
+        errors=(412, 416),
+    )
     async def _handle_download(self, request: web.Request) -> web.StreamResponse:
-        """Download a blob or a byte range. A browser saves the file under the parameter `name`."""
+        """Download a blob or a byte range."""
         return await self.send(request, request.match_info["id"], request.query.get("name", ""))
 
     async def send(

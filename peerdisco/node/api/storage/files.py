@@ -28,7 +28,8 @@ from peerdisco_common.rest.file_names import Part, chunk_url, file_name, file_ur
 from peerdisco_common.rest.messages import Append, BlobView, Replace, TagView
 from peerdisco_dht import Storage
 from peerdisco_dht.blobs.moving import Piece
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import TAG_CHANGE, Query, flag
+from peerdisco_webui.http.routes import BYTES, Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
     Caller,
@@ -67,11 +68,29 @@ class FilesApi:
         self._blobs = blobs
         self._wall_time = wall_time
 
-    def routes(self) -> tuple[Route, ...]:
-        return (Route("POST", "/api/v1/tags/{name}/files", self._handle_upload, Access.WRITE),)
-
+    @Operation(
+        "upload_file",
+        "POST /api/v1/tags/{name}/files",
+        Access.WRITE,
+        parameters=(
+            Query("name", "The file's name or relative path.", required=True),
+            flag("chunk", "Split the file as with `ddfs chunk`."),
+            Query("existing", "What to do if the name exists.", Existing, Existing.REFUSE),
+            flag("dry_run", "Check the name and the tag quota without storing anything."),
+            *TAG_CHANGE,
+        ),
+        body=BYTES,
+        returns={201: TagView, 204: None},
+    )
     async def _handle_upload(self, request: web.Request) -> web.Response:
-        """Store the request body as the file `name`. README.md describes the parameters."""
+        """Stream the request body into a tag, as a named file.
+
+        By default, the file is stored whole, as with `ddfs push`. Chunking requires uncompressed
+        text with lines of at most 4 MiB, and never splits a row of a `.csv` or `.tsv` file.
+
+        If the tag already contains that file name, the status is 409 unless `existing` is `replace`
+        or `keep`. A file appears in the tag only after it has been stored completely.
+        """
         async with self._blobs.body(request) as body:
             try:
                 return await self._store(request, body)

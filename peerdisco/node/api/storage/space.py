@@ -24,7 +24,8 @@ from peerdisco_common.rest.space import (
     TreeRow,
 )
 from peerdisco_dht import TagTree
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import FIRST, TAG_PREFIX, Query, flag, long_poll, page_limit
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int, query_seconds, read_json
 
@@ -40,15 +41,32 @@ class SpaceApi:
         self._tree = tree
         self._retention = retention
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/api/v1/usage/tree", self._handle_tree, Access.READ),
-            Route("GET", "/api/v1/retention", self._handle_show_retention, Access.READ),
-            Route("PUT", "/api/v1/retention", self._handle_set_retention, Access.ADMIN),
-            Route("POST", "/api/v1/retention/needed", self._handle_needed, Access.WRITE),
-        )
-
+    @Operation(
+        "get_tag_tree",
+        "GET /api/v1/usage/tree",
+        Access.READ,
+        parameters=(
+            TAG_PREFIX,
+            Query("sort", "The order of the rows.", TreeOrder, TreeOrder.SIZE),
+            Query("after", "With `sort=name`, skip the names up to this name."),
+            FIRST,
+            page_limit(100, ROWS_MAX),
+            long_poll("the scan", PAGE_WAIT_S, WAIT_S_MAX),
+            flag("refresh", "Start a new scan."),
+        ),
+        returns=TreePage,
+    )
     async def _handle_tree(self, request: web.Request) -> web.Response:
+        """List one level of the tag tree, which splits tag names after each colon.
+
+        The node scans all tags under the prefix and caches the result, which also serves the deeper
+        levels. `age_s` is the age of that result, or null until the first scan finishes. `changed`
+        lists recent changes made through this node that the result may not include.
+
+        A request also starts a new scan if the previous result is older than both two seconds and
+        20 times the scan's duration. `tags_read` reports the progress. A scan is abandoned after 30
+        seconds without a request.
+        """
         sort = request.query.get("sort", TreeOrder.SIZE)
         if sort not in list(TreeOrder):
             raise BadRequest(f"invalid sort {sort[:40]!r}: use size or name")
@@ -63,15 +81,35 @@ class SpaceApi:
         )
         return json_response(page)
 
+    @Operation("get_retention", "GET /api/v1/retention", Access.READ, returns=RetentionView)
     async def _handle_show_retention(self, request: web.Request) -> web.Response:
+        """Read the policy that purges old jobs, and the result of the latest retention check."""
         del request
         return json_response(await self.retention())
 
+    @Operation(
+        "set_retention",
+        "PUT /api/v1/retention",
+        Access.ADMIN,
+        body=RetentionPolicy,
+        returns=RetentionView,
+    )
     async def _handle_set_retention(self, request: web.Request) -> web.Response:
+        """Set the policy that purges old jobs.
+
+        The policy `{}` disables automatic purging.
+        """
         return json_response(await self.set_retention(await read_json(request, RetentionPolicy)))
 
+    @Operation(
+        "find_needed_jobs",
+        "POST /api/v1/retention/needed",
+        Access.WRITE,
+        body=JobNames,
+        returns=NeededJobs,
+    )
     async def _handle_needed(self, request: web.Request) -> web.Response:
-        """Report which of the given jobs are still needed, so that a bulk purge can skip them."""
+        """Report which of the given jobs are needed by other jobs or tags, and why."""
         names = (await read_json(request, JobNames)).jobs
         with translate_job_errors(), translate_storage_errors():
             return json_response(NeededJobs(reasons=await self._retention.needed(names)))

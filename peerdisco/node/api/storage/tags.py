@@ -53,7 +53,20 @@ from peerdisco_dht import (
 from peerdisco_dht import Caller as StorageCaller
 from peerdisco_dht import Conflict as StorageConflict
 from peerdisco_webui.http.conditions import check_match, expected_version, not_modified
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import (
+    AFTER,
+    CONDITIONAL_CHANGE,
+    CONDITIONS,
+    DURABILITY,
+    TAG_CHANGE,
+    TAG_PREFIX,
+    TAG_TOKEN,
+    Count,
+    Query,
+    flag,
+    page_limit,
+)
+from peerdisco_webui.http.routes import BYTES, Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
     ANONYMOUS,
@@ -102,33 +115,20 @@ class TagsApi:
         self._blobs = blobs
         self.changes: BoundedDict[str, tuple[float, bool]] = BoundedDict(CHANGES_MAX)
 
-    def routes(self) -> tuple[Route, ...]:
-        tag = "/api/v1/tags/{name}"
-        attribute = f"{tag}/attributes/{{key}}"
-        token = f"{tag}/tokens/{{kind}}"
-        return (
-            Route("GET", "/api/v1/tags", self._handle_list, Access.READ),
-            Route("GET", tag, self._handle_show, Access.READ),
-            Route("POST", tag, self._handle_append, Access.WRITE),
-            Route("PUT", tag, self._handle_replace, Access.WRITE),
-            Route("DELETE", tag, self._handle_delete, Access.WRITE),
-            Route("POST", f"{tag}/chunks", self._handle_chunks, Access.WRITE),
-            Route("POST", f"{tag}/undelete", self._handle_undelete, Access.WRITE),
-            Route("GET", f"{tag}/history", self._handle_history, Access.READ),
-            Route("POST", f"{tag}/revert", self._handle_revert, Access.WRITE),
-            Route("GET", f"{tag}/versions/{{version}}", self._handle_show_version, Access.READ),
-            Route("DELETE", f"{tag}/versions", self._handle_drop_versions, Access.WRITE),
-            Route("GET", token, self._handle_get_token, Access.WRITE),
-            Route("PUT", token, self._handle_set_token, Access.WRITE),
-            Route("DELETE", token, self._handle_set_token, Access.WRITE),
-            Route("GET", f"{tag}/attributes", self._handle_list_attributes, Access.READ),
-            Route("GET", attribute, self._handle_get_attribute, Access.READ),
-            Route("PUT", attribute, self._handle_set_attribute, Access.WRITE),
-            Route("DELETE", attribute, self._handle_delete_attribute, Access.WRITE),
-        )
-
+    @Operation(
+        "list_tags",
+        "GET /api/v1/tags",
+        Access.READ,
+        parameters=(
+            TAG_PREFIX,
+            AFTER,
+            page_limit(LIST_DEFAULT, LIST_MAX),
+            flag("deleted", "List the deleted tags that can be restored."),
+        ),
+        returns=TagPage,
+    )
     async def _handle_list(self, request: web.Request) -> web.Response:
-        """List tag names in order, selected by `prefix`, `after`, `limit` and `deleted`."""
+        """List tag names in order."""
         page = await self.list(
             request.query.get("prefix", ""),
             after=request.query.get("after", ""),
@@ -137,24 +137,51 @@ class TagsApi:
         )
         return json_response(page)
 
+    @Operation(
+        "get_tag",
+        "GET /api/v1/tags/{name}",
+        Access.READ,
+        parameters=(
+            flag("stale_ok", "Accept an outdated version if most of the tag's replicas are down."),
+            TAG_TOKEN,
+            *CONDITIONS,
+        ),
+        returns={200: TagView, 304: None},
+        errors=(412,),
+    )
     async def _handle_show(self, request: web.Request) -> web.Response:
-        """Respond with a tag.
-
-        With `stale_ok`, an outdated version may be returned if most of the tag's replicas are down.
-        """
+        """Read a tag."""
         if "version" in request.query:
             raise BadRequest("to read a version, request /api/v1/tags/{name}/versions/{version}")
         stale_ok = query_flag(request, "stale_ok")
         tag = await self.tag(tag_name(request), stale_ok=stale_ok, caller=caller_of(request))
         return _build_conditional_response(request, tag)
 
+    @Operation(
+        "get_tag_history",
+        "GET /api/v1/tags/{name}/history",
+        Access.READ,
+        parameters=(Query("before", "The `next` value of the previous page.", Count), TAG_TOKEN),
+        returns=TagHistory,
+    )
     async def _handle_history(self, request: web.Request) -> web.Response:
+        """List a tag's last 32 changes, or older retained versions with `before`.
+
+        Each entry contains the time, the user, the change and whether the version is `readable`.
+        """
         before = query_int(request, "before", 0, most=VERSION_MAX)
         history = await self.history(tag_name(request), before=before, caller=caller_of(request))
         return json_response(history)
 
+    @Operation(
+        "get_tag_version",
+        "GET /api/v1/tags/{name}/versions/{version}",
+        Access.READ,
+        parameters=(TAG_TOKEN,),
+        returns=TagView,
+    )
     async def _handle_show_version(self, request: web.Request) -> web.Response:
-        """Return the entries that a tag had in an earlier version."""
+        """Read an earlier version of a tag, or return status 404 if it was not retained."""
         name = tag_name(request)
         version = request.match_info["version"]
         if not re.fullmatch("[0-9]{1,18}", version):
@@ -164,10 +191,20 @@ class TagsApi:
             tag = await self._storage.tags.get_version(name, int(version), caller=storage_caller)
         return json_response(_describe_tag(tag))
 
+    @Operation(
+        "revert_tag",
+        "POST /api/v1/tags/{name}/revert",
+        Access.WRITE,
+        parameters=CONDITIONAL_CHANGE,
+        body=(Revert, None),
+        returns=TagView,
+        errors=(412,),
+    )
     async def _handle_revert(self, request: web.Request) -> web.Response:
         """Make an earlier version of a tag current again, as a new version.
 
-        With `If-Match` or `if_version`, the tag is changed only if it still has that version.
+        By default, this restores the version before the last change. With `If-Match` or
+        `if_version`, the tag is changed only if it still has that version.
         """
         name = tag_name(request)
         caller = caller_of(request)
@@ -185,6 +222,12 @@ class TagsApi:
             )
         return _build_tag_response(await self._read_after_write(info, storage_caller))
 
+    @Operation(
+        "drop_tag_versions",
+        "DELETE /api/v1/tags/{name}/versions",
+        Access.WRITE,
+        parameters=TAG_CHANGE,
+    )
     async def _handle_drop_versions(self, request: web.Request) -> web.Response:
         """Delete the earlier versions of a tag."""
         if expected_version(request.headers) is not None:
@@ -198,11 +241,20 @@ class TagsApi:
             )
         return web.Response(status=204)
 
+    @Operation(
+        "append_to_tag",
+        "POST /api/v1/tags/{name}",
+        Access.WRITE,
+        parameters=CONDITIONAL_CHANGE,
+        body=Append,
+        returns=TagView,
+        errors=(412,),
+    )
     async def _handle_append(self, request: web.Request) -> web.Response:
         """Add entries to the front of a tag.
 
         With `If-Match` or the body's `if_version`, the tag is changed only if it still has that
-        version.
+        version. `replicas` raises the tag's replication factor, but never lowers it.
         """
         change = await read_json(request, Append)
         change = msgspec.structs.replace(change, urls=await prepare_entries(change.urls))
@@ -218,6 +270,15 @@ class TagsApi:
             tag = await self.append(tag_name(request), change, caller=caller_of(request))
         return _build_tag_response(tag)
 
+    @Operation(
+        "replace_tag",
+        "PUT /api/v1/tags/{name}",
+        Access.WRITE,
+        parameters=CONDITIONAL_CHANGE,
+        body=Replace,
+        returns=TagView,
+        errors=(412,),
+    )
     async def _handle_replace(self, request: web.Request) -> web.Response:
         """Replace all entries of a tag.
 
@@ -233,11 +294,15 @@ class TagsApi:
             tag = await self.replace(tag_name(request), change, caller=caller_of(request))
         return _build_tag_response(tag)
 
+    @Operation(
+        "delete_tag",
+        "DELETE /api/v1/tags/{name}",
+        Access.WRITE,
+        parameters=(flag("now", "Delete the tag permanently."), *CONDITIONAL_CHANGE),
+        errors=(412,),
+    )
     async def _handle_delete(self, request: web.Request) -> web.Response:
-        """Delete a tag. With the parameter `now`, the tag cannot be restored afterwards.
-
-        With `If-Match`, the tag is deleted only if it still has that version.
-        """
+        """Delete a tag."""
         expected = expected_version(request.headers)
         now = query_flag(request, "now")
         with _translate_failed_precondition(expected):
@@ -246,22 +311,55 @@ class TagsApi:
             )
         return web.Response(status=204)
 
+    @Operation(
+        "undelete_tag",
+        "POST /api/v1/tags/{name}/undelete",
+        Access.WRITE,
+        parameters=TAG_CHANGE,
+        returns=TagView,
+    )
     async def _handle_undelete(self, request: web.Request) -> web.Response:
+        """Restore a deleted tag."""
         tag = await self.undelete(tag_name(request), caller=caller_of(request))
         return _build_tag_response(tag)
 
+    @Operation(
+        "list_attributes",
+        "GET /api/v1/tags/{name}/attributes",
+        Access.READ,
+        parameters=(TAG_TOKEN,),
+        returns=Attributes,
+    )
     async def _handle_list_attributes(self, request: web.Request) -> web.Response:
+        """List a tag's attributes."""
         tag = await self._read_brief(request)
         return json_response(Attributes(attributes=tag.attributes))
 
+    @Operation(
+        "get_attribute",
+        "GET /api/v1/tags/{name}/attributes/{key}",
+        Access.READ,
+        parameters=(TAG_TOKEN,),
+        returns=AttributeValue,
+    )
     async def _handle_get_attribute(self, request: web.Request) -> web.Response:
+        """Read an attribute of a tag."""
         key = _parse_attribute_name(request)
         tag = await self._read_brief(request)
         if key not in tag.attributes:
             raise NotFound(f"tag {tag.name} has no attribute {key!r}")
         return json_response(AttributeValue(value=tag.attributes[key]))
 
+    @Operation(
+        "set_attribute",
+        "PUT /api/v1/tags/{name}/attributes/{key}",
+        Access.WRITE,
+        parameters=TAG_CHANGE,
+        body=AttributeValue,
+        returns=TagView,
+    )
     async def _handle_set_attribute(self, request: web.Request) -> web.Response:
+        """Set an attribute of a tag."""
         value = (await read_json(request, AttributeValue)).value
         if len(value.encode()) > ATTRIBUTE_BYTES_MAX:
             raise BadRequest(
@@ -269,14 +367,45 @@ class TagsApi:
             )
         return await self._change_attribute(request, value)
 
+    @Operation(
+        "delete_attribute",
+        "DELETE /api/v1/tags/{name}/attributes/{key}",
+        Access.WRITE,
+        parameters=TAG_CHANGE,
+        returns=TagView,
+    )
     async def _handle_delete_attribute(self, request: web.Request) -> web.Response:
+        """Delete an attribute of a tag."""
         return await self._change_attribute(request, None)
 
+    @Operation(
+        "get_tag_token",
+        "GET /api/v1/tags/{name}/tokens/{kind}",
+        Access.WRITE,
+        parameters=(TAG_TOKEN,),
+        returns=TagToken,
+    )
     async def _handle_get_token(self, request: web.Request) -> web.Response:
+        """Read a tag's read token or write token."""
         name = tag_name(request)
         kind = _parse_token_kind(request)
         return json_response(TagToken(token=await self.token(name, kind, caller_of(request))))
 
+    @Operation(
+        "set_tag_token",
+        "PUT /api/v1/tags/{name}/tokens/{kind}",
+        Access.WRITE,
+        parameters=TAG_CHANGE,
+        body=TokenValue,
+        summary="Set a tag's read token or write token.",
+    )
+    @Operation(
+        "remove_tag_token",
+        "DELETE /api/v1/tags/{name}/tokens/{kind}",
+        Access.WRITE,
+        parameters=TAG_CHANGE,
+        summary="Remove a tag's read token or write token.",
+    )
     async def _handle_set_token(self, request: web.Request) -> web.Response:
         """Set a tag's read or write token for PUT, or remove the token for DELETE."""
         _refuse_conditions(request)
@@ -300,10 +429,19 @@ class TagsApi:
         )
         return _build_tag_response(tag)
 
+    @Operation(
+        "append_text",
+        "POST /api/v1/tags/{name}/chunks",
+        Access.WRITE,
+        parameters=(DURABILITY, *TAG_CHANGE),
+        body=BYTES,
+        returns={201: Chunked},
+    )
     async def _handle_chunks(self, request: web.Request) -> web.Response:
         """Split a text at line ends, store the chunks, and add them to the front of the tag.
 
-        A compressed file is stored unchanged as one blob, which jobs decompress when they read it.
+        The text may have the `Content-Encoding` gzip or deflate. A compressed file that is sent
+        without that header becomes a single blob, which one task decompresses and reads.
         """
         name = tag_name(request)
         # These are parsed first, so that an invalid request is rejected before anything is stored.

@@ -71,7 +71,8 @@ from peerdisco_dht import (
     partition_of_key,
 )
 from peerdisco_dht import QuotaKind as StorageQuotaKind
-from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.parameters import TAG_PREFIX, Query
+from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
 
@@ -108,31 +109,26 @@ class StorageApi:
         self._alive = alive
         self._name_of = name_of
 
-    def routes(self) -> tuple[Route, ...]:
-        return (
-            Route("GET", "/api/v1/gc", self._handle_show_gc, Access.READ),
-            Route("POST", "/api/v1/gc", self._handle_control_gc, Access.ADMIN),
-            Route("GET", "/api/v1/layout", self._handle_show_layout, Access.READ),
-            Route("POST", "/api/v1/layout", self._handle_change_layout, Access.ADMIN),
-            Route("POST", "/api/v1/layout/plan", self._handle_plan, Access.WRITE),
-            Route("GET", "/api/v1/storage", self._handle_holdings, Access.READ),
-            Route("POST", "/api/v1/repair", self._handle_repair, Access.ADMIN),
-            Route("GET", "/api/v1/scrub", self._handle_show_scrubs, Access.READ),
-            Route("POST", "/api/v1/scrub", self._handle_start_scrub, Access.ADMIN),
-            Route("GET", "/api/v1/usage", self._handle_usage, Access.READ),
-            Route("GET", "/api/v1/quotas", self._handle_list_quotas, Access.READ),
-            Route("PUT", "/api/v1/quotas", self._handle_set_quota, Access.ADMIN),
-            Route("DELETE", "/api/v1/quotas", self._handle_remove_quota, Access.ADMIN),
-            Route("GET", "/api/v1/dht", self._handle_find_key, Access.READ),
-        )
-
     # -- garbage collection
 
+    @Operation("get_gc", "GET /api/v1/gc", Access.READ, returns=CollectionView)
     async def _handle_show_gc(self, request: web.Request) -> web.Response:
+        """Read the progress or the result of the latest garbage collection."""
         del request
         return json_response(await self.collection())
 
+    @Operation(
+        "control_gc",
+        "POST /api/v1/gc",
+        Access.ADMIN,
+        body=CollectionRequest,
+        returns=CollectionView,
+    )
     async def _handle_control_gc(self, request: web.Request) -> web.Response:
+        """Run, dry-run, hold or release garbage collection.
+
+        The action `now` frees permanently deleted data at once.
+        """
         return json_response(
             await self.collect((await read_json(request, CollectionRequest)).action)
         )
@@ -211,11 +207,22 @@ class StorageApi:
 
     # -- the layout
 
+    @Operation("get_layout", "GET /api/v1/layout", Access.READ, returns=LayoutView)
     async def _handle_show_layout(self, request: web.Request) -> web.Response:
+        """List the storage nodes."""
         del request
         return json_response(await self.layout())
 
+    @Operation(
+        "change_layout",
+        "POST /api/v1/layout",
+        Access.ADMIN,
+        body=LayoutRequest,
+        returns=LayoutView,
+        errors=(404,),
+    )
     async def _handle_change_layout(self, request: web.Request) -> web.Response:
+        """Drain, remove or add a storage node, or set the number of replicas."""
         return json_response(await self.change(await read_json(request, LayoutRequest)))
 
     async def layout(self) -> LayoutView:
@@ -257,7 +264,19 @@ class StorageApi:
             nodes=_sort_by_name(nodes),
         )
 
+    @Operation(
+        "plan_layout",
+        "POST /api/v1/layout/plan",
+        Access.WRITE,
+        body=LayoutRequest,
+        returns=LayoutPlan,
+        errors=(404,),
+    )
     async def _handle_plan(self, request: web.Request) -> web.Response:
+        """Preview the data that a change of the layout would move.
+
+        If removing a node would be rejected, `needs_force` contains the reason.
+        """
         return json_response(await self.plan(await read_json(request, LayoutRequest)))
 
     async def plan(self, change: LayoutRequest) -> LayoutPlan:
@@ -372,12 +391,18 @@ class StorageApi:
 
     # -- what nodes hold
 
+    @Operation("get_storage", "GET /api/v1/storage", Access.READ, returns=StorageView)
     async def _handle_holdings(self, request: web.Request) -> web.Response:
+        """Read each node's contents, space and pending repairs."""
         del request
         return json_response(await self.holdings())
 
+    @Operation("start_repair", "POST /api/v1/repair", Access.ADMIN, returns=RepairStarted)
     async def _handle_repair(self, request: web.Request) -> web.Response:
-        """Make every node check for missing replicas now."""
+        """Make every node check for missing replicas now.
+
+        `missed` lists the nodes that did not confirm the request.
+        """
         del request
         missed = await self._storage.health.repair()
         return json_response(RepairStarted(missed=tuple(map(self._name_of, missed))))
@@ -415,12 +440,15 @@ class StorageApi:
             repair=_describe_repair(condition.repair),
         )
 
+    @Operation("start_scrub", "POST /api/v1/scrub", Access.ADMIN, returns=ScrubView)
     async def _handle_start_scrub(self, request: web.Request) -> web.Response:
         """Start a scan for corrupt blobs on every node."""
         await self._storage.health.scrub()
         return await self._handle_show_scrubs(request)
 
+    @Operation("get_scrub", "GET /api/v1/scrub", Access.READ, returns=ScrubView)
     async def _handle_show_scrubs(self, request: web.Request) -> web.Response:
+        """Read the progress of each node's scan for corrupt blobs."""
         del request
         return json_response(await self.scrubs())
 
@@ -448,8 +476,15 @@ class StorageApi:
 
     # -- usage and quotas
 
+    @Operation(
+        "get_usage",
+        "GET /api/v1/usage",
+        Access.READ,
+        parameters=(TAG_PREFIX, Query("owner", "The owner of the tags.")),
+        returns=UsageView,
+    )
     async def _handle_usage(self, request: web.Request) -> web.Response:
-        """Count the tags, blobs and bytes that are under `prefix` or belong to `owner`."""
+        """Measure tagged data, counting each blob once."""
         prefix = request.query.get("prefix", "")
         owner = request.query.get("owner", "")
         with translate_storage_errors():
@@ -464,7 +499,9 @@ class StorageApi:
         )
         return json_response(view)
 
+    @Operation("list_quotas", "GET /api/v1/quotas", Access.READ, returns=QuotaList)
     async def _handle_list_quotas(self, request: web.Request) -> web.Response:
+        """List the quotas on bytes and tags, with their usage."""
         del request
         return json_response(await self.quotas())
 
@@ -493,8 +530,9 @@ class StorageApi:
         ]
         return QuotaList(quotas=tuple(views))
 
+    @Operation("set_quota", "PUT /api/v1/quotas", Access.ADMIN, body=QuotaView)
     async def _handle_set_quota(self, request: web.Request) -> web.Response:
-        """Set a quota, replacing any quota of the same kind and name."""
+        """Set the quota of an owner or a prefix, replacing any quota of the same kind and name."""
         quota = await read_json(request, QuotaView)
         limits = [limit for limit in (quota.bytes, quota.tags) if limit is not None]
         if not limits or min(limits) < 0:
@@ -504,8 +542,17 @@ class StorageApi:
             await self._storage.quotas.set(Quota(kind, quota.name, quota.bytes, quota.tags))
         return web.Response(status=204)
 
+    @Operation(
+        "remove_quota",
+        "DELETE /api/v1/quotas",
+        Access.ADMIN,
+        parameters=(
+            Query("kind", "What the quota applies to.", QuotaKind, required=True),
+            Query("name", "The owner or the prefix."),
+        ),
+    )
     async def _handle_remove_quota(self, request: web.Request) -> web.Response:
-        """Remove the quota with the given `kind` and `name`, if it exists."""
+        """Remove a quota, if it exists."""
         kind = request.query.get("kind", "")
         name = request.query.get("name", "")
         if kind not in list(StorageQuotaKind):
@@ -516,6 +563,13 @@ class StorageApi:
 
     # -- lookups
 
+    @Operation(
+        "find_key",
+        "GET /api/v1/dht",
+        Access.READ,
+        parameters=(Query("key", "A blob, `tag://NAME` or 40 hexadecimal digits.", required=True),),
+        returns=FoundView,
+    )
     async def _handle_find_key(self, request: web.Request) -> web.Response:
         """Look up which nodes are responsible for storing a blob, a tag or a raw DHT key."""
         digest = _parse_key(request.query.get("key", ""))

@@ -17,6 +17,7 @@ from peerdisco_common.rest.messages import Level, MemberState
 from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import Member
 from peerdisco_gossip import MemberState as Belief
+from peerdisco_webui.http.routes import list_routes
 
 pytestmark = pytest.mark.quick
 
@@ -97,7 +98,7 @@ def test_every_node_reports_a_layout_group_without_majority():
 
 async def test_a_node_without_a_layout_says_why_it_is_not_ready():
     def ask(epoch):
-        routes = views([member(A)], [], epoch=epoch).routes()
+        routes = list_routes(views([member(A)], [], epoch=epoch))
         [route] = [one for one in routes if one.path == "/readyz"]
         return route.handler(make_mocked_request("GET", "/readyz"))
 

@@ -1,0 +1,1 @@
+"""The OpenAPI description of the REST API. Start reading in `document.py`."""
