@@ -21,10 +21,12 @@ FORMATS_OF_OPTIONS = {
     "sheet": (EXCEL,),
     "decompress": ("files",),
 }
+SEVERAL_SHEETS = 'To combine sheets, use read(path, sheet="A").union(read(path, sheet="B"))'
 HINTS = {
     "sep delim separator": 'use delimiter=";"',
     "na_values nullstr null_value keep_default_na na_filter": 'use null_values=["NA", "-"]',
-    "sheet_name sheet_id": 'use sheet="Sales", or sheet=0 for the first sheet',
+    "sheet_name sheet_id sheetname sheets": 'use sheet="Sales", or sheet=0 for the first sheet. '
+    + SEVERAL_SHEETS,
     "skiprows skip_rows skip_lines": "use skip=2, the number of lines above the header",
     "usecols": 'use read(...).select("a", "b"), which reads only those columns',
     "columns": 'to choose columns, use read(...).select("a", "b"). For types, use '
@@ -93,7 +95,7 @@ def collect_options(**options: Any) -> dict[str, Any]:
     if isinstance(sheet, bool) or not isinstance(sheet, str | int):
         raise TypeError(
             "sheet must be the name of one sheet, or its position counted from 0; got "
-            f"{sheet!r:.100}"
+            f"{sheet!r:.100}. {SEVERAL_SHEETS}"
         )
     if not isinstance(given.get("decompress", True), bool):
         raise TypeError(f"decompress must be True or False; got {given['decompress']!r:.100}")

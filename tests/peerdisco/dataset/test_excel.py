@@ -377,3 +377,53 @@ def test_a_zero_among_dates_is_pointed_out(tmp_path):
     workbook.save(tmp_path / "days.xlsx")
     with pytest.warns(UserWarning, match="'day' mixes dates and times"):
         read(tmp_path / "days.xlsx")
+
+
+FLAWS = {
+    "empty fill": ("xl/styles.xml", rb"<fill>.*?</fill>", b"<fill/>"),
+    "unnamed style": ("xl/styles.xml", b'<cellStyle name="Normal"', b"<cellStyle"),
+    "short colour": ("xl/styles.xml", b'<color theme="1"', b'<color rgb="FFF"'),
+    "style variants": (
+        "xl/styles.xml",
+        rb'<xf numFmtId="164"[^>]*/>',
+        rb"<AlternateContent><Choice>\g<0></Choice><Fallback>\g<0></Fallback></AlternateContent>",
+    ),
+    "unknown view": ("xl/workbook.xml", b"<workbookView ", b'<workbookView Zoom="1" '),
+    "odd date": ("docProps/core.xml", rb"\d{4}-\d\d-\d\dT", b"today"),
+    "inline font": (
+        "xl/worksheets/sheet1.xml",
+        b"<t>city</t>",
+        b'<r><rPr><family val="99"/></rPr><t>ci</t></r><r><t>ty</t></r><rPh><t>x</t></rPh>',
+    ),
+}
+LAYOUTS = {
+    "no folder": lambda name: name.removeprefix("xl/"),
+    "backslashes": lambda name: name.replace("/", "\\"),
+    "capitals": str.upper,
+    "numbered": lambda name: name.replace("workbook.", "workbook2."),
+}
+
+
+@pytest.mark.parametrize("flaw", FLAWS)
+def test_flaws_outside_the_cells_are_ignored(tmp_path, flaw):
+    save_with_xlsxwriter(path := tmp_path / "book.xlsx", constant_memory=True)
+    edit(path, *FLAWS[flaw])
+    assert VALUES == columns(read(path, schema={"code": str}))
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_parts_are_found_wherever_they_are(tmp_path, layout):
+    rename = LAYOUTS[layout]
+    save_with_xlsxwriter(usual := tmp_path / "usual.xlsx")
+    edit(usual, "_rels/.rels", b"xl/workbook.xml", lambda name: rename(name[0].decode()).encode())
+    with zipfile.ZipFile(usual) as old, zipfile.ZipFile(tmp_path / "book.xlsx", "w") as new:
+        for name in old.namelist():
+            new.writestr(rename(name), old.read(name))
+    assert VALUES == columns(read(tmp_path / "book.xlsx", schema={"code": str}))
+
+
+def test_a_date_whose_style_is_lost_does_not_become_a_number(save):
+    path = save(["day"], [date(2026, 1, 13)])
+    edit(path, "xl/styles.xml", rb"<cellXfs.*</cellXfs>", b"")
+    with pytest.raises(BadInput, match="the style of A2 is missing"):
+        read(path)

@@ -14,6 +14,7 @@ from peerdisco.dataflow.texts.csv_parts import SAMPLE_ROWS
 from peerdisco.dataset.sources.csv.texts import Header, build_header, number_columns
 from peerdisco.dataset.sources.excel.cells import Kind, Row
 from peerdisco.dataset.sources.excel.workbooks import Merge, Workbook, open_workbook, report_damage
+from peerdisco.dataset.sources.options import SEVERAL_SHEETS
 
 EXTENT_ROWS = 1000
 """The number of rows, starting at the header, that decide which columns belong to the table."""
@@ -95,7 +96,7 @@ def _choose_sheet(book: Workbook, name: str, choice: str | int | None) -> str:
         if len(filled) > 1:
             raise BadRow(
                 f"{name} has data in the sheets {_list_sheets(filled)}: choose one, as in "
-                f"sheet={filled[0]!r}"
+                f"sheet={filled[0]!r}. {SEVERAL_SHEETS}"
             )
         return (filled or book.names)[0]
     if isinstance(choice, int) and 0 <= choice < len(book.names):

@@ -4,6 +4,7 @@ Cells become strings, so that the CSV modules find title rows, infer types and r
 Unlike a CSV field, a cell says whether it contains text, and a column of such cells stays text.
 
 - `workbooks.py` reads the cells through the libraries, and `cells.py` interprets number formats.
+- `package.py` finds the parts of an `.xlsx` archive.
 - `sheets.py` finds the sheet and the extent of its table.
 - `tables.py` is the reader that tasks run.
 """

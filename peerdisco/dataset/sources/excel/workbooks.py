@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import io
 import re
-import warnings
 import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from importlib import import_module
 from typing import Any, BinaryIO, NamedTuple, Protocol
 
@@ -23,19 +21,18 @@ from peerdisco.dataset.sources.excel.cells import (
     Kind,
     Row,
     convert_number,
+    name_cell,
 )
-from peerdisco.dataset.sources.formats import EXCEL, OLE, ZIP, describe_content
+from peerdisco.dataset.sources.excel.package import MAIN, Package, TooLarge, join_runs
+from peerdisco.dataset.sources.formats import OLE, ZIP, describe_content
 
 LOADED_BYTES_MAX = 512 << 20
 """The maximum size of what is loaded: an `.xls` file, or all but the sheets of an `.xlsx`."""
-PROPERTIES_BYTES_MAX = 1 << 16
 
-_MAIN = "{http://schemas.openxmlformats.org/spreadsheetml/2006/main}"
 _ESCAPE = re.compile("_x([0-9A-Fa-f]{4})_")
 """Matches an escaped UTF-16 code unit, such as a carriage return or the `_` of a literal escape."""
 _NECESSARY_ESCAPE = re.compile("_x(00[01][0-9A-Fa-f]|005[Ff])_")
 """The escapes in workbooks from openpyxl, which stores names such as `a_x1024_b` unescaped."""
-_ASKS_FOR_CALCULATION = re.compile(rb'fullCalcOnLoad="(1|true)"')
 
 
 class Merge(NamedTuple):
@@ -69,6 +66,8 @@ def report_damage(name: str) -> Iterator[None]:
         yield
     except (BadRow, ImportError, MemoryError):
         raise
+    except TooLarge:
+        raise _too_large(name) from None
     except Exception as error:
         if getattr(error, "errno", None):  # The disk or the network has failed.
             raise
@@ -89,11 +88,12 @@ def open_workbook(file: BinaryIO, name: str) -> Workbook:
         if head.startswith(OLE):
             return _Xls(_read_whole(file, name))
         if head.startswith(ZIP):
-            _check_size(file, name)
-        content = describe_content(file, name)
-        if content.format != EXCEL:
-            raise BadRow(content.explain(f"{name} is not an Excel workbook. It"))
-        return _Xlsx(file, name)
+            package = Package(zipfile.ZipFile(file), LOADED_BYTES_MAX)
+            root = package.load(package.main) if package.main.endswith(".xml") else None
+            if root is not None and root.tag.endswith("workbook"):
+                return _Xlsx(package, root, name)
+            file.seek(0)
+        raise BadRow(describe_content(file, name).explain(f"{name} is not an Excel workbook. It"))
 
 
 def _read_whole(file: BinaryIO, name: str) -> bytes:
@@ -103,41 +103,11 @@ def _read_whole(file: BinaryIO, name: str) -> bytes:
     return data
 
 
-def _check_size(file: BinaryIO, name: str) -> None:
-    with zipfile.ZipFile(file) as archive:
-        loaded = re.compile(r"(xl/)?[^/]*\.xml")  # Sheets and images are in subfolders.
-        size = sum(part.file_size for part in archive.infolist() if loaded.fullmatch(part.filename))
-    file.seek(0)
-    if size > LOADED_BYTES_MAX:
-        raise _too_large(name)
-
-
 def _too_large(name: str) -> BadRow:
     return BadRow(
         f"{name} is too large: more than {LOADED_BYTES_MAX >> 20} MiB of it would have to be "
         "loaded at once. Save the sheet as CSV"
     )
-
-
-def _read_shared_strings(reader: Any) -> None:
-    """Load the strings of a workbook unchanged. openpyxl would delete every `x005F_` in them."""
-    part = reader.package.find(import_module("openpyxl.xml.constants").SHARED_STRINGS)
-    if part is None:
-        return
-    parse_text = import_module("openpyxl.cell.text").Text.from_tree
-    with reader.archive.open(part.PartName[1:]) as source:
-        for _, element in import_module("openpyxl.xml.functions").iterparse(source):
-            if element.tag == f"{_MAIN}si":
-                reader.shared_strings.append(parse_text(element).content)
-                element.clear()
-
-
-def _is_from_openpyxl(archive: zipfile.ZipFile) -> bool:
-    for name in {"docProps/app.xml", "docProps/core.xml"}.intersection(archive.namelist()):
-        with archive.open(name) as properties:
-            if b"openpyxl" in properties.read(PROPERTIES_BYTES_MAX).lower():
-                return True
-    return False
 
 
 def _unescape(text: str, escapes: re.Pattern[str]) -> str:
@@ -154,65 +124,59 @@ class _Xlsx:
     from an empty cell, and drops cells beyond the size that the sheet declares, which may be wrong.
     """
 
-    def __init__(self, file: BinaryIO, name: str) -> None:
-        with warnings.catch_warnings(action="ignore"):  # They concern styles and print areas.
-            reader = import_module("openpyxl.reader.excel").ExcelReader(
-                file, read_only=True, data_only=True, keep_links=False
-            )
-            reader.read_strings = partial(_read_shared_strings, reader)
-            reader.read()
-        self._book = reader.wb
-        with zipfile.ZipFile(file) as archive:
-            main = next(part for part in archive.namelist() if f"/{part}".endswith("/workbook.xml"))
-            description = archive.read(main)
-            is_from_openpyxl = _is_from_openpyxl(archive)
-            self.has_data_model = any(part.startswith("xl/model/") for part in archive.namelist())
-        self.names = [sheet.title for sheet in self._book.worksheets]
-        # openpyxl omits sheets that it cannot find, and all sheets of a strict workbook.
-        if len(self._book.sheetnames) < len(re.findall(rb"<(\w+:)?sheet\s", description)):
+    def __init__(self, package: Package, workbook: Any, name: str) -> None:
+        sheets = list(package.list_sheets(workbook))
+        self._package = package
+        self._parts = dict(reversed(sheets))
+        self.names = [sheet for sheet, _ in sheets]
+        if workbook.tag != f"{MAIN}workbook" or not all(part for _, part in sheets):
             raise BadRow(
                 f"{name} has sheets that cannot be read. Save it again as an ordinary .xlsx "
                 "workbook, and not as Strict Open XML"
             )
-        self._escapes = _NECESSARY_ESCAPE if is_from_openpyxl else _ESCAPE
-        self._is_1904 = self._book.epoch.year == 1904
-        self._is_uncalculated = _ASKS_FOR_CALCULATION.search(description) is not None
-        self._formats: dict[int, str] = {}
+        self.has_data_model = any(part.startswith("xl/model/") for part in package.parts)
+        self._escapes = _NECESSARY_ESCAPE if package.is_from_openpyxl() else _ESCAPE
+        self._is_1904 = _is_set(workbook, "workbookPr", "date1904")
+        self._is_uncalculated = _is_set(workbook, "calcPr", "fullCalcOnLoad")
+        self._strings = list(package.read_strings())
+        self._formats = list(package.read_number_formats()) or [""]
 
     def rows(self, sheet: str, merges: list[Merge]) -> Iterator[Row]:
-        worksheet = self._book[sheet]
         parser = import_module("openpyxl.worksheet._reader").WorkSheetParser(
-            None, worksheet._shared_strings, data_only=True
+            None, self._strings, data_only=True
         )
-        with worksheet._get_source() as source:
-            for _, element in import_module("openpyxl.xml.functions").iterparse(source):
-                if element.tag == f"{_MAIN}row":
-                    number, parsed = parser.parse_row(element)
-                    cells = {
-                        stored["column"] - 1: cell
-                        for stored, xml in zip(parsed, element, strict=True)
-                        if (cell := self._convert(worksheet, stored, xml))
-                    }
-                    element.clear()
-                    parser.row_dimensions.clear()
-                    if cells:
-                        yield Row(number, cells)
-                elif element.tag == f"{_MAIN}mergeCell":
-                    bounds = import_module("openpyxl.utils").range_boundaries(element.get("ref"))
-                    left, top, _, bottom = bounds
-                    merges += [Merge(top, bottom, left - 1)] if top < bottom else []
+        for element in self._package.stream(self._parts[sheet]):
+            if element.tag == f"{MAIN}row":
+                number, parsed = parser.parse_row(element)
+                cells = {
+                    stored["column"] - 1: cell
+                    for stored, xml in zip(parsed, element, strict=True)
+                    if (cell := self._convert(stored, xml))
+                }
+                element.clear()
+                parser.row_dimensions.clear()
+                if cells:
+                    yield Row(number, cells)
+            elif element.tag == f"{MAIN}is":  # The parser would validate the string's fonts.
+                plain = element.makeelement(f"{MAIN}t", {})
+                plain.text = join_runs(element)
+                element[:] = [plain]
+            elif element.tag == f"{MAIN}mergeCell":
+                bounds = import_module("openpyxl.utils").range_boundaries(element.get("ref"))
+                left, top, _, bottom = bounds
+                merges += [Merge(top, bottom, left - 1)] if top < bottom else []
 
-    def _convert(self, worksheet: Any, stored: dict[str, Any], xml: Any) -> Cell | None:
+    def _convert(self, stored: dict[str, Any], xml: Any) -> Cell | None:
         value = stored["value"]
         kind = stored["data_type"]
-        is_formula = not value and xml.find(f"{_MAIN}f") is not None
+        is_formula = not value and xml.find(f"{MAIN}f") is not None
         if value is None or value == "":
             is_empty_string = kind in ("s", "str") and len(xml) > 1
             return Cell(Kind.NO_RESULT, "=") if is_formula and not is_empty_string else None
         if kind == "n":
             if is_formula and self._is_uncalculated:
                 return Cell(Kind.DOUBTFUL_ZERO, "0")
-            number_format = self._find_format(worksheet, stored["style_id"] or 0)
+            number_format = self._find_format(stored)
             return convert_number(value, number_format, is_1904=self._is_1904)
         if kind == "b":
             return Cell(Kind.BOOLEAN, str(value).lower())
@@ -220,14 +184,17 @@ class _Xlsx:
             return Cell(Kind.DATE, str(value))
         return Cell(Kind.ERROR if kind == "e" else Kind.TEXT, _unescape(value, self._escapes))
 
-    def _find_format(self, worksheet: Any, style: int) -> str:
-        if style not in self._formats:
-            cell = import_module("openpyxl.cell.read_only").ReadOnlyCell(
-                worksheet, 1, 1, None, style_id=style
-            )
-            regional = REGIONAL_FORMATS.get(cell.style_array.numFmtId)
-            self._formats[style] = regional or cell.number_format or ""
+    def _find_format(self, stored: dict[str, Any]) -> str:
+        style: int = stored["style_id"] or 0
+        if not 0 <= style < len(self._formats):
+            cell = name_cell(stored["row"], stored["column"] - 1)
+            raise ValueError(f"the style of {cell} is missing, so it may be a number or a date")
         return self._formats[style]
+
+
+def _is_set(workbook: Any, tag: str, attribute: str) -> bool:
+    values = (element.get(attribute, "") for element in workbook.iterfind(MAIN + tag))
+    return any(value.lower() in ("1", "true") for value in values)
 
 
 class _Xls:
