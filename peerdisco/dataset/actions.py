@@ -57,7 +57,7 @@ class DatasetActions:
     def write(
         self,
         target: str | Path,
-        format: Literal["parquet", "csv", "json", "jsonl", "text"] | None = None,
+        format: Literal["parquet", "csv", "json", "jsonl", "text", "excel"] | None = None,
         *,
         partition_by: str | Sequence[str] | None = None,
         mode: Literal["replace", "replace_partitions", "append", "upsert"] = DEFAULT_MODE,
@@ -74,6 +74,7 @@ class DatasetActions:
                 of a single local file, whose folder is created if necessary.
             format: The file format. By default, it is chosen from the target's extension. A target
                 without an extension is written as Parquet. `json` is one array, in a local file.
+                `excel` is a local `.xlsx` workbook with one sheet.
             partition_by: Columns whose values become Hive-style folders of Parquet files, such as
                 `day=2026-01-01/`.
             mode: What happens to existing rows. `replace` replaces all of them.

@@ -93,7 +93,7 @@ def save(
     if spreadsheet and form != "csv":
         raise BadInput(f"cannot save to {name}: spreadsheet=True is for CSV, not for {form}")
     formulas = Formulas(as_text=spreadsheet)
-    with _stage_file(cluster, name, form) as path, as_bad_input():
+    with stage_file(cluster, name, form) as path, as_bad_input():
         if form == PARQUET:
             _save_parquet(content, path)
         else:
@@ -141,7 +141,7 @@ def _split_extensions(name: str) -> tuple[str, str]:
 
 
 @contextmanager
-def _stage_file(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
+def stage_file(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
     """Provide a temporary path, and move or upload the file to the target if the block succeeds."""
     if not has_scheme(name):
         target = Path(name)

@@ -12,6 +12,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.writing.texts import JSON
 from peerdisco.dataset.arguments import check_column_names
+from peerdisco.dataset.sources.formats import EXCEL
 from peerdisco.dataset.sql.expressions import Expression, Sql, expression
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
@@ -98,7 +99,13 @@ def _choose_format(target: WriteTarget, requested: str | None) -> str:
         (EXTENSIONS[extension] for extension in extensions if extension in EXTENSIONS),
         JSON if JSON in extensions else extensions[0],
     )
-    formats = [*FORMATS, JSON] if target.is_file else list(FORMATS)
+    file_format = EXCEL if file_format == "xlsx" else file_format
+    formats = [*FORMATS, JSON, EXCEL] if target.is_file else list(FORMATS)
+    if file_format == EXCEL and file_format not in formats:
+        raise BadJob(
+            "a workbook must be one file, but writing to a tag or a folder creates several "
+            "files: write to the path of a local file, such as report.xlsx"
+        )
     if file_format == JSON and file_format not in formats:
         raise BadJob(
             "a JSON array must be one file, but writing to a tag or a folder creates several "
@@ -107,8 +114,8 @@ def _choose_format(target: WriteTarget, requested: str | None) -> str:
     if file_format not in formats:
         raise BadJob(
             f"unknown format {file_format!r}: write supports {', '.join(formats)}. End the name "
-            "with one of their extensions, such as .csv, or pass the format. For other formats, "
-            "such as Excel, use to_pandas()"
+            "with one of their extensions, such as .csv or .xlsx, or pass the format. For other "
+            "formats, use to_pandas()"
         )
     return file_format
 

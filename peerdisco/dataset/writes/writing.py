@@ -31,7 +31,9 @@ from peerdisco.dataflow.columns.folders import decode_note
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run, pin_listings
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv, walk
+from peerdisco.dataset.sources.files import list_files, list_locations
 from peerdisco.dataset.sources.folders import is_plain_folder, path_of
+from peerdisco.dataset.sources.formats import EXCEL
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes import notices, repeating
 from peerdisco.dataset.writes.committing import (
@@ -46,6 +48,7 @@ from peerdisco.dataset.writes.partition_loads import load_partitions
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.rewriting import is_rewrite, reads_only
 from peerdisco.dataset.writes.table import Table
+from peerdisco.dataset.writes.workbook import check_workbook, save_workbook
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import (
     APPEND,
@@ -71,6 +74,11 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
 
 
 def _write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) -> Job:
+    if request.format == EXCEL and options.keys() & {"sheet", "sheet_name", "worksheet"}:
+        raise TypeError(
+            "write replaces the whole workbook with one sheet, and takes no sheet name. For "
+            "several sheets, call to_pandas(), and use pandas.ExcelWriter"
+        )
     run = Run(peer, options)
     if request.target.is_file:
         return _write_file(run, rows, request.target.location, request.format)
@@ -119,13 +127,19 @@ def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
             "folder"
         )
     _check_outside_sources(rows, target)
+    if form == EXCEL:
+        check_workbook(target, _known_schema(rows))
+        _check_is_not_read(run.cluster, rows, target)
     try:
         Path(target).parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise BadJob(f"cannot create the folder of {target}: {error.strerror}") from None
     result = run.result(rows)
     announce_file(target)
-    result.rows().save(target, form)
+    if form == EXCEL:
+        save_workbook(result.rows(), target)
+    else:
+        result.rows().save(target, form)
     return result.job
 
 
@@ -141,6 +155,18 @@ def _check_outside_sources(rows: Node, target: str) -> None:
                 f"cannot write {target}: the query reads all files in {folder}, so its next run "
                 "would read these rows too. Write them to another folder"
             )
+
+
+def _check_is_not_read(cluster: Cluster, rows: Node, workbook: str) -> None:
+    """Raise BadJob if the query would replace a workbook from which it reads a sheet."""
+    sources = (node.source for node in walk(rows) if node.source and node.source.is_from_csv)
+    files = (file for source in sources for file in list_files(cluster, source.anchored_inputs))
+    paths = map(os.path.realpath, list_locations(file.place for file in files))
+    if os.path.realpath(workbook) in paths:
+        raise BadJob(
+            f"cannot write {workbook}: the query reads that workbook, which would lose its other "
+            "sheets, its formulas and its formatting. Write to another file"
+        )
 
 
 def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:

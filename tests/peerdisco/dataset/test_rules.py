@@ -232,8 +232,8 @@ def test_pandas_idioms_that_would_give_different_rows_are_refused(tmp_path):
         ordered.group_by("k").agg(t="first(t)")
     with pytest.raises(BadQuery, match="a Series may be a row or a column"):
         rows(table(k=[1]).group_by("k").map_groups(lambda frame: frame.max(), format="pandas"))
-    with pytest.raises(BadJob, match="unknown format 'xlsx'"):
-        ordered.write(tmp_path / "t.xlsx")
+    with pytest.raises(BadJob, match="unknown format 'xls'"):
+        ordered.write(tmp_path / "t.xls")
 
 
 def test_steps_are_not_reordered():
