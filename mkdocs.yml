@@ -40,6 +40,8 @@ nav:
       - docs/keeping-tables.md
       - docs/databases.md
       - docs/delta.md
+      - docs/iceberg.md
+      - docs/recipes.md
       - docs/programs.md
       - docs/schedules.md
       - docs/nightly-report.md

@@ -237,6 +237,9 @@ def _required_wire(spec: JobSpec, functions: Mapping[str, Any], pickles: tuple[b
             "sources.filenames", "sources.json_files", "plan.repeatable", prefix=dataset
         ),
         Feature.CONNECTORS: code_mentions("databases", "sources.delta", prefix=dataset),
+        Feature.MORE_CONNECTORS: code_mentions(
+            "databases.arrow_batches", "sources.iceberg", prefix=dataset
+        ),
         Feature.SUMMARIES: code_mentions("NumericCells"),
         Feature.REPARTITION: code_mentions("plan.repartitioning", prefix=dataset),
         Feature.PARALLEL_STEPS: code_mentions("plan.dividing", prefix=dataset),

@@ -52,6 +52,7 @@ def has_commit(commit):
             ("read_x_copy", "write_x_copy", "worker_mb"),
             marks=pytest.mark.skipif(not postgres.IS_INSTALLED, reason=postgres.MISSING),
         ),
+        ("arrow_batches", "--size 0.001 --rounds 1", ("inline_x_driver", "cluster_x_driver")),
         ("reuse", "--size 0.0002 --rounds 1", ("first_x_plain", "resumed_x_first")),
         (
             "pages",

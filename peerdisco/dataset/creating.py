@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.resolve import LazyCluster, Peer
@@ -24,11 +24,14 @@ from peerdisco.dataset.sources.reading import build_source, remembered_source
 from peerdisco.dataset.sources.source import Source
 from peerdisco.errors import BadQuery
 
+if TYPE_CHECKING:
+    from pyiceberg.table import BaseScan, Table
+
 
 @with_short_traceback
 @with_read_hints
 def read(
-    source: Input | Iterable[Input],
+    source: Input | Iterable[Input] | Table | BaseScan,
     format: Literal["text", "csv", "excel", "json", "jsonl", "parquet", "arrow", "files", "delta"]
     | None = None,
     *,
@@ -53,7 +56,8 @@ def read(
 
     Args:
         source: A path, glob pattern, folder, tag or URL, or a list of these. Any job input is
-            accepted, and so is a local folder of files in one format, or one Delta table.
+            accepted, and so is a local folder of files in one format, one Delta table, or one
+            pyiceberg table or scan.
         format: The file format. By default, it is chosen from the file names. `text` produces one
             row per line, in the column `value`. `files` produces one row per file, with the columns
             `name` and `content`. `json` accepts JSON lines or one array of objects, and `jsonl`
@@ -132,6 +136,7 @@ def read_sql(
     *,
     params: Sequence[Any] | Mapping[str, Any] | None = None,
     schema: Columns | None = None,
+    arrow: bool = False,
     **options: Any,
 ) -> Dataset:
     """Run a query in a database now, and return its rows as a dataset.
@@ -146,6 +151,8 @@ def read_sql(
         params: The values of the statement's placeholders. For PostgreSQL, pass a list for `%s` or
             a dictionary for `%(name)s`.
         schema: Types that override those of some columns, as in `read`.
+        arrow: Whether to fetch Arrow batches, which is much faster than fetching rows. The
+            function must return an ADBC or DuckDB connection, whose driver chooses the types.
         options: Job options such as `name`, `peer`, `labels`, `packages`, `secrets`, `retries` and
             `timeout`. There is no `cache` or `resume`.
 
@@ -163,7 +170,7 @@ def read_sql(
         >>> peerdisco.read_sql("select ? + 1 as n", connect, params=[2]).take(1)
         [{'n': 3}]
     """
-    source = database_source(query, connection, params, schema, options)
+    source = database_source(query, connection, params, schema, options, arrow=arrow)
     return dataset_from_source(source, options.get("peer"))
 
 

@@ -33,6 +33,7 @@ IMPORTED_BY_OURS = {
     "parquet_reader": _ARROW,
     "arrow_reader": _ARROW,
     "excel_tables": ("openpyxl", "xlrd"),
+    "iceberg_file_reader": ("pyiceberg",),
     "Columns": _ARROW,
     **dict.fromkeys(("DatasetStage", "Process", "by_sort_key"), ("duckdb", *_ARROW)),
     **dict.fromkeys(("ReadTask", "WriteTask"), ("duckdb", *_ARROW, "psycopg", "psycopg_binary")),

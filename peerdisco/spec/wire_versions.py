@@ -99,6 +99,7 @@ class Feature(enum.Enum):
     SLOT_TASKS = 8, "The tasks and partitions of SQL stages follow the number of slots."
     STAGED_AGGREGATES = 8, "Distinct aggregates and windows over all rows run in many tasks."
     EXACT_FILES = 8, "Datasets can read whole files without decompressing them."
+    MORE_CONNECTORS = 8, "Tasks read Iceberg tables, and fetch Arrow batches from databases."
     WAIVERS = 8, "Garbage collection can free the blobs of permanently deleted tags at once."
     SHRINK_CHECKS = 8, "A load of an interval removes earlier rows only if that is allowed."
     WEBHOOK_FORMATS = 8, "Notifications can have the format of a chat program or a watchdog."

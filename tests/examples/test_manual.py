@@ -79,10 +79,9 @@ def test_the_examples_print_what_the_page_shows(run, environment, page, request)
     examples = convert_to_doctest((DOCS / page).read_text(encoding="utf-8"))
     if re.search(r"import .*\b(read|from_items|pyarrow)\b", examples):
         pytest.importorskip("duckdb")
-    if "deltalake" in examples:
-        pytest.importorskip("deltalake", reason="needs deltalake")
-    if "openpyxl" in examples:
-        pytest.importorskip("openpyxl", reason="needs openpyxl")
+    for library in ("adbc_driver_sqlite", "deltalake", "openpyxl", "pyiceberg"):
+        if library in examples:
+            pytest.importorskip(library, reason=f"needs {library}")
     if "$SHOP_URL" in examples:
         environment["SHOP_URL"] = request.getfixturevalue("shop_url")
     environment["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])

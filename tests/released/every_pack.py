@@ -13,8 +13,10 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+import duckdb
 import pyarrow as pa
 from deltalake import write_deltalake
+from pyiceberg.catalog import load_catalog
 
 import peerdisco
 from peerdisco import Job, PeerdiscoError, Stage, from_items, jobpack, query, read
@@ -103,7 +105,16 @@ def submit_datasets():
     read("tag://orders").write(Path("copy").absolute().as_uri(), "csv")
 
 
+def submit_iceberg_scan():
+    catalog = load_catalog("lake", uri="sqlite:///lake.db", warehouse="lake")
+    catalog.create_namespace("shop")
+    table = catalog.create_table("shop.orders", pa.schema({"id": "int64"}))
+    table.append(pa.table({"id": [1]}))
+    read(table).count()
+
+
 def submit_database_jobs():
+    peerdisco.read_sql("select 1 as id", lambda: duckdb.connect(), arrow=True)
     peerdisco.read_sql("select 1 as id", partial(sqlite3.connect, ":memory:")).count()
     peerdisco.connect().secrets.set("SHOP", UNREACHABLE_DATABASE)
     shop = peerdisco.secret("SHOP")
@@ -120,5 +131,6 @@ if __name__ == "__main__":
     submit_calls()
     submit_programs()
     submit_datasets()
+    submit_iceberg_scan()
     submit_database_jobs()
     sys.stdout.writelines(f"{name}\n" for name in sorted(found) if name.startswith("peerdisco"))

@@ -156,7 +156,7 @@ def reads_row_groups(functions: Mapping[str, Any], stage: str) -> bool:
         return False
     names = [_function_name(stream) for stream in streams if stream is not None]
     readers = [name for name in names if name != "task_input_stream"]
-    return readers in (["parquet_reader"], ["delta_file_reader"])
+    return readers in (["parquet_reader"], ["delta_file_reader"], ["iceberg_file_reader"])
 
 
 def _may_be_folder(url: str) -> bool:

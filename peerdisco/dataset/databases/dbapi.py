@@ -25,20 +25,11 @@ def read_rows(
 
     The connection is closed without a commit.
     """
-    connection = connect()
-    if not hasattr(connection, "cursor"):
-        raise BadQuery(
-            "the connection function must return a DB-API connection, which has a cursor() "
-            f"method; got a {type(connection).__name__}. With SQLAlchemy, use raw_connection()"
-        )
-    with closing(connection):
+    with open_connection(connect) as connection:
         cursor = connection.cursor()
         if type(connection).__module__ == "sqlite3":
             cursor.execute("PRAGMA query_only = ON")
-        if statement.parameters is None:
-            cursor.execute(statement.text)
-        else:
-            cursor.execute(statement.text, statement.parameters)
+        execute(cursor, statement)
         names = [column[0] for column in cursor.description or ()]
         statement.check_columns(names)
         schema = pa.schema({name: statement.declared.get(name, pa.null()) for name in names})
@@ -49,6 +40,25 @@ def read_rows(
             store(table)
             count = min(BATCH_ROWS_MAX, 1 + len(rows) * BATCH_BYTES // max(1, table.nbytes))
         return schema
+
+
+def open_connection(connect: Callable[[], Any]) -> closing[Any]:
+    """Call the user's connection function, for use in a `with` statement. Raises BadQuery."""
+    connection = connect()
+    if not hasattr(connection, "cursor"):
+        raise BadQuery(
+            "the connection function must return a DB-API connection, which has a cursor() "
+            f"method; got a {type(connection).__name__}. With SQLAlchemy, use raw_connection()"
+        )
+    return closing(connection)
+
+
+def execute(cursor: Any, statement: Statement) -> None:
+    """Run a statement with its parameters, if it has any."""
+    if statement.parameters is None:
+        cursor.execute(statement.text)
+    else:
+        cursor.execute(statement.text, statement.parameters)
 
 
 def _build_table(

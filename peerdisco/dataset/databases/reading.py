@@ -23,6 +23,7 @@ from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataset.databases import dbapi
 from peerdisco.dataset.databases.address import Address, check_address
+from peerdisco.dataset.databases.arrow_batches import ArrowDriver
 from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job, warn_of_passwords
 from peerdisco.dataset.databases.lineage import list_read_tables
 from peerdisco.dataset.databases.passwords import contains_password
@@ -51,6 +52,8 @@ def database_source(
     parameters: Parameters,
     columns: Columns | None,
     options: Mapping[str, Any],
+    *,
+    arrow: bool = False,
 ) -> Source:
     """Run a statement in a job, and return a source that reads its stored rows."""
     for name in options.keys() - set(OPTIONS):
@@ -64,12 +67,13 @@ def database_source(
         for name, given in types_of(columns or {}).items()
     }
     database = _check_connection(connection)
+    driver = _choose_driver(database, arrow)
     warn_of_passwords(options)
     note_statement(query)
     job = run_database_job(
         "read",
         query.strip(),
-        ReadTask(database, Statement(query, parameters, declared), reports_tables=is_scheduled()),
+        ReadTask(driver, Statement(query, parameters, declared), reports_tables=is_scheduled()),
         None if callable(database) else database,
         {**options, "name": options.get("name") or "read_sql"},
     )
@@ -107,6 +111,21 @@ def _check_connection(connection: object) -> Address | Callable[[], Any]:
     return connection
 
 
+def _choose_driver(
+    database: Address | Callable[[], Any], arrow: object
+) -> Address | Callable[[], Any] | ArrowDriver:
+    if not isinstance(arrow, bool):
+        raise TypeError(f"arrow must be True or False; got {arrow!r:.100}")
+    if not arrow:
+        return database
+    if not callable(database):
+        raise BadInput(
+            "arrow=True needs a function that returns an ADBC connection. A PostgreSQL URL or "
+            "secret is already read in bulk, so leave the option out"
+        )
+    return ArrowDriver(database)
+
+
 def decode_tables(schema: pa.Schema, entries: Iterator[pa.RecordBatch]) -> Iterator[pa.Table]:
     """Cast stored batches to the final schema, which was known only after the last batch."""
     return (conformed(table, schema) for table in decoding.tables(entries))
@@ -116,13 +135,15 @@ def decode_tables(schema: pa.Schema, entries: Iterator[pa.RecordBatch]) -> Itera
 class ReadTask:
     """The task that runs a statement, and stores its rows in several parts."""
 
-    database: Address | Callable[[], Any]
+    database: Address | Callable[[], Any] | ArrowDriver
     statement: Statement
     reports_tables: bool = False
 
     def __call__(self, interface: Any, _state: None, _label: int, _records: Any) -> None:
         parts = _Parts(interface)
-        if callable(self.database):
+        if isinstance(self.database, ArrowDriver):
+            schema = self.database.read_rows(self.statement, parts.add)
+        elif callable(self.database):
             schema = dbapi.read_rows(self.database, self.statement, parts.add)
         else:
             from peerdisco.dataset.databases.postgres.exporting import read_rows

@@ -16,7 +16,7 @@ from peerdisco.client.runs.current import read_recorded
 from peerdisco.dataset.plan import shortcuts
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
-from peerdisco.dataset.plan.partitions import skip_folders
+from peerdisco.dataset.plan.partitions import skip_by_metadata, skip_folders
 from peerdisco.dataset.plan.pruning import add_pruning
 from peerdisco.dataset.plan.rules import optimize
 from peerdisco.dataset.plan.scan_teams import form_teams
@@ -117,7 +117,8 @@ def optimize_query(query: Node, cluster: Cluster, choices: Choices) -> Node:
     """Return the optimized logical plan of a query, without the files that it can skip."""
     query = optimize(_with_statistics(query, cluster), keeps_reading=not choices.may_read_less)
     if choices.may_read_less:
-        query = skip_folders(query, lambda source: list_files(cluster, source.inputs))
+        for skip in (skip_folders, skip_by_metadata):
+            query = skip(query, lambda source: list_files(cluster, source.inputs))
     return query
 
 

@@ -98,6 +98,25 @@ def skip_folders(root: Node, listed: Callable[[Source], list[File]]) -> Node:
     return rewrite_plan(root, rewrite)
 
 
+def skip_by_metadata(root: Node, listed: Callable[[Source], list[File]]) -> Node:
+    """Skip the files that cannot satisfy a source's bounds, according to their table's metadata."""
+
+    def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
+        source = node.source
+        if source is None or source.find_excluded is None or not source.bounds:
+            return node.over(*inputs)
+        excluded = source.find_excluded(source.bounds)
+        files = listed(source)
+        kept = [file.job_input for file in files if file.name not in excluded]
+        if len(kept) == len(files):
+            return node
+        skipped = f"skip {len(files) - len(kept)} of {len(files)} files by the table's metadata"
+        skipped = "; ".join(filter(None, (source.skipped, skipped)))
+        return replace(node, source=replace(source, inputs=kept, skipped=skipped))
+
+    return rewrite_plan(root, rewrite)
+
+
 def excluded_files(
     folders: Mapping[str, Mapping[str, Any]], schema: pa.Schema, condition: Expression
 ) -> set[str]:

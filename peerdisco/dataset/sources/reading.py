@@ -96,7 +96,13 @@ def build_source(
 
     Raises BadInput, BadQuery or NotFound, as described in `read`.
     """
+    if _is_from_pyiceberg(location):
+        return _open_iceberg(
+            location, columns, any((file_format, encoding, dialect, version is not None))
+        )
     inputs: list[Input] = [location] if isinstance(location, str | Path) else list(location)
+    if any(map(_is_from_pyiceberg, inputs)):
+        raise BadInput("read takes one Iceberg table, not a list: read each table, and call union")
     inputs = list(map(_expand_home, inputs))
     url = next((text for text in map(str, inputs) if text.startswith("ddfs://")), None)
     if url:
@@ -149,6 +155,26 @@ def build_source(
         anchor=Anchor.for_inputs(inputs),
     )
     return _with_reader(cluster, source, files, file_format, columns, dialect, peer)
+
+
+def _is_from_pyiceberg(location: object) -> bool:
+    return any(base.__module__.startswith("pyiceberg.") for base in type(location).__mro__)
+
+
+def _open_iceberg(table: object, columns: Columns | None, has_options: bool) -> Source:
+    if has_options:
+        raise BadInput(
+            "an Iceberg table takes no format, encoding, version or CSV options. For an earlier "
+            "snapshot, use read(table.scan(snapshot_id=...))"
+        )
+    try:
+        from peerdisco.dataset.sources.iceberg.source import iceberg_source
+    except ImportError as error:
+        raise BadInput(
+            f"this version of pyiceberg is not supported ({error}): pip install '.[iceberg]' in "
+            "your clone of peerdisco"
+        ) from None
+    return iceberg_source(table, types_of(columns or {}))
 
 
 def _with_reader(

@@ -62,6 +62,8 @@ class Source:
         statistics: Size estimates, which are collected only if a join needs them.
         bounds: Comparisons that all rows used by the query satisfy.
         folders: The partition values of each file, keyed by file name.
+        find_excluded: For a table whose metadata describes its files, a function that returns the
+            names of the files in which no row satisfies the given `bounds`.
         skipped: A description of the files that partition pruning has removed from `inputs`.
         may_widen: Whether some types were inferred from only a sample of the rows.
         drift: Detects whether the files' columns have changed since `read` was called.
@@ -93,6 +95,7 @@ class Source:
     statistics: Statistics | None = None
     bounds: Sequence[tuple[str, str, Any]] = ()
     folders: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    find_excluded: Callable[[Sequence[tuple[str, str, Any]]], Collection[str]] | None = None
     skipped: str = ""
     may_widen: bool = False
     drift: Drift | None = None

@@ -28,6 +28,10 @@ REMOTE_FOLDERS_MAX = 16
 
 _ICEBERG_SUFFIX = ".metadata.json"
 _HUDI_FOLDER = ".hoodie"
+_REMEDIES = {
+    "Iceberg": "Load the table with pyiceberg, as in read(catalog.load_table('shop.orders'))",
+    "Hudi": "Read the table with a library for Hudi, and pass the result to from_items",
+}
 
 
 def warn_if_in_table(given: Sequence[Input], files: Sequence[File]) -> None:
@@ -73,8 +77,8 @@ def _describe_table(names: Iterable[str]) -> str:
         if table_format:
             return (
                 f"the files of the {table_format} table {shown(folder)} may contain deleted and "
-                f"outdated rows, because read does not apply {table_format} metadata. Read the "
-                f"table with a library for {table_format}, and pass the result to from_items"
+                f"outdated rows, because read does not apply {table_format} metadata to them. "
+                f"{_REMEDIES[table_format]}"
             )
     return ""
 

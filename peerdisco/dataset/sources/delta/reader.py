@@ -33,7 +33,7 @@ _FIELD_ID = b"PARQUET:field_id"
 
 @dataclass(frozen=True)
 class DataFile:
-    """The information that a Delta log has about one Parquet file.
+    """The information that a Delta log or an Iceberg manifest has about one Parquet file.
 
     It consists of the partition values, and the deleted rows as `pack_deletions` encodes them.
     """
@@ -99,7 +99,7 @@ def delta_file_reader(
     if bounds and has_misordered_bounds(metadata):  # The mask must fit the groups that are read.
         bounds = []
     is_needed = partial(may_hold, bounds, {}) if bounds else None
-    is_kept = _mask_of_split(file, metadata, split, bounds) if file.deletions else None
+    is_kept = mask_of_split(file, metadata, split, bounds) if file.deletions else None
     for batch in read_parquet(fd, url, [*names.values()], {}, BATCH_ROWS, split, None, is_needed):
         arrays = {}
         for field in fields:
@@ -116,7 +116,7 @@ def delta_file_reader(
         yield rows
 
 
-def _count_rows_before(fd: BinaryIO, url: str, options: Mapping[str, Any]) -> int:
+def count_rows_before(fd: BinaryIO, url: str, options: Mapping[str, Any]) -> int:
     """Count the rows that precede a split of a file, not including deleted rows.
 
     With this offset, a sample does not depend on how the file is split.
@@ -126,10 +126,10 @@ def _count_rows_before(fd: BinaryIO, url: str, options: Mapping[str, Any]) -> in
     return int(file.kept_rows(count).sum()) if file and file.deletions else count
 
 
-vars(delta_file_reader)["peerdisco_rows_before"] = _count_rows_before
+vars(delta_file_reader)["peerdisco_rows_before"] = count_rows_before
 
 
-def _mask_of_split(
+def mask_of_split(
     file: DataFile, metadata: Any, split: tuple[int, int], bounds: Sequence[Bound]
 ) -> Any:
     """Return the mask of existing rows for just the row groups that the task reads."""
