@@ -18,8 +18,6 @@ from python_calamine import CalamineWorkbook
 from peerdisco import BadJob, BadQuery, from_items, read
 from peerdisco.dataset.writes import workbook
 
-pytestmark = pytest.mark.ci
-
 NOON = datetime.fromisoformat("2026-01-13 12:30:01.500")
 
 
@@ -35,6 +33,7 @@ def write(path, **columns):
     return {name: values for name, *values in zip(*rows, strict=True)}
 
 
+@pytest.mark.ci
 def test_values_keep_their_types(path, monkeypatch):
     monkeypatch.setattr(workbook, "BATCH_CELLS", 10)
     columns = {
@@ -52,6 +51,7 @@ def test_values_keep_their_types(path, monkeypatch):
     assert {"day": []} == write(path, day=pa.array([], "date32"))
 
 
+@pytest.mark.ci
 def test_text_stays_text(path):
     strings = ["=1+1", "{=A1}", "@a", "007", "1e5", "#REF!", "http://a.example", " a ", "<r>&</r>"]
     strings += ["a\r\nb\t", "\x00\x1b", "_x000D_", "_x0041_x0042_", "_x0041\x01", "😀" * 16_383]
@@ -102,6 +102,7 @@ def test_what_does_not_fit_is_refused(path, values, message):
     assert "earlier" == path.read_text()
 
 
+@pytest.mark.ci
 def test_an_interrupted_write_keeps_the_earlier_file(path, monkeypatch):
     def interrupt(_):
         raise KeyboardInterrupt

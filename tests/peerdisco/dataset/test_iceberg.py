@@ -72,7 +72,6 @@ def check_filter(scan, condition):
     assert count_rows(expected) == rows_of(read(scan).filter(condition).select("id")), condition
 
 
-@pytest.mark.ci
 def test_each_snapshot_has_its_own_rows_and_columns(catalog):
     table = catalog.create_table("shop.orders", ORDERS.schema)
     check(table.scan())
@@ -118,7 +117,6 @@ def test_filters_follow_sql_after_the_partitioning_has_changed(catalog, column, 
         check_filter(table.scan(), condition)
 
 
-@pytest.mark.ci
 def test_files_that_cannot_match_are_skipped(catalog):
     table = catalog.create_table("shop.orders", ORDERS.schema)
     table.update_spec().add_identity("Shop").commit()
@@ -195,7 +193,6 @@ def test_unusual_names_and_types(catalog):
     assert ("1", True) == (row["a b.c"], row["filename"].endswith(".parquet"))
 
 
-@pytest.mark.ci
 def test_an_imported_file_receives_its_ids_and_partition_values(catalog):
     table = catalog.create_table("shop.orders", ORDERS.schema)
     table.update_spec().add_identity("day").commit()

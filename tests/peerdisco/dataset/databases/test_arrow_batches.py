@@ -58,7 +58,6 @@ def test_nothing_is_committed(tmp_path):
         assert [(1,)] == judge.execute("select * from t").fetchall()
 
 
-@pytest.mark.ci
 def test_mistakes_are_explained():
     with pytest.raises(BadQuery, match="sqlite3 offers no Arrow batches"):
         fetch("select 1", partial(sqlite3.connect, ":memory:"))
