@@ -101,6 +101,20 @@ def test_every_trial_starts_with_the_tags_of_the_first_setup():
     assert simulate(program, "load.py", "--setup", "fill.py", "--fault", "all:1")["passed"]
 
 
+def test_an_ignored_column_is_restored_and_a_variable_does_not_reach_tasks():
+    Path("fill.py").write_text(
+        "import os, time, peerdisco\n"
+        "peerdisco.from_items({'at': [time.time_ns()]}).write(os.environ['TABLE'])"
+    )
+    program = (
+        "import os, peerdisco\n"
+        "assert [None] == list(peerdisco.map(os.getenv, ['TABLE']))\n"
+        "peerdisco.read(os.environ['TABLE']).rename(copy='at').write('tag://out')"
+    )
+    options = ["--setup", "fill.py", "--ignore-column", "at", "--env", "TABLE=tag://in"]
+    assert simulate(program, "load.py", *options, "--max-faults", "1")["passed"]
+
+
 @pytest.mark.parametrize(
     ("program", "reason"),
     [

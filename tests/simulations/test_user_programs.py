@@ -52,3 +52,9 @@ def test_a_mistake_is_found_by_the_first_three_faults(simulate, name):
     options, finding = MISTAKEN[name]
     with pytest.raises(pytest.fail.Exception, match=f"(?s)DIFFERENT: .*{finding}"):
         simulate(name, max_faults=3, **options)
+
+
+def test_a_failed_last_night_is_repeated_and_held_if_it_would_erase_rows(simulate):
+    report = simulate("consume_orders", max_faults=2, **NIGHTS | {"nights": 1})
+    assert "needs a person" == report.verdict
+    assert "would have removed loaded rows from" in report.trials[-1].message

@@ -12,7 +12,7 @@ from textwrap import indent
 import msgspec
 
 from peerdisco_common.plural import plural
-from peerdisco_sim.userprogram.rows import Difference
+from peerdisco_sim.userprogram.rows import FILE_HASH, Difference
 
 
 class Verdict(enum.StrEnum):
@@ -125,5 +125,10 @@ def _describe_difference(difference: Difference) -> Iterator[str]:
             yield f"{difference.table} has {plural(rows.count, f'{kind} row')}:"
             yield from (f"  {example}" for example in rows.examples)
             yield "  ..." if rows.count > len(rows.examples) else ""
-    if difference.columns:
+    if FILE_HASH in difference.columns:
+        yield (
+            "The rows of this file cannot be read, so its bytes were compared. If only their order "
+            "or a timestamp may differ, pass --ignore-table, and inspect the file in --check."
+        )
+    elif difference.columns:
         yield f"The columns that differ: {', '.join(difference.columns)}"

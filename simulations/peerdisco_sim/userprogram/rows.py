@@ -19,6 +19,8 @@ ROWS_SHOWN_MAX = 3
 CELL_CHARACTERS_MAX = 60
 FLOAT_DIGITS = 12
 """Later digits of a sum depend on the order in which tasks have finished."""
+FILE_HASH = "file sha256"
+"""The only column of a file that cannot be decoded."""
 _EXACT_REPRS = ("builtins", "datetime", "decimal", "uuid")
 
 Row = tuple[tuple[str, str | float], ...]

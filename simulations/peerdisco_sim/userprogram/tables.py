@@ -31,7 +31,7 @@ from peerdisco.spec.table_folders import partition_folders
 from peerdisco.spec.written_output import SUCCESS, is_part
 from peerdisco_common.rest.file_names import stored_files
 from peerdisco_common.urls import BLOB, JOB, TAG, is_internal_tag
-from peerdisco_sim.userprogram.rows import Tables, to_row
+from peerdisco_sim.userprogram.rows import FILE_HASH, Tables, to_row
 
 ROWS_MAX = 1_000_000
 """The limit for each table, because the rows of several trials are kept in memory."""
@@ -115,7 +115,7 @@ def _read_file(name: str, pieces: Sequence[bytes]) -> Iterator[object]:
     try:
         records = list(islice(_parse(name, chain(*map(_decode, pieces))), ROWS_MAX + 1))
     except Exception:  # The errors of the decoders have no common base.
-        records = [{"sha256": hashlib.sha256(b"".join(pieces)).hexdigest()}]
+        records = [{FILE_HASH: hashlib.sha256(b"".join(pieces)).hexdigest()}]
     for record in records:
         if partition:
             yield partition | (record if isinstance(record, dict) else {"value": record})

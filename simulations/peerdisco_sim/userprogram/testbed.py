@@ -55,17 +55,17 @@ class Testbed:
         scratch = root / "tmp"
         self.shared.mkdir()
         scratch.mkdir()
-        self._environment = {
-            **{name: value for name, value in os.environ.items() if _INHERITED.fullmatch(name)},
-            # Variables such as PEERDISCO_DATA would be options of the daemons.
-            **{n: value for n, value in self.variables.items() if not n.startswith("PEERDISCO")},
+        inherited = {name: text for name, text in os.environ.items() if _INHERITED.fullmatch(name)}
+        required = {
             **dict.fromkeys(("TMPDIR", "XDG_CACHE_HOME", "XDG_STATE_HOME"), str(scratch)),
             "PEERDISCO_CONFIG": "",
             SHARED_VARIABLE: str(self.shared),
             VARIABLE: supervisor.variable,
             RUN_VARIABLE: str(root),
         }
-        launch = Launch(("-P", "-m", _NODE_MODULE), self._environment)
+        self._script_environment = inherited | self.variables | required
+        # As on a real cluster, a task receives the user's variables only through its job's `env`.
+        launch = Launch(("-P", "-m", _NODE_MODULE), inherited | required)
         self.cluster = RealCluster(root, None, find_abilities(root=False), launch)
 
     @property
@@ -87,6 +87,7 @@ class Testbed:
     def run_script(self, script: str | Path) -> str:
         """Run a setup or a check, and describe its failure, or return "". Raises TimedOut."""
         log = self.root / "script.log"
+        cluster = {"PEERDISCO": ",".join(self.supervisor.addresses)}
         try:
             with log.open("wb") as output:
                 status = subprocess.call(  # noqa: S603 - running the script is the purpose
@@ -94,7 +95,7 @@ class Testbed:
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
-                    env=self._environment | {"PEERDISCO": ",".join(self.supervisor.addresses)},
+                    env=self._script_environment | cluster,
                     timeout=self._time_limit_s,
                 )
         except subprocess.TimeoutExpired:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
@@ -37,6 +37,7 @@ class Outcome:
 
     Attributes:
         before, after: The tables after the setup, and after the program.
+        start: Like `before`, but including the ignored columns.
         failure: How the program or the check has failed, other than by an injected failure.
         hold: Why the schedule waits for a person.
         outside_writes: The places that `--allow-write` has allowed, and that were written.
@@ -44,6 +45,7 @@ class Outcome:
     """
 
     before: Tables = field(default_factory=dict)
+    start: Tables = field(default_factory=dict)
     after: Tables = field(default_factory=dict)
     steps: list[Step] = field(default_factory=list)
     strikes: list[str] = field(default_factory=list)
@@ -92,15 +94,18 @@ class _Trial:
             return
         if failure := self._testbed.run_script(setup):
             raise PeerdiscoError(failure)
-        tables = self._outcome.before = self._read_tables()
+        self._outcome.before = self._read_tables(self._settings.ignore_columns)
+        # The program may compute other columns from an ignored column of the starting data.
+        tables = self._outcome.start = self._read_tables(ignored_columns=())
         has_tags = any(name.startswith(TAG) for name in tables)
         if first is None:
             if has_tags:
                 backups.create(peer=self._client)
-        elif compare_tables(first.before, tables):
+        elif compare_tables(first.start, tables):
             for backup in backups.list() if has_tags else ():
                 backups.restore(backup=backup.id, overwrite=True, peer=self._client)
-            for difference in compare_tables(first.before, self._read_tables()):
+            restored = self._read_tables(self._settings.ignore_columns)
+            for difference in compare_tables(first.before, restored):
                 raise PeerdiscoError(
                     f"{setup} creates other data in {difference.table} each time. Use fixed times "
                     "and random seeds in it"
@@ -120,7 +125,7 @@ class _Trial:
         supervisor.is_pausing = False
         outcome.steps = self._striker.steps
         outcome.strikes = self._striker.strikes
-        outcome.after = self._read_tables()
+        outcome.after = self._read_tables(self._settings.ignore_columns)
         if self._settings.check and not (outcome.failure or outcome.hold):
             outcome.failure = self._testbed.run_script(self._settings.check)
         if supervisor.refusals:
@@ -201,11 +206,9 @@ class _Trial:
             "data or raise --time-limit"
         )
 
-    def _read_tables(self) -> Tables:
-        settings = self._settings
-        return read_tables(
-            self._client, self._testbed.shared, settings.ignore_tables, settings.ignore_columns
-        )
+    def _read_tables(self, ignored_columns: Sequence[str]) -> Tables:
+        ignored_tables = self._settings.ignore_tables
+        return read_tables(self._client, self._testbed.shared, ignored_tables, ignored_columns)
 
 
 def _describe_failure(run: Run) -> str:
