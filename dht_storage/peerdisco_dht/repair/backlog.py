@@ -10,6 +10,7 @@ from bisect import bisect_left, insort
 
 from msgspec import Struct
 
+from peerdisco_common.backoff import Backoff
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import Message
 from peerdisco_dht.ports import NodeId
@@ -92,7 +93,7 @@ class Backlog:
         """The transfers that are not under way yet, the most urgent first."""
         self._known: dict[_Copy, Transfer] = {}
         self._delivered: BoundedDict[_Copy, float] = BoundedDict(REMEMBERED_MAX)
-        self._failed: BoundedDict[_Copy, tuple[float, float]] = BoundedDict(REMEMBERED_MAX)
+        self._failed: BoundedDict[_Copy, tuple[Backoff, float]] = BoundedDict(REMEMBERED_MAX)
         """For each copy that failed, the length of its latest pause, and when that ends."""
         self._nodes: dict[str, int] = {}
         self._bytes_left = 0
@@ -127,7 +128,8 @@ class Backlog:
             return True
         if self._delivered.get(key, transfer.asked) > transfer.asked:
             return True
-        if now < self._failed.get(key, (0.0, now))[1]:
+        _, retry_at = self._failed.get(key) or (None, now)
+        if now < retry_at:
             return False
         if not self._known:
             self._blobs_sent = 0
@@ -152,9 +154,8 @@ class Backlog:
         self._forget(transfer)
         self._latest = now
         if failed:
-            before_s, _ = self._failed.pop(key, (0.0, 0.0))
-            pause_s = min(BACKOFF_S_MAX, max(BACKOFF_S_MIN, 2 * before_s))
-            self._failed.put(key, (pause_s, now + pause_s))
+            backoff, _ = self._failed.pop(key, (Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX), now))
+            self._failed.put(key, (backoff, now + backoff.next()))
         if sent:
             self._failed.pop(key, None)
             self._delivered.put(key, now)

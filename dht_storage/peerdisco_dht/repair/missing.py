@@ -16,6 +16,7 @@ import contextlib
 import logging
 from collections.abc import Mapping, Sequence
 
+from peerdisco_common.backoff import Backoff
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest, Held
@@ -45,7 +46,7 @@ class MissingCopies:
     def __init__(self, context: StorageContext, blob_store: BlobStore) -> None:
         self._context = context
         self._blob_store = blob_store
-        self._lost: dict[str, tuple[float, float]] = {}
+        self._lost: dict[str, tuple[float, Backoff]] = {}
         """For each lost copy, when to ask for it next, and how long to wait after that."""
         self._rarest = ScarceBlobs()
         self._due = asyncio.Event()
@@ -101,7 +102,8 @@ class MissingCopies:
 
     def _on_lost(self, blob: str) -> None:
         if len(self._lost) < LOST_MAX:
-            self._lost[blob] = (0.0, self._context.config.retry_s)
+            config = self._context.config
+            self._lost[blob] = (0.0, Backoff(config.retry_s, config.repair_interval_s))
             self._record_copies(blob, 1)
             self._due.set()
 
@@ -131,12 +133,11 @@ class MissingCopies:
             logger.warning(f"event=no_copy_found blobs={len(nowhere)} first={nowhere[0]}")
         now = asyncio.get_running_loop().time()
         for blob in blobs:
-            _, pause_s = self._lost.pop(blob)
+            _, backoff = self._lost.pop(blob)
             holders = held.get(blob) or held_elsewhere.get(blob, [])
             is_unsure = blob in nowhere and (blob in silent or blob in silent_elsewhere)
             if is_unsure or (holders and self._record_copies(blob, len(holders))):
-                longer_s = min(2 * pause_s, self._context.config.repair_interval_s)
-                self._lost[blob] = (now + pause_s, longer_s)
+                self._lost[blob] = (now + backoff.next(), backoff)
         self.news.set()
 
     def _record_copies(self, blob: str, copies: int) -> bool:

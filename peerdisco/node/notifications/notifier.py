@@ -26,6 +26,7 @@ from peerdisco.node.schedules.scheduler import Scheduler
 from peerdisco.node.status.webhook_alerts import encode_undelivered
 from peerdisco.spec.wire_versions import Feature, supporting_nodes
 from peerdisco_common.background import both, set_within
+from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.rest.schedules import ScheduleView
 from peerdisco_dht import Layout
@@ -175,7 +176,7 @@ class Notifier:
         return core.observe(state, schedules, self._health(), now.earliest, self._config)
 
     async def _deliver(self) -> None:
-        pause_s = 0.0
+        backoff = Backoff(min(self._config.check_interval_s, RETRY_PAUSE_S_MAX), RETRY_PAUSE_S_MAX)
         turn = 0
         while True:
             await self._has_mail.wait()
@@ -187,8 +188,9 @@ class Notifier:
                 is_done = True  # The next check repeats the request.
             # Requests during the pass are covered by it, or else by the next check.
             self._has_mail.clear()
-            longer_s = min(2 * pause_s or self._config.check_interval_s, RETRY_PAUSE_S_MAX)
-            pause_s = 0.0 if is_done else longer_s
+            if is_done:
+                backoff.reset()
+            pause_s = 0.0 if is_done else backoff.next()
             self._retry_at = asyncio.get_running_loop().time() + pause_s
             nodes = self._find_able()
             if not is_done and nodes[1:] and nodes[0] == self.ports.me:

@@ -17,6 +17,7 @@ from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.classification import classify
 from peerdisco.worker.calls.core import DispatcherCore, State
 from peerdisco_common.background import Spawn, background, set_within
+from peerdisco_common.backoff import Backoff
 
 ASK_S_MIN = 0.02
 NEWS_S = 0.01
@@ -89,12 +90,12 @@ class Dispatcher:
 
     async def _exchange_all(self) -> None:
         core = self._core
-        pause_s = ASK_S_MIN
+        backoff = Backoff(2 * ASK_S_MIN, ASK_S)
         while core.state is not State.ENDED:
             exchange = core.next_request(_now())
             self._needs_grant.clear()
             grant = await self._host.exchange(exchange.request)
-            pause_s = min(2 * pause_s, ASK_S)
+            pause_s = backoff.next()
             if grant is None:
                 await asyncio.sleep(pause_s)
                 continue
@@ -108,6 +109,7 @@ class Dispatcher:
             self._dispatch()
             self._announce()
             if grant.share != exchange.request.share or grant.values:  # more is likely to follow
+                backoff.reset()
                 pause_s = ASK_S_MIN
             if core.state is not State.STORING:
                 await asyncio.sleep(ASK_S_MIN)

@@ -72,6 +72,7 @@ from peerdisco.spec.task_messages import (
 )
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import Spawn, background
+from peerdisco_common.backoff import Backoff
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import NOTHING, Nothing
@@ -809,11 +810,12 @@ class Agent:
         if isinstance(outcome, Failed) and says_no_space(outcome.error.message):
             self._leftovers.disk_was_full()
         if not isinstance(outcome, Failed):
-            job.faults = 0
+            job.fault_pauses = None
         elif outcome.error.kind is ErrorKind.NODE:
-            job.faults += 1
-            pause_s = self._config.pause_min_s * 2.0 ** min(job.faults, 16)
-            self._pause_job(job, min(pause_s, self._config.rest_max_s))
+            longest_s = self._config.rest_max_s
+            first_s = min(2 * self._config.pause_min_s, longest_s)
+            job.fault_pauses = job.fault_pauses or Backoff(first_s, longest_s)
+            self._pause_job(job, job.fault_pauses.next())
 
     def _pause_job(self, job: TrackedJob, pause_s: float) -> None:
         """Stop requesting the job's tasks for `pause_s`, so that other jobs get the free slots."""

@@ -17,6 +17,7 @@ from peerdisco.node.coordination.state.messages import (
     ReadyState,
 )
 from peerdisco.spec.task_messages import Outcome
+from peerdisco_common.backoff import Backoff
 
 
 class EndedAttempt(NamedTuple):
@@ -48,8 +49,8 @@ class TrackedJob:
         listened_at: When the printed lines of the job's attempts were last collected.
         is_due: Whether a heartbeat is due even without reports or free slots.
         stage: The highest stage from which this node has been assigned a task.
-        faults: How many attempts have failed because of this node. An attempt that does not fail
-            resets the count.
+        fault_pauses: The pauses after attempts that have failed because of this node. An attempt
+            that does not fail resets them.
         wake: Set to make the heartbeat loop check whether a heartbeat is due.
         call: The heartbeat in flight.
         heartbeats: The asyncio task that runs the heartbeat loop.
@@ -76,7 +77,7 @@ class TrackedJob:
     listened_at: float = float("-inf")
     is_due: bool = True
     stage: int = 0
-    faults: int = 0
+    fault_pauses: Backoff | None = None
     wake: asyncio.Event = field(default_factory=asyncio.Event)
     call: asyncio.Future[None] | None = None
     heartbeats: asyncio.Future[None] | None = None
