@@ -24,7 +24,7 @@ from peerdisco.dataset.query.relations import (
     is_stored,
     subqueries_in,
 )
-from peerdisco.dataset.query.strings import ARITHMETIC, STRING_FUNCTIONS, Strings, is_string
+from peerdisco.dataset.query.strings import Strings, is_string
 from peerdisco.dataset.query.trees import (
     arguments_of,
     column_name,
@@ -33,17 +33,8 @@ from peerdisco.dataset.query.trees import (
     template,
 )
 from peerdisco.dataset.sql.expressions import Tree, function_names, is_random_tree, walk_tree
+from peerdisco.dataset.sql.functions import Fails, find_properties
 
-_TOTAL_FUNCTIONS = re.compile(
-    r"!?~~\*?|starts_with|ends_with|contains|prefix|suffix|len(gth)?|strlen|strpos|instr|position"
-    r"|regexp_(matches|full_match)|(string|str)_split|hash|create_sort_key|nullif|ifnull|if|greatest|least"
-    r"|floor|ceil(ing)?|trunc|sign|isnan|isfinite|date_?(part|trunc|diff)|epoch(_[mu]s)?"
-    r"|year|quarter|month|week|day(of[a-z]+)?|hour|minute|second|last_day|try_\w+|json_valid"
-    r"|row|struct_(pack|extract)|unnest|range|generate_series"
-    r"|(list|array)_(value|contains|has(_any|_all)?|length|extract|filter|transform)"
-)
-"""Common functions that accept all values, besides `STRING_FUNCTIONS`. `~~` is LIKE."""
-_INTEGER_DIVISIONS = ("//", "%")
 _WIDE_TYPES = re.compile(r"DOUBLE|BOOLEAN|DATE|TIME.*", re.IGNORECASE)
 """The types to which a cast succeeds for all values except strings."""
 
@@ -160,11 +151,11 @@ def _rejects_values(node: Tree, strings: Strings) -> bool:
     if _is_strict_cast(node):
         return is_string(node["child"], strings) is not False and bool(columns_in(node))
     function = function_of(node)
-    if function in _INTEGER_DIVISIONS:  # The divisor can be zero.
+    fails = find_properties(node).fails
+    if fails is Fails.ON_ZERO_DIVISOR:
         return bool(columns_in(arguments_of(node)[1:]))
     if function:
-        known = (_TOTAL_FUNCTIONS, STRING_FUNCTIONS, ARITHMETIC)
-        is_safe = any(names.fullmatch(function) for names in known) or is_aggregate(node)
+        is_safe = fails is not Fails.POSSIBLY or is_aggregate(node)
         return function == "error" or (not is_safe and bool(columns_in(node)))
     # A comparison of a string with another type casts the string.
     operands = _compared_operands(node)
@@ -175,8 +166,7 @@ def _rejects_values(node: Tree, strings: Strings) -> bool:
 def _can_overflow(node: Tree) -> bool:
     if _is_strict_cast(node):
         return not _WIDE_TYPES.fullmatch(node["type_expr"]["type_name"])
-    function = function_of(node)
-    return bool(ARITHMETIC.fullmatch(function)) and function not in ("/", *_INTEGER_DIVISIONS)
+    return find_properties(node).fails is Fails.ON_OVERFLOW
 
 
 def _is_strict_cast(node: Tree) -> bool:

@@ -12,17 +12,10 @@ import pyarrow as pa
 
 from peerdisco.dataset.query.trees import arguments_of, column_name, function_of
 from peerdisco.dataset.sql.expressions import Tree
+from peerdisco.dataset.sql.functions import find_properties
 
 Strings = Mapping[str, bool | None]
 """For each column, True for a string, False for any other scalar, and None if it is unknown."""
-
-STRING_FUNCTIONS = re.compile(
-    r"lower|upper|[lr]?trim|substr(ing)?|left|right|replace|reverse|split_part|concat(_ws)?|\|\|"
-    r"|regexp_(extract|replace)|strip_accents|strftime|md5|sha\d+|typeof"
-)
-"""Common functions that return a string, and that accept all values."""
-ARITHMETIC = re.compile(r"[-+*/%]|//|abs|round|sum|avg|count(_star)?|to_[a-z]+s")
-"""Common functions that return no string, and that fail only for extreme values."""
 
 _STRING_TYPES = re.compile(r"VARCHAR|TEXT|STRING|CHAR|BPCHAR", re.IGNORECASE)
 _LIKE_FIRST_ARGUMENT = ("min", "max", "first", "last", "any_value", "nullif")
@@ -49,6 +42,4 @@ def is_string(tree: Tree, columns: Strings) -> bool | None:
         return is_string(arguments_of(tree)[0], columns)
     if function == "unnest" and function_of(items := arguments_of(tree)[0]) == "list_value":
         return next((is_string(item, columns) for item in arguments_of(items)), None)
-    if STRING_FUNCTIONS.fullmatch(function):
-        return True
-    return False if ARITHMETIC.fullmatch(function) else None
+    return find_properties(tree).returns_string

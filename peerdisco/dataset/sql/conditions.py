@@ -26,6 +26,7 @@ from peerdisco.dataset.sql.expressions import (
     tree_to_sql,
     walk_tree,
 )
+from peerdisco.dataset.sql.functions import Fails, find_properties
 from peerdisco.dataset.tables.schemas import find_field, lowercase_names
 from peerdisco.errors import BadQuery
 
@@ -47,11 +48,6 @@ _COMPARISONS = {
 """The SQL operator of each comparison, and the operator to use if its operands are swapped."""
 _LOGIC = ("CONJUNCTION_AND", "CONJUNCTION_OR", "OPERATOR_NOT")
 _TESTS = re.compile(r"COMPARE_\w+|OPERATOR_IS_(NOT_)?NULL")
-_TOTAL_FUNCTIONS = re.compile(
-    r"!?~~\*?|starts_with|ends_with|contains|prefix|suffix|lower|upper|length|year|month|day"
-    r"|typeof"
-)
-"""Functions that never raise an error. The `~~` operators are `like` and `ilike`."""
 _DAYS_MAX = 100_000_000
 """The approximate range of SQL timestamps, in days before and after 1970."""
 _PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
@@ -166,12 +162,9 @@ def _only_compares(node: Tree) -> bool:
     inner = list(walk_tree(list(node.values())))
     if names_a_column(node) or all(map(_is_constant, (node, *inner))):
         return True
-    function = "" if node.get("schema") else node.get("function_name", "")
-    operands = list(_operands(list(node.values())))
-    if "~~" in function and operands[1]["class"] != "CONSTANT":  # a pattern can be malformed
-        return False
-    is_total = _TESTS.fullmatch(node["type"]) or _TOTAL_FUNCTIONS.fullmatch(function)
-    return bool(is_total) and all(map(_only_compares, operands))
+    is_safe_call = not node.get("schema") and find_properties(node).fails is Fails.NEVER
+    is_safe = is_safe_call or bool(_TESTS.fullmatch(node["type"]))
+    return is_safe and all(map(_only_compares, _operands(list(node.values()))))
 
 
 def _operands(part: Any) -> Iterator[Tree]:
