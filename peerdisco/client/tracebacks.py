@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import wraps
 from inspect import isfunction
 from opcode import opname
@@ -31,7 +31,7 @@ def with_short_traceback(function: Callable[P, T]) -> Callable[P, T]:
         except BaseException as error:
             # The notes of an interrupt name the job that the program was waiting for.
             is_waiting = isinstance(error, KeyboardInterrupt) and hasattr(error, "__notes__")
-            if is_waiting or (_is_expected(error) and not _has_foreign_frame(error)):
+            if is_waiting or (is_expected(error) and not has_foreign_frame(error)):
                 error.__traceback__ = None
             raise
 
@@ -46,7 +46,8 @@ def with_short_tracebacks(cls: type[T]) -> type[T]:
     return cls
 
 
-def _is_expected(error: BaseException) -> bool:
+def is_expected(error: BaseException) -> bool:
+    """Return True if the error was raised on purpose, to report a mistake or a failed job."""
     if type(error) in (TypeError, ValueError, AttributeError) and _was_raised_on_purpose(error):
         return True
     # A function's exception from a node has the JobError as its cause.
@@ -63,8 +64,11 @@ def _was_raised_on_purpose(error: BaseException) -> bool:
     )
 
 
-def _has_foreign_frame(error: BaseException) -> bool:
-    """Return True if the error has passed through a user's function, as in an inline job."""
+def has_foreign_frame(error: BaseException, libraries: Collection[str] = ()) -> bool:
+    """Return True if the error has passed through a user's function, as in an inline job.
+
+    All code is foreign except for peerdisco, the standard library and `libraries`.
+    """
     modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__))
     packages = {module.partition(".")[0] for module in modules} - sys.stdlib_module_names
-    return not all(package.startswith("peerdisco") for package in packages)
+    return not all(package.startswith("peerdisco") for package in packages.difference(libraries))

@@ -24,6 +24,7 @@ from peerdisco.dataset.plan.sql_steps import (
     SqlStep,
     Step,
 )
+from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.sources.json_lines import is_json
 from peerdisco.dataset.tables.schemas import (
     UNKNOWN,
@@ -37,6 +38,7 @@ _EXECUTED_NODES: WeakSet[Node] = WeakSet()
 """The plan nodes that an action has run, used to warn when a random step runs again."""
 
 
+@reporting_planner_bugs()
 def add_step(step: Step, *inputs: Node, **fields: Any) -> Node:
     """Return a node that applies a step. Raises BadQuery if the step is invalid or too deep."""
     is_internal = isinstance(step, Tabulate | Limit | Settle)

@@ -782,7 +782,10 @@ class Dataset(DatasetActions):
         return Preview(caption, lines if fields else ()).html("Dataset")
 
     def __bool__(self) -> NoReturn:
-        raise TypeError("a dataset has not been computed: call count(), take(n) or collect()")
+        raise TypeError(
+            "a dataset has not been computed: call count(), take(n) or collect(). For a data "
+            "frame, call to_pandas() or to_polars()"
+        )
 
     __len__ = __iter__ = __bool__
 

@@ -200,3 +200,19 @@ select id, (select max(a) from u) from (from t order by id desc) where b in (sel
 select id, l.* from t, unnest(if(b > 0, [s, 'z', null], null)) with ordinality l(x, n) where n < 3
 select id, x, ordinality from t left join generate_series(a, 1, -1) with ordinality l(x) on ordinality > 1
 from range(3, 5) with ordinality r, unnest(['b', 'a']) with ordinality
+
+-- topic: counting a table's rows
+select count(t.*), count(T.*) filter (where a > 1), count(*) from t
+select t.id, count(u.*), count(t.*) from t left join u on t.a = u.a and u.b > 0 group by all
+select count(t.*), count(u.*), count(e.*) from t full join u using (a) left join e on e.id = t.id
+select count(x.*) from (select null::int as n from u) x
+select count(x.*) from (select a from u) x right join t on x.a is null and t.id < 3
+select t.id, count(u.*) over (partition by t.b) from t left join u on t.id = u.id
+select t.id from t left join u using (a) group by 1 having count(u.*) = 0
+select t.id from t left join u using (a) group by 1 order by count(u.*), 1 -- ordered
+select *, count(u.*) over () from t left join u using (id)
+select id, (select count(u.*) from u where u.a = t.a) from t
+select id, (select count(u.*) from t v left join u on u.id = v.id where v.a = t.a) from t
+select t.id, count(x.*) from t left join (select b from u where u.a = t.a) x on true group by 1
+select t.id, count(x.*) from t, unnest([a, b]) x(n) group by 1
+with w as (from u) select t.b, count(w.*) from t left join w using (id) group by rollup (t.b)

@@ -117,6 +117,11 @@ def _to_arrow(data: Any) -> pa.Table:
                 f"the column {objects[0]!r} holds Python objects: give it a type, for example "
                 "with astype()"
             )
+        if wide := [name for name, dtype in data.schema.items() if str(dtype).endswith("Int128")]:
+            raise ValueError(
+                f"the column {wide[0]!r} holds 128-bit integers, which Arrow does not support: "
+                "cast them to Int64 or Decimal"
+            )
         return data.to_arrow()  # without views, which older releases of pyarrow cannot convert
     if any(hasattr(data, name) for name in ARROW):
         return pa.table(data)

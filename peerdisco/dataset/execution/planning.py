@@ -21,6 +21,7 @@ from peerdisco.dataset.plan.pruning import add_pruning
 from peerdisco.dataset.plan.rules import optimize
 from peerdisco.dataset.plan.scan_teams import form_teams
 from peerdisco.dataset.plan.stages import PhysicalPlan, lower
+from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.sources.files import File, list_files
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sources.statistics import (
@@ -113,6 +114,7 @@ def plan_query(query: Node, cluster: Cluster, choices: Choices | None = None) ->
     return plan_stages(optimize_query(query, cluster, choices), cluster, choices)
 
 
+@reporting_planner_bugs()
 def optimize_query(query: Node, cluster: Cluster, choices: Choices) -> Node:
     """Return the optimized logical plan of a query, without the files that it can skip."""
     query = optimize(_with_statistics(query, cluster), keeps_reading=not choices.may_read_less)
@@ -122,6 +124,7 @@ def optimize_query(query: Node, cluster: Cluster, choices: Choices) -> Node:
     return query
 
 
+@reporting_planner_bugs()
 def plan_stages(query: Node, cluster: Cluster, choices: Choices) -> PhysicalPlan:
     """Convert an optimized logical plan to job stages."""
     plan = lower(query, allows_runtime_filters=choices.may_read_less)

@@ -19,7 +19,11 @@ from duckdb.sqltypes import DuckDBPyType
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.plan.exchanges import Exchange
-from peerdisco.dataset.plan.hints import about_dates_in_strings, about_missing_column
+from peerdisco.dataset.plan.hints import (
+    about_dates_in_strings,
+    about_missing_column,
+    about_parsed_dates,
+)
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, walk
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
@@ -337,6 +341,8 @@ def _explain_error(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> I
         yield from about_missing_column(missing[1], known, step)
     elif re.search(r"""[&|~]"?\(BOOLEAN""", message):
         yield "In a SQL condition, write AND, OR and NOT instead of &, | and ~."
+    elif hint := about_parsed_dates(message):
+        yield message + hint
     else:
         yield message
         yield from about_dates_in_strings(message, step, inputs)

@@ -13,6 +13,7 @@ from peerdisco.dataset.building import STEPS_MAX
 from peerdisco.dataset.creating import from_items
 from peerdisco.dataset.dataset import Dataset
 from peerdisco.dataset.plan.query_root import mark_query
+from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.query.catalog import Catalog, may_be_table
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.script import Answer, Script, parse_script
@@ -70,6 +71,7 @@ def query(text: str, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
     return build_query(script, Sql(text, parameters), tables, peer)
 
 
+@reporting_planner_bugs()
 def build_query(script: Script, source: Sql, tables: Mapping[str, Any], peer: Peer) -> Dataset:
     """Like `query`, but with separate namespaces for tables and parameters."""
     _check_parameters(script, source)

@@ -10,6 +10,7 @@ import enum
 import re
 from dataclasses import dataclass, field
 
+from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.statements import (
     Name,
@@ -75,6 +76,7 @@ def without_default_schema(name: Name) -> Name:
     return name[-1:] if lowercase(name[:-1]) in _DEFAULT_SCHEMAS else name
 
 
+@reporting_planner_bugs()
 def parse_script(text: str) -> Script:
     """Parse a script, raising BadQuery if it is invalid or unsupported."""
     script = Script()

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import duckdb
 import pyarrow as pa
 
+from peerdisco.dataset.plan.hints import about_parsed_dates
 from peerdisco.dataset.query.grammar import check_syntax, refuse
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
 from peerdisco.dataset.sql.engine import planning_engine, quoted
@@ -154,7 +155,7 @@ def bind_statement(
         statements = (query, *(view.query for view in namespace.views.values()))
         if any(parameter_names(statement.tree) for statement in statements):
             message = message.partition("\nLINE ")[0]  # It would show values that may be secret.
-        raise BadQuery(message.strip()) from None
+        raise BadQuery(message.strip() + about_parsed_dates(message)) from None
 
 
 def _create_namespace(

@@ -29,7 +29,7 @@ from peerdisco.dataset.tables.data_frames import (
     is_pandas_frame,
 )
 from peerdisco.dataset.tables.rows import chunk_to_table, column_name, infer_array, rows_to_chunk
-from peerdisco.dataset.tables.schemas import unify_schemas
+from peerdisco.dataset.tables.schemas import VALUE, unify_schemas
 from peerdisco.errors import BadQuery
 
 _SCALAR_COLUMNS: tuple[set[type], ...] = (set(), {bool}, {int}, {float}, {str})
@@ -47,6 +47,8 @@ def items_source(items: Iterable[Any], schema: Columns | None, tasks: int) -> So
         )
     if type(items).__module__.startswith("polars.") and hasattr(items, "collect"):
         items = items.collect()
+    if isinstance(items, pa.Array | pa.ChunkedArray) and not pa.types.is_struct(items.type):
+        items = pa.table({VALUE: items})
     # The rows of a result have always been items, whose types are inferred again.
     if is_table(items) and not isinstance(items, Records):
         if is_pandas_frame(items):

@@ -7,7 +7,7 @@ import pytest
 
 pytest.importorskip("duckdb")
 
-from peerdisco import BadInput, BadQuery, from_items, read, sql
+from peerdisco import BadInput, BadQuery, from_items, query, read, sql
 
 pytestmark = pytest.mark.ci
 
@@ -82,3 +82,40 @@ def test_postal_codes_are_called_codes_whichever_rows_are_probed(tmp_path, monke
     (path := tmp_path / "a.csv").write_text("zip\n" + "10115\n01067\n" * 10)
     with pytest.warns(UserWarning, match="'01067', which may be a code"):
         read(path)
+
+
+def test_a_date_is_not_parsed_again():
+    days = from_items([{"day": date(2026, 3, 5)}])
+    with pytest.raises(BadQuery, match="already a date"):
+        days.with_columns(day="strptime(day, '%Y-%m-%d')")
+    with pytest.raises(BadQuery, match="already a date"):
+        query("select strptime(day, '%Y-%m-%d') from days", days=days)
+
+
+def test_the_constructor_of_a_data_frame_suggests_the_conversion():
+    pandas = pytest.importorskip("pandas")
+    with pytest.raises(TypeError, match=r"to_pandas\(\)"):
+        pandas.DataFrame(from_items(ONE_ROW))
+
+
+def test_a_column_of_128_bit_integers_is_named():
+    polars = pytest.importorskip("polars")
+    with pytest.raises(ValueError, match="'n' holds 128-bit integers"):
+        from_items(polars.DataFrame({"n": [1]}, schema={"n": polars.Int128}))
+
+
+@pytest.mark.parametrize(
+    "function",
+    ["query.api.translate", "building.build_node", "execution.planning.optimize"],
+)
+def test_a_bug_in_the_planner_is_not_blamed_on_the_user(monkeypatch, function):
+    rows = from_items(ONE_ROW)
+    monkeypatch.setattr(f"peerdisco.dataset.{function}", None)
+    with pytest.raises(BadQuery, match="bug in peerdisco") as failure:
+        query("select n from t", t=rows).filter("n > 1").collect(runner="inline")
+    assert isinstance(failure.value.__cause__, TypeError)
+
+
+def test_a_bug_in_the_rows_of_a_table_is_not_blamed_on_the_planner():
+    with pytest.raises(KeyError):
+        query("from t", t=(row["missing"] for row in ONE_ROW))

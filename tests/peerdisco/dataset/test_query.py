@@ -497,3 +497,26 @@ def test_plans_do_not_depend_on_the_hash_seed(pytestconfig):
     )
     assert b"Join(" in first
     assert first == second
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("rest", ["order by 2", "union all select 1, 2 order by 2"])
+def test_the_position_of_an_unnested_field_is_refused(rest):
+    with pytest.raises(BadQuery, match="unnest of a struct"):
+        query(f"select unnest({{'a': 1, 'b': 2}}) {rest}")
+
+
+@pytest.mark.ci
+def test_a_malformed_pattern_does_not_fail_in_a_row_that_a_join_drops():
+    rules = from_items({"id": [1, 2, 3], "pattern": ["a.", "(", "b"]})
+    text = "select id from rules join used using (id) where regexp_matches('ax', pattern)"
+    assert [(1,)] == run(query(text, rules=rules, used=from_items({"id": [1, 3]})))
+
+
+@pytest.mark.ci
+def test_an_arrow_column_is_a_table_with_the_column_value():
+    column = pa.array([1, None, 3], pa.int16())
+    for items in (column, pa.chunked_array([column[:1], column[1:]])):
+        assert pa.table({"value": column}) == from_items(items).to_arrow(runner="inline")
+        assert [(4,)] == run(query("select sum(value) from t", t=items))
+    assert ["a", "b"] == from_items(pa.array([{"a": 1, "b": 2}])).columns

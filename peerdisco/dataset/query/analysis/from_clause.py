@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -35,15 +35,23 @@ class From(NamedTuple):
     scope: Scope
 
 
-def analyze_from(table: Tree, context: Context) -> From:
-    """Analyze a FROM clause, or one side of a join."""
+def analyze_from(table: Tree, context: Context, counted: Collection[str]) -> From:
+    """Analyze a FROM clause, or one side of a join. Each table in `counted` receives a marker."""
+    if table["type"] == "JOIN":
+        return _analyze_join(table, context, counted)
+    relation, scope = _analyze_table(table, context)
+    if not scope.qualified or scope.qualified[0].table not in counted:
+        return From(relation, scope)
+    marker = Field("", context.names.allocate("is_present"), scope.qualified[0].table)
+    return From(extend(relation, {marker.column: template("1")}), replace(scope, markers=[marker]))
+
+
+def _analyze_table(table: Tree, context: Context) -> From:
     alias = table["alias"]
     schemas: Name = ()
     match table["type"]:
         case "EMPTY":
             return From(context.single_row, Scope())
-        case "JOIN":
-            return _analyze_join(table, context)
         case "BASE_TABLE":
             alias = alias or table["table_name"]
             result, schemas = _open_table(table_path(table), alias, context)
@@ -118,12 +126,12 @@ def _generate_rows(columns: Mapping[str, Tree], context: Context) -> Result:
     return Result(extend_or_unnest(context.single_row, results, context.names), fields)
 
 
-def _analyze_join(join: Tree, context: Context) -> From:
+def _analyze_join(join: Tree, context: Context, counted: Collection[str]) -> From:
     if join["alias"]:
         refuse("an alias for a join", "put the join into a subquery")
     how = join["join_type"].lower()
-    left = analyze_from(join["left"], context)
-    right = analyze_from(join["right"], Resolver(context, left.scope).inner_context)
+    left = analyze_from(join["left"], context, counted)
+    right = analyze_from(join["right"], Resolver(context, left.scope).inner_context, counted)
     pairs = _using_pairs(join, left.scope, right.scope)
     scope, merged = _merge_scopes(left.scope, right.scope, pairs, how, context)
     conditions = [template("$1 = $2", ours.column, theirs.column) for ours, theirs in pairs]
@@ -163,7 +171,8 @@ def _merge_scopes(
             merged[shown.column] = template("coalesce($1, $2)", ours.column, theirs.column)
         visible[visible.index(ours)] = shown
     qualified = [*left.qualified, *right.qualified]
-    return Scope(visible, qualified, [*left.synonyms, *right.synonyms]), merged
+    synonyms = [*left.synonyms, *right.synonyms]
+    return Scope(visible, qualified, synonyms, [*left.markers, *right.markers]), merged
 
 
 def _join_relations(

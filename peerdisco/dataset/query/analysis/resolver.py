@@ -138,8 +138,16 @@ class Resolver:
             refuse(f"{function}()", "each task has its own session, so pass a parameter instead")
         if function in _NAMING_FUNCTIONS:
             node = self._name_arguments(node)
+        if table := find_counted_table(node):
+            node = node | {"arguments": [{"name": "", "expression": self._find_marker(table)}]}
         inner = replace(self, group_keys=None) if is_aggregate(node) else self
         return {key: replace_nodes(part, inner._resolve_node) for key, part in node.items()}  # noqa: SLF001
+
+    def _find_marker(self, table: str) -> Tree:
+        columns = [marker.column for marker in self.scope.markers if marker.table == table]
+        if len(columns) != 1:
+            refuse(f"count({table}.*) in this place", "count a column that is never null")
+        return resolved_column(columns[0])
 
     def _name_arguments(self, node: Tree) -> Tree:
         """Rewrite `struct_pack(a)` as `struct_pack(a := a)`, because the column may be renamed."""
@@ -173,6 +181,21 @@ class Resolver:
         operand = node["child"] and self.resolve(node["child"])
         # The text replaces the tree, and lets GROUP BY recognize a repeated subquery.
         return node | {"subquery": tree_to_sql(node), "subquery_plan": plan, "child": operand}
+
+
+def resolved_column(column: str) -> Tree:
+    """Return a node for a unique column name, which `Resolver` does not look up again."""
+    return {"class": RESOLVED, "type": RESOLVED, "alias": "", "column": column}
+
+
+def find_counted_table(node: Tree) -> str:
+    """Return the lowercase name of the table in `count(table.*)`, or "" for any other node."""
+    if node.get("function_name", "").lower() != "count":
+        return ""
+    match arguments_of(node):
+        case [{"class": "STAR", "columns": False, "relation_name": str(table)}]:
+            return table.lower()
+    return ""
 
 
 def _as_plain_call(node: Tree) -> Tree:

@@ -59,11 +59,14 @@ class Scope:
         visible: The columns of `*` and of unqualified names. A USING column occurs only once.
         qualified: The columns that can be written as `table.column`.
         synonyms: Further unqualified names, which apply only if no visible column has the name.
+        markers: For each table in a `count(table.*)`, a column that is null only in the rows for
+            which an outer join has found no match in that table.
     """
 
     visible: Sequence[Field] = ()
     qualified: Sequence[Field] = ()
     synonyms: Sequence[Field] = ()
+    markers: Sequence[Field] = ()
 
     @cached_property
     def _index(self) -> dict[tuple[str | None, str], list[Field]]:

@@ -8,7 +8,7 @@ from peerdisco.dataset.query.analysis.computed import ComputedColumns
 from peerdisco.dataset.query.analysis.from_clause import analyze_from
 from peerdisco.dataset.query.analysis.grouping import Aggregation
 from peerdisco.dataset.query.analysis.modifiers import Modifiers
-from peerdisco.dataset.query.analysis.resolver import Resolver
+from peerdisco.dataset.query.analysis.resolver import Resolver, find_counted_table
 from peerdisco.dataset.query.analysis.scopes import Context, Field, Result
 from peerdisco.dataset.query.analysis.select_list import SelectList
 from peerdisco.dataset.query.analysis.windows import WindowCalls
@@ -16,12 +16,14 @@ from peerdisco.dataset.query.conditions import split_condition
 from peerdisco.dataset.query.relations import Columns, restrict
 from peerdisco.dataset.query.row_order import extend_or_unnest
 from peerdisco.dataset.query.trees import is_same, reference
-from peerdisco.dataset.sql.expressions import Tree, is_random_tree
+from peerdisco.dataset.sql.expressions import Tree, is_random_tree, walk_tree
 
 
 def analyze_select(select: Tree, context: Context) -> Result:
     """Analyze a SELECT, whose WITH queries are already in the context."""
-    rows, scope = analyze_from(select["from_table"], context)
+    clauses = [select[name] for name in ("select_list", "having", "qualify", "modifiers")]
+    counted = set(map(find_counted_table, walk_tree(clauses)))
+    rows, scope = analyze_from(select["from_table"], context, counted)
     outputs = SelectList(select["select_list"], Resolver(context, scope))
     resolver = outputs.resolver
     if select["where_clause"]:

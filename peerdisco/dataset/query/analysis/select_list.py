@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from peerdisco.dataset.query.analysis.resolver import RESOLVED, Resolver
+from peerdisco.dataset.query.analysis.resolver import Resolver, resolved_column
 from peerdisco.dataset.query.analysis.scopes import Field, Scope
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.trees import column_name
@@ -47,7 +47,7 @@ class SelectList:
         """Return the index of the column that a term such as `2` or `total` names, if any."""
         name = column_name(term)
         if name is None:
-            return position_of(term)
+            return position_of(term, len(self.items))
         matches = [
             (item.has_alias, index)
             for index, item in enumerate(self.items)
@@ -56,12 +56,17 @@ class SelectList:
         return max(matches)[1] if matches else None
 
 
-def position_of(term: Tree) -> int | None:
+def position_of(term: Tree, column_count: int) -> int | None:
     """Return the zero-based index for a term of ORDER BY or GROUP BY that is a column number."""
     if term["class"] == "PARAMETER":
         refuse("a parameter as a term of ORDER BY or GROUP BY", "name the column")
     literal = term.get("literal", {})
-    return int(literal["text"]) - 1 if literal.get("kind") == "INTEGER" else None
+    if literal.get("kind") != "INTEGER":
+        return None
+    number = int(literal["text"])
+    if number > column_count:  # DuckDB has accepted the number, so it sees more columns.
+        refuse("unnest of a struct", "name each field, or call Dataset.unnest")
+    return number - 1
 
 
 def _expand(tree: Tree, resolver: Resolver) -> Iterator[Item]:
@@ -92,7 +97,7 @@ def _expand_star(star: Tree, scope: Scope) -> Iterator[Item]:
             yield Item(replacements[name]["key"], replacements[name]["value"], has_alias=True)
             continue
         renames = [entry["value"] for entry in star["rename_list"] if _names(entry["key"], field)]
-        syntax = {"class": RESOLVED, "type": RESOLVED, "alias": "", "column": field.column}
+        syntax = resolved_column(field.column)
         yield Item(renames[0] if renames else field.name, syntax, has_alias=bool(renames))
 
 

@@ -92,7 +92,7 @@ def _combine(
 
 def _index_of(term: Tree, fields: Sequence[Field], spellings: Sequence[Sequence[Tree]]) -> int:
     """Return the index of the output column that a term of ORDER BY refers to."""
-    position = position_of(term)
+    position = position_of(term, len(fields))
     if position is not None:
         return position
     matches = []
