@@ -1,6 +1,6 @@
-"""The shape of the house, checked on every run: who may know whom, and what code may touch.
+"""Checks which modules may import each other, and which modules may use I/O and the clock.
 
-One walk over the syntax trees of all product code. A module is checked for purity if its docstring
+The tests walk the syntax trees of all product code. A module is checked for purity if its docstring
 contains the word "pure".
 """
 

@@ -1,8 +1,10 @@
-"""Earlier releases judge this build: `python -m tests.released.judge [--sample] [PYTEST OPTIONS]`.
+"""Runs the tests of earlier releases against this build.
 
-The end-to-end tests, dataset tests, examples and recipes of each release are taken from git. Those
-that use only public names run against the code here. Fixtures are today's, since they are not what
-is judged. A test that fails is a broken promise, unless `exceptions.toml` says why it is none.
+    python -m tests.released.judge [--sample] [PYTEST OPTIONS]
+
+The end-to-end tests, dataset tests, examples and recipes of each release are taken from Git. The
+tests that use only public names run against the current code, with the current fixtures. A failed
+test means that compatibility is broken, unless `exceptions.toml` explains the failure.
 
 A full run also fails if no test has passed, or if that file lists a test that does not exist.
 """
@@ -38,9 +40,9 @@ PROGRAMS = (
     "benchmarks",
     "tests/peerdisco/disco/programs",
 )
-"""What these run and read, as the release had it."""
+"""The programs and pages that those tests use, which are also taken from the release."""
 SAMPLE = 12
-"""The sample has one test in so many, always the same ones."""
+"""`--sample` selects one in this many tests, and always selects the same tests."""
 EXCEPTIONS = Path(__file__).with_name("exceptions.toml")
 SELECTING = (
     "sample", "file_or_dir", "keyword", "markexpr", "deselect", "ignore", "ignore_glob", "lf",

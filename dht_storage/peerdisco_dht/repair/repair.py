@@ -385,7 +385,8 @@ class Repair:
     def _find_stranded(self, rows: Mapping[str, BlobRow]) -> dict[str, None]:
         """Return the blobs that have lost all or nearly all of their replicas to dead nodes.
 
-        Such a blob has at least two dead replicas, and at most one live replica.
+        Such a blob has at least two dead replicas, and at most one live replica. No blob is
+        returned while the network seems to be partitioned.
         """
         layouts = self._context.layouts
         down = set(layouts.list_down_nodes(self._context.members.alive()))

@@ -240,12 +240,21 @@ def push_inputs(
 ) -> PackInputs:
     """Upload a job's local input files, and return all inputs in their original order.
 
-    No tag refers to the uploaded blobs yet. With `split`, files are chunked as by `DDFS.chunk`,
-    between lines or between CSV rows in the dialect `rows`, and each chunk becomes a task.
-    Otherwise, the job's reader receives whole files. Files in `in_tables` get names that include
-    their partition columns. The chunk size comes from `cut`, or else is chosen to suit the cluster.
-    The inputs of one job share an `uploader`. A whole file with a URL in `in_place` is not sent,
-    unless it is a text file that may still grow.
+    No tag refers to the uploaded blobs yet.
+
+    Args:
+        cluster: The cluster that receives the files.
+        job: The job's name.
+        locations: The job's inputs. Only paths are uploaded.
+        split: Whether to divide files into chunks, each of which becomes a task. Otherwise, the
+            job's reader receives whole files.
+        rows: The CSV dialect, if chunks must end between CSV rows instead of between lines.
+        encoding: The encoding of the text files.
+        in_tables: The files whose stored names must include their partition folders.
+        cut: The chunk size. By default, the size is chosen to suit the cluster.
+        uploader: The uploader that all inputs of the job share.
+        in_place: The URLs of files that the node can read directly. Such a file is uploaded only
+            if it is divided, or is a text file that may still grow.
     """
     paths = [entry for entry in locations if isinstance(entry, Path)]
     if paths and split and cut.chunk_bytes is None:

@@ -73,7 +73,11 @@ class Update:
     def append(
         self, entries: Sequence[list[str]], replicas: int | None
     ) -> tuple[TagView, list[list[str]]]:
-        """Add the missing entries to the front of the tag, and return the tag and those entries."""
+        """Add the missing entries to the front of the tag, and return the tag and those entries.
+
+        If the tag's contents are unknown or keep changing, the node skips the existing entries
+        instead. All of `entries` are then returned.
+        """
         for _ in range(TRIES_MAX):
             known = self._known
             if known is None:

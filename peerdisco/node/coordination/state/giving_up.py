@@ -53,8 +53,11 @@ class NodeFaults:
         self.stage = 0
 
     def on_attempt_ended(self, node: str, outcome: Outcome, now: float, stage: int = 0) -> None:
-        """Count an attempt that failed because of its node. Any other outcome resets the count."""
-        if outcome == RETURNED:  # The attempt never started.
+        """Count an attempt that failed because of its node.
+
+        An attempt that never started changes nothing. Any other outcome resets the count.
+        """
+        if outcome == RETURNED:
             return
         self.stage = stage
         if not isinstance(outcome, Failed) or not is_fault_of_node(outcome.error):
