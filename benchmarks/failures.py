@@ -42,7 +42,7 @@ from failures_parts.results import OURS, Case, Result
 from failures_parts.rows import RANDOM, ROWS
 from failures_parts.system import NotMeasured, interrupted
 from failures_parts.systems.dask import Dask
-from failures_parts.systems.peerdisco import Peerdisco
+from failures_parts.systems.peerdisco import Peerdisco, QuicklyFormedPeerdisco
 from failures_parts.systems.ray import Ray
 from failures_parts.systems.spark import Spark
 
@@ -117,8 +117,9 @@ def measure_all(cases: list[Case], options: argparse.Namespace) -> list[Result]:
             next_start_at = time.monotonic() + STAGGER_S
         began_at = time.monotonic()
         title = f"{case.system}, {case.row}, round {case.round + 1}"
+        system = QuicklyFormedPeerdisco if case.row == RANDOM else SYSTEMS[case.system]
         try:
-            result = run.measure(case, SYSTEMS[case.system], options.limit, options.logs)
+            result = run.measure(case, system, options.limit, options.logs)
         except (NotMeasured, OSError) as error:
             print(f"{title}: not measured: {error}", flush=True)
             return

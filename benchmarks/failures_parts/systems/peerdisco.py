@@ -16,8 +16,6 @@ from failures_parts.system import NotMeasured, System
 COMMAND = (sys.executable, "-m", "peerdisco")
 ANY_STATUS = range(-64, 256)
 STATUS_PAUSE_S = 2.0
-JOIN_AFTER_S = 30.0
-"""How long a new node waits before it stores data. Asking earlier would only waste CPU time."""
 
 
 class Peerdisco(System):
@@ -25,6 +23,9 @@ class Peerdisco(System):
 
     The program is submitted with `peerdisco run`.
     """
+
+    JOIN_AFTER_S = 30.0
+    """How long a new node waits before it stores data. Asking earlier would only waste CPU time."""
 
     def start(self, machines: Sequence[Machine]) -> Service:
         self._first_machines = tuple(machines)
@@ -40,7 +41,7 @@ class Peerdisco(System):
         self._join_options = shlex.split(printed[1])
         for machine in machines[1:]:
             self.join(machine)
-        self.pause(JOIN_AFTER_S)
+        self.pause(self.JOIN_AFTER_S)
         self.wait_until("a fault tolerant cluster", self._is_tolerant, STATUS_PAUSE_S)
         command = [*COMMAND, "run", PROGRAMS / "on_peerdisco.py", "--", self.site.folder]
         return self.supervisor.add(
@@ -76,3 +77,13 @@ class Peerdisco(System):
     def _is_tolerant(self) -> bool:
         status = json.loads(self._run_cli("status", "--json") or "{}")
         return status.get("alive") == MACHINES and status["verdict"]["can_lose"] >= 1
+
+
+class QuicklyFormedPeerdisco(Peerdisco):
+    """Shortens the set-up of the many random runs, in which no node joins after the first task."""
+
+    JOIN_AFTER_S = 2.0
+
+    def _start_node(self, machine: Machine, options: Sequence[str]) -> Service:
+        setting = f"layout.join_after_s={self.JOIN_AFTER_S}"
+        return super()._start_node(machine, [*options, "--set", setting])
