@@ -124,6 +124,10 @@ class GroupFormer:
         """
         followers_needed = len(voters) // 2
         form = Form(name, voters, campaign=False, wire=wire)
+        # A restarted program may repeat a submission from a dead node, whose call would time out.
+        is_first_lost = voters[0] not in (self._ports.me, *self._ports.members.alive())
+        if is_first_lost and await self._form_without_first(form):
+            return True
         first = msgspec.structs.replace(form, campaign=True)
         if voters[0] == self._ports.me:
             followers = msgspec.structs.replace(form, candidate=voters[0])
@@ -138,7 +142,11 @@ class GroupFormer:
             is_led = await self._invite(voters[0], first)
         if is_led:
             return formed >= followers_needed
-        return await self._invite_followers(form, followers_needed + 1) > followers_needed
+        return await self._form_without_first(form)
+
+    async def _form_without_first(self, form: Form) -> bool:
+        majority = len(form.voters) // 2 + 1
+        return await self._invite_followers(form, majority) >= majority
 
     async def _invite_followers(self, request: Form, needed: int) -> int:
         """Ask all voters but the first to join, and return how many have joined.

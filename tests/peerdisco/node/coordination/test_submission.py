@@ -126,3 +126,13 @@ async def test_a_restarted_voter_does_not_join_the_group_of_an_ended_job_again(w
     reply = await node.do(node.coordination.groups.form(Form("job@1", (), campaign=False)))
     assert reply.code is ResponseCode.UNKNOWN
     assert not world.stored["n2"]
+
+
+async def test_a_repeated_submission_does_not_call_its_dead_first_voter(world, pack, caplog):
+    caplog.set_level("INFO", "peerdisco.node.coordination.formation")
+    await world.start(*VOTERS)
+    await point_to(world, pack())
+    await world.crash("n0")
+    await world.nodes["n1"].jobs.submit(pack())
+    await world.archived()
+    assert "form_failed" not in caplog.text
