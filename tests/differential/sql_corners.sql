@@ -213,6 +213,6 @@ select t.id from t left join u using (a) group by 1 order by count(u.*), 1 -- or
 select *, count(u.*) over () from t left join u using (id)
 select id, (select count(u.*) from u where u.a = t.a) from t
 select id, (select count(u.*) from t v left join u on u.id = v.id where v.a = t.a) from t
-select t.id, count(x.*) from t left join (select b from u where u.a = t.a) x on true group by 1
+select t.id, count(x.*) from t left join (select id from u where u.a = t.a) x on true group by 1
 select t.id, count(x.*) from t, unnest([a, b]) x(n) group by 1
 with w as (from u) select t.b, count(w.*) from t left join w using (id) group by rollup (t.b)

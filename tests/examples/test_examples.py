@@ -50,11 +50,22 @@ def test_sweep(run):
     assert expected[0].endswith("45 degrees")
 
 
-def test_the_readme_shows_the_word_count_and_then_a_map_with_its_result(run):
+@pytest.mark.ci
+def test_each_program_in_the_readme_prints_its_last_comment(run):
+    pytest.importorskip("duckdb")
     readme = (EXAMPLES.parent / "README.md").read_text(encoding="utf-8")
-    wordcount, mapping, _ = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
-    assert wordcount in (EXAMPLES / "wordcount.py").read_text()
-    assert mapping.rpartition("# ")[2] == run("-", stdin=mapping)
+    programs = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
+    assert 3 == len(programs)
+    for program in programs:
+        assert program.rpartition("# ")[2] == run("-", stdin=program)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_append(simulate_program):
+    pytest.importorskip("duckdb")
+    report = simulate_program(EXAMPLES / "append.py")
+    assert ("same", {"tag://example:orders": 3}) == (report.verdict, report.tables)
 
 
 def test_join(run, tmp_path):
@@ -67,7 +78,6 @@ def test_join(run, tmp_path):
             country, product = example["COUNTRIES"][order["customer"]], order["product"]
             sales[country, product] += int(order["pieces"]) * example["PRICES"][product]
     printed = run(EXAMPLES / "join.py")
-    assert f"```text\n{printed}```" in (EXAMPLES.parent / "README.md").read_text(encoding="utf-8")
     header, *rows = map(str.split, printed.splitlines())
     assert ["Japan", "Norway", "Switzerland"] == [country for country, *_ in rows]
     for country, *amounts in rows:

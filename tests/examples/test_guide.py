@@ -48,16 +48,11 @@ def test_the_pipeline_on_tables_prints_what_its_page_shows(run):
     assert blocks(section, "text") == run("-", stdin=blocks(section, "python"))
 
 
-def test_the_datasets_of_the_guide_and_the_readme_give_what_they_show(run, tmp_path):
+def test_the_datasets_of_the_guide_print_what_it_shows(run):
     pytest.importorskip("duckdb")
-    pandas = pytest.importorskip("pandas")
+    pytest.importorskip("pandas")
     page = GUIDE.with_name("datasets.md").read_text(encoding="utf-8")
     assert blocks(page, "text").replace("\n\n", "\n") == run("-", stdin=blocks(page, "python"))
-    (tmp_path / "orders").mkdir()
-    pandas.read_csv(tmp_path / "orders.csv").to_parquet(tmp_path / "orders/1.parquet")
-    readme = (GUIDE.parents[1] / "README.md").read_text(encoding="utf-8")
-    run("-", stdin=blocks(readme.partition("For tables there are")[2], "python"))
-    assert "city,total\nOslo,42\nZürich,20\n" == (tmp_path / "cities.csv").read_text("utf-8")
 
 
 def test_the_recipes_for_tables_print_what_their_page_shows(run):

@@ -502,7 +502,7 @@ def test_plans_do_not_depend_on_the_hash_seed(pytestconfig):
 @pytest.mark.quick
 @pytest.mark.parametrize("rest", ["order by 2", "union all select 1, 2 order by 2"])
 def test_the_position_of_an_unnested_field_is_refused(rest):
-    with pytest.raises(BadQuery, match="unnest of a struct"):
+    with pytest.raises(BadQuery, match=r"unnest (of|turns) a struct"):
         query(f"select unnest({{'a': 1, 'b': 2}}) {rest}")
 
 
@@ -520,3 +520,10 @@ def test_an_arrow_column_is_a_table_with_the_column_value():
         assert pa.table({"value": column}) == from_items(items).to_arrow(runner="inline")
         assert [(4,)] == run(query("select sum(value) from t", t=items))
     assert ["a", "b"] == from_items(pa.array([{"a": 1, "b": 2}])).columns
+
+
+def test_a_matched_row_of_nulls_counts_in_a_lateral_join():
+    """DuckDB 2.0 returns 0 here, although it counts such a row in an ordinary join."""
+    rows = from_items({"id": [1, 2], "n": [None, 5]})
+    text = "select count(x.*) from t left join (select n from u where u.id = t.id - 1) x on true"
+    assert [(1,)] == run(query(text, t=rows, u=rows))
