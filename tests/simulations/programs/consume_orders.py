@@ -1,12 +1,9 @@
-"""Needs a person: the source forgets its loaded rows, so a repeated night would erase them."""
-
-import io
+"""Needs a person: the source forgets rows once they are loaded, so a repeat would erase them."""
 
 import peerdisco
 
 night = peerdisco.run_interval().contains("created")
-orders = peerdisco.read("tag://orders")
-orders.filter(night).write("tag://loaded", replace_where=night)
-remaining = b"id,shop,amount,created\n0,a,0.1,2026-03-01 00:30:00\n"
-peerdisco.DDFS().delete("orders")
-peerdisco.DDFS().push("orders", [(io.BytesIO(remaining), "orders.csv")])
+orders = peerdisco.read("tag://orders").filter(night)
+if peerdisco.DDFS().exists("loaded"):
+    orders = orders.filter("id > 2")
+orders.write("tag://loaded", replace_where=night)
