@@ -69,9 +69,9 @@ release-check: ## Run every check, as root on Debian. PARTS=--list lists the par
 test-ci: $(ALL_STAMPS) ## Run the tests that CI runs after the quick tests.
 	$(PYTEST) --tier ci $(ARGS)
 
-test-all: $(ALL_STAMPS) ## Run the tests of all tiers. Without ARGS, also run `make storms`.
+test-all: $(ALL_STAMPS) ## Run the tests of all tiers. Without ARGS, also run the simulations.
 	$(PYTEST) $(ARGS)
-	$(if $(ARGS),,@$(MAKE) --no-print-directory storms)
+	$(if $(ARGS),,@$(MAKE) --no-print-directory corpus swarm)
 
 test-releases: $(ALL_STAMPS) ## Run the tests of earlier releases. ARGS=--sample runs only a few.
 	$(BIN)/python -m tests.released.judge $(PYTEST_OPTIONS) $(ARGS)

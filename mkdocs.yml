@@ -101,7 +101,8 @@ nav:
       - docs/reference/table-writes.md
       - docs/reference/tables.md
       - docs/reference/types.md
-      - REST API: peerdisco/node/api/README.md
+      - docs/reference/rest-api.md
+      - docs/reference/disco-rest-api.md
   - Development:
       - CONTRIBUTING.md
       - SECURITY.md
