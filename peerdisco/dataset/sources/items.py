@@ -45,6 +45,8 @@ def items_source(items: Iterable[Any], schema: Columns | None, tasks: int) -> So
             "from_items takes a list of rows, a dictionary of columns, or a table; got "
             f"{items!r:.100}"
         )
+    if type(items).__module__ == "pyiceberg.table":
+        raise TypeError("an Iceberg table or scan is not a list of rows: call read(table) first")
     if type(items).__module__.startswith("polars.") and hasattr(items, "collect"):
         items = items.collect()
     if isinstance(items, pa.Array | pa.ChunkedArray) and not pa.types.is_struct(items.type):

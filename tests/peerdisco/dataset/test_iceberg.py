@@ -236,6 +236,8 @@ def test_mistakes_are_explained(catalog, numbers, monkeypatch):
             read(source, **options)
     with pytest.raises(TypeError, match="load_table"):
         read(catalog)
+    with pytest.raises(TypeError, match=r"call read\(table\)"):
+        from_items(numbers)
     delete_positions(numbers, [-1])
     with pytest.raises(BadInput, match="names a row that"):
         read(numbers)
