@@ -19,7 +19,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
 
-from peerdisco.spec.written_output import TEMPORARY, mark_of, part_names
+from peerdisco.spec.writing.written_output import TEMPORARY, mark_of, part_names
 from peerdisco.worker.output.folder import Folder
 from tests.minio import BUCKET, PREFIX, SECRET, TEAM, minio, variables
 

@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.messages import JobSpec
-from peerdisco.spec.output_index import DATA, INDEX, IndexEntry, count_of, entry_at
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import Assignment, Failed, Finished, Output
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import Assignment, Failed, Finished, Output
+from peerdisco.spec.shuffle.output_index import DATA, INDEX, IndexEntry, count_of, entry_at
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,

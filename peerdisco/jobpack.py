@@ -38,13 +38,13 @@ from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import Contents, pickle_named
 from peerdisco.program.pickling import Unpicklable as Unpicklable
 from peerdisco.spec import limits
+from peerdisco.spec.inputs.splits import SPLITS_MAX
+from peerdisco.spec.inputs.stage_inputs import problems, wire_of_plan
 from peerdisco.spec.job_options import AUTO, DISCO_PACK, Destination, sent_to, wire_version
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.resources import check_resources, resources_of, wire_of_stages
-from peerdisco.spec.splits import SPLITS_MAX
-from peerdisco.spec.stage_inputs import problems, wire_of_plan
-from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.wire_versions import Feature, supports
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import BLOB, split_token
 

@@ -21,10 +21,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from peerdisco.messages import Environment, Library
-from peerdisco.spec.bundle_messages import Member
-from peerdisco.spec.moves import FileRange, MoversConfig, WebRange, Written
-from peerdisco.spec.remembered import MemoStore
+from peerdisco.spec.calls.remembered import MemoStore
+from peerdisco.spec.messages.bundle_messages import Member
 from peerdisco.spec.resources import Variables
+from peerdisco.spec.shuffle.moves import FileRange, MoversConfig, WebRange, Written
 from peerdisco_common.addresses import Address
 
 if TYPE_CHECKING:
@@ -238,7 +238,7 @@ class Processes(Protocol):
 class Exporter(Protocol):
     """A subprocess that generates one preview or download of a job's results or of a tag.
 
-    See `spec/export_messages.py` for its messages.
+    See `spec/messages/export_messages.py` for its messages.
     """
 
     async def send(self, frame: bytes) -> None:
@@ -519,7 +519,7 @@ class Movers(Protocol):
 
         Returns the encoded position of each reading task's data, or b"" if merging is not
         worthwhile. Returns None if the data transfer process stops early, and the caller's next
-        writes then overwrite the file. `spec/merges.py` describes the format.
+        writes then overwrite the file. `spec/shuffle/merges.py` describes the format.
         """
 
     def serve(self, peer: str, descriptor: int) -> None:

@@ -1,7 +1,7 @@
 """Defines the messages that describe a job, on the wire and on disk.
 
-A client submits a `JobSpec`. Its stages are described in `spec/stage_messages.py`, and the messages
-about its tasks are in `spec/task_messages.py`.
+A client submits a `JobSpec`. Its stages are described in `spec/messages/stage_messages.py`, and the messages
+about its tasks are in `spec/messages/task_messages.py`.
 
 Every message is a frozen Struct that is encoded as a CBOR array, so a field is identified by its
 position. Add new fields at the end, with a default, and never reorder fields. Use only `encode` and
@@ -14,8 +14,8 @@ import enum
 from collections.abc import Iterator
 from itertools import chain, repeat
 
-from peerdisco.spec.call_limits import CallLimits
-from peerdisco.spec.stage_messages import (
+from peerdisco.spec.calls.call_limits import CallLimits
+from peerdisco.spec.messages.stage_messages import (
     StageSpec,
 )
 from peerdisco.spec.wire_versions import Feature
@@ -276,7 +276,7 @@ class Cut(Message, frozen=True, array_like=True):
 
 
 class FileGroups(Message, frozen=True, array_like=True):
-    """How the small files of a named input are grouped into tasks; see `spec/file_groups.py`.
+    """How the small files of a named input are grouped into tasks; see `spec/inputs/file_groups.py`.
 
     Attributes:
         length: The average number of files in a group.
@@ -400,7 +400,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         is_open: True if further items may be added.
     Stages:
         partitions: The number of labels that the first stage may write, or 0 if unpartitioned.
-        by_ranges: True if the partitions are key ranges; see `spec/sampling.py`.
+        by_ranges: True if the partitions are key ranges; see `spec/shuffle/sampling.py`.
         auto_partitions: True if the data size determines the reduce tasks (`state/partitions.py`).
         attempts_max: In wire version 1, the number of failures of one task that fail the job.
     Requirements on nodes:

@@ -37,7 +37,7 @@ from peerdisco.host.machine import host_machine
 from peerdisco.machine import NoMeter, SameInstallation
 from peerdisco.node.node import Node, run_node
 from peerdisco.node.startup.settings import setting_lookup
-from peerdisco.spec.task_messages import Finished, Output
+from peerdisco.spec.messages.task_messages import Finished, Output
 from peerdisco_dht.capacity.inventory import NodeInventory
 from peerdisco_gossip.broadcast import RumourQueue
 from peerdisco_webui.pages import Pages

@@ -31,7 +31,7 @@ from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.stream import stream
 from peerdisco.spec.job_options import FUNCTION_OPTIONS, OPTIONS
 from peerdisco.spec.option_checks import SCRIPT
-from peerdisco.spec.sampling import STAGE_NAMES
+from peerdisco.spec.shuffle.sampling import STAGE_NAMES
 from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import duration, size, span
 

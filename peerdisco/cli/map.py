@@ -30,7 +30,7 @@ from peerdisco.client.items.item_job import ITEM_OPTIONS
 from peerdisco.client.resolve import VARIABLE, connect, find
 from peerdisco.dataflow.values.display import as_json
 from peerdisco.jobpack import is_named
-from peerdisco.spec.call_options import CALL_OPTIONS
+from peerdisco.spec.calls.call_options import CALL_OPTIONS
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.shell import SIGNALLED, Outcome, Shell
 from peerdisco_common.local_paths import is_windows

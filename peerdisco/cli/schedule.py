@@ -10,7 +10,7 @@ import click
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.run import program_flags, program_options
 from peerdisco.client.errors import NotFound
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.units import duration, span
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from peerdisco.client.errors import BadInput, PeerdiscoError, as_bad_input
 from peerdisco.dataflow.writing.cells import as_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 
 if TYPE_CHECKING:
     from peerdisco.dataset.dataset import Dataset

@@ -149,7 +149,7 @@ def run(
 
 
 def _grouping(name: str) -> str:
-    from peerdisco.spec.stage_messages import Grouping
+    from peerdisco.spec.messages.stage_messages import Grouping
 
     if name not in tuple(Grouping):
         raise click.UsageError(f"invalid grouping {name!r}: use one of {', '.join(Grouping)}")

@@ -15,11 +15,11 @@ from peerdisco.client.items.function_names import function_name
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import CLIENT_HINT
-from peerdisco.spec.asynchrony import is_async
-from peerdisco.spec.call_limits import CallLimits
-from peerdisco.spec.call_options import CONCURRENCY, checked_limits
+from peerdisco.spec.calls.asynchrony import is_async
+from peerdisco.spec.calls.call_limits import CallLimits
+from peerdisco.spec.calls.call_options import CONCURRENCY, checked_limits
+from peerdisco.spec.calls.remembered import CODE, Listing, encode_note, objection
 from peerdisco.spec.job_options import BadOption, checked
-from peerdisco.spec.remembered import CODE, Listing, encode_note, objection
 from peerdisco.spec.running_task import RUNNING
 
 CODE_BYTES = 16

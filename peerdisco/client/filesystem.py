@@ -61,8 +61,8 @@ from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.parquet_folders import EXTENSION, Folder, LongFolders, folder_of
 from peerdisco.client.storage.parts import PartCache, TagFile
 from peerdisco.client.storage.sources import SpooledInput
-from peerdisco.spec.table_folders import is_partition
-from peerdisco.spec.written_output import is_part
+from peerdisco.spec.writing.table_folders import is_partition
+from peerdisco.spec.writing.written_output import is_part
 from peerdisco_common.addresses import format_address
 from peerdisco_common.local_paths import is_windows
 from peerdisco_common.rest.messages import BlobView, TagView

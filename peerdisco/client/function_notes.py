@@ -17,7 +17,7 @@ from peerdisco.program.fingerprint import LastingFingerprint, Unkeyable
 from peerdisco.program.modules import own_names
 from peerdisco.program.named_files import file_hashes
 from peerdisco.program.per_process import PerProcess
-from peerdisco.spec.remembered import FILE, VERSION
+from peerdisco.spec.calls.remembered import FILE, VERSION
 
 PARTS_MAX = 100
 

@@ -52,8 +52,8 @@ from peerdisco.client.results import ResultUrls
 from peerdisco.client.runs.current import Parts, Steps, current_run
 from peerdisco.client.simulating import check_write, refuse_if_simulating
 from peerdisco.client.submitting.stages import Pipeline
-from peerdisco.spec import written_output
 from peerdisco.spec.job_options import DISCO_PACK
+from peerdisco.spec.writing import written_output
 from peerdisco.worker.process.waits import WAITS
 from peerdisco_common.rest.jobs import JobState, JobView
 

@@ -12,9 +12,9 @@ from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
 from peerdisco.spec.amounts import BadOption
-from peerdisco.spec.call_limits import Result
-from peerdisco.spec.call_options import checked_limits
-from peerdisco.spec.remembered import CODE, EXTENSION, results_in, run_of
+from peerdisco.spec.calls.call_limits import Result
+from peerdisco.spec.calls.call_options import checked_limits
+from peerdisco.spec.calls.remembered import CODE, EXTENSION, results_in, run_of
 from peerdisco_common.rest.file_names import file_url
 from peerdisco_common.urls import blob_id
 

@@ -86,7 +86,7 @@ def check_write(target: str | os.PathLike[str]) -> None:
 
 def normalize_location(target: str) -> str:
     """Return the real path of a local file or folder, or else a URL without its credentials."""
-    from peerdisco.spec.written_output import shown  # It is slow to import.
+    from peerdisco.spec.writing.written_output import shown  # It is slow to import.
 
     if target.startswith(FILE):
         target = file_path(target)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from peerdisco.client.tagging.tagnames import parse_tag
-from peerdisco.spec.written_output import is_tag, shown
+from peerdisco.spec.writing.written_output import is_tag, shown
 from peerdisco_common.urls import FILE, TAG, file_path, is_foreign
 
 

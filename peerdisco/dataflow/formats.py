@@ -25,7 +25,7 @@ from peerdisco.dataflow.remembered import read_run
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts import compression, decoding, disco_hunks, lines
 from peerdisco.dataflow.texts.streams import READ_BYTES, buffered, join_blocks, peek
-from peerdisco.spec import remembered
+from peerdisco.spec.calls import remembered
 from peerdisco_common.range_file import ReadAt
 
 

@@ -25,7 +25,7 @@ from peerdisco.dataflow.record_stream import Batch, BatchEncoder, RecordWriter
 from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_columns, sorted_runs
 from peerdisco.dataflow.snapshot_records import PLAIN
 from peerdisco.native import Counts
-from peerdisco.spec.timing import Phase
+from peerdisco.spec.reports.timing import Phase
 
 SortKey = Callable[[Any], Any] | None
 

@@ -1,6 +1,6 @@
 """Encodes and decodes the values and arguments of memoized results.
 
-See `spec/remembered.py`. Pure: it does no I/O and reads no clock.
+See `spec/calls/remembered.py`. Pure: it does no I/O and reads no clock.
 
 Each is pickled like the result of an item, and compressed if it is large enough.
 """
@@ -19,8 +19,8 @@ from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.values.item_results import loader_for
 from peerdisco.dataflow.values.models import DEPTH_MAX, as_plain
 from peerdisco.dataflow.values.trust import loads_untrusted
-from peerdisco.spec.counters import Counters
-from peerdisco.spec.remembered import ENTRY, FILE, HEAD, records_offset
+from peerdisco.spec.calls.remembered import ENTRY, FILE, HEAD, records_offset
+from peerdisco.spec.reports.counters import Counters
 
 COMPRESSED_BYTES_MIN = 512
 _CELLS = (str, bytes, bytearray, int, float)

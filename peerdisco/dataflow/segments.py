@@ -4,7 +4,7 @@ Records spill to disk when memory runs short. Pure: it does no I/O and reads no 
 
 A spill is a single file with the batches of all labels one after the other. At the end every
 label's batches are copied, as they are, from the spills into its stream. Streams that stay on the
-node follow one another in one file (`peerdisco/spec/output_index.py`); results have a file each.
+node follow one another in one file (`peerdisco/spec/shuffle/output_index.py`); results have a file each.
 `collect.py` decides when to spill.
 """
 
@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from peerdisco.dataflow.files import Files, SpooledFile
 from peerdisco.dataflow.record_stream import MAGIC, Batch, BatchEncoder, Framed, end_mark
 from peerdisco.spec.limits import check_label, check_outputs
-from peerdisco.spec.output_index import DATA, Checksum
+from peerdisco.spec.shuffle.output_index import DATA, Checksum
 
 HELD_RECORDS = 2048
 """Records per label that are encoded together: enough for a frame, few enough for the cache."""

@@ -39,7 +39,7 @@ from peerdisco.dataset.sql.expressions import (
 )
 from peerdisco.dataset.writes.request import DEFAULT_MODE, build_request
 from peerdisco.dataset.writes.writing import write
-from peerdisco.spec.write_target import WriteTarget
+from peerdisco.spec.writing.write_target import WriteTarget
 
 if TYPE_CHECKING:
     import pandas as pd

@@ -105,8 +105,8 @@ from peerdisco.dataset.tables.schemas import (
 from peerdisco.dataset.writes.repeating import note_filters
 from peerdisco.dataset.writes.rewriting import may_compute_values
 from peerdisco.errors import BadQuery
-from peerdisco.spec.asynchrony import unwrap_callable
-from peerdisco.spec.call_options import CALL_OPTIONS
+from peerdisco.spec.calls.asynchrony import unwrap_callable
+from peerdisco.spec.calls.call_options import CALL_OPTIONS
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
 

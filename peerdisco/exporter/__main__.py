@@ -16,7 +16,7 @@ from peerdisco.errors import BadQuery
 from peerdisco.exporter.downloads import download
 from peerdisco.exporter.link import Link, Sources
 from peerdisco.exporter.previews import preview
-from peerdisco.spec.export_messages import Export, ExportPiece, Refusal
+from peerdisco.spec.messages.export_messages import Export, ExportPiece, Refusal
 from peerdisco.worker.process.children import die_with_parent
 from peerdisco_common.codec import decode
 from peerdisco_common.rest.file_names import printable_name

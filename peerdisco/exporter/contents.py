@@ -24,8 +24,8 @@ from peerdisco.dataflow.values.placeholders import Named, Placeholder
 from peerdisco.dataflow.writing.cells import COLUMNS
 from peerdisco.dataflow.writing.content import Content
 from peerdisco.exporter.link import Sources
-from peerdisco.spec.export_messages import Export
-from peerdisco.spec.written_output import is_part
+from peerdisco.spec.messages.export_messages import Export
+from peerdisco.spec.writing.written_output import is_part
 
 ITEM_COLUMNS = ("item", "value", "error")
 COLUMNS_MAX = 16_384

@@ -18,8 +18,8 @@ from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.exporter import contents
 from peerdisco.exporter.link import Link, Sources
-from peerdisco.spec.export_messages import Export, ExportPiece
-from peerdisco.spec.written_output import PARQUET
+from peerdisco.spec.messages.export_messages import Export, ExportPiece
+from peerdisco.spec.writing.written_output import PARQUET
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

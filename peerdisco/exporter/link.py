@@ -8,7 +8,14 @@ import socket
 from collections.abc import Iterator
 from typing import BinaryIO, cast
 
-from peerdisco.spec.export_messages import LENGTH, READ_BYTES_MAX, FromExporter, Open, Opened, Read
+from peerdisco.spec.messages.export_messages import (
+    LENGTH,
+    READ_BYTES_MAX,
+    FromExporter,
+    Open,
+    Opened,
+    Read,
+)
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.range_file import RangeFile
 

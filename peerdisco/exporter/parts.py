@@ -17,9 +17,9 @@ from peerdisco.dataflow.writing.cells import COLUMNS
 from peerdisco.dataflow.writing.content import Content
 from peerdisco.exporter.contents import parquet_tables
 from peerdisco.exporter.link import Sources
-from peerdisco.spec.export_messages import Export
+from peerdisco.spec.messages.export_messages import Export
 from peerdisco.spec.table_changes import parse_part_path
-from peerdisco.spec.table_folders import partition_values
+from peerdisco.spec.writing.table_folders import partition_values
 
 
 class Footer(NamedTuple):

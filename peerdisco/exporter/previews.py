@@ -27,8 +27,8 @@ from peerdisco.dataflow.writing.cells import row_of, with_columns
 from peerdisco.dataflow.writing.content import Content
 from peerdisco.exporter import contents
 from peerdisco.exporter.link import Sources
-from peerdisco.spec.export_messages import IMAGE_BYTES_MAX, Export, image_type
-from peerdisco.spec.written_output import PARQUET
+from peerdisco.spec.messages.export_messages import IMAGE_BYTES_MAX, Export, image_type
+from peerdisco.spec.writing.written_output import PARQUET
 from peerdisco_common.rest.exports import PartitionView, Preview, PreviewKind, TableView
 
 if TYPE_CHECKING:

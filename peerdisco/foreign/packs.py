@@ -21,7 +21,7 @@ import msgspec
 
 from peerdisco.messages import INPUTS_MAX
 from peerdisco.spec.limits import STAGES_MAX, ZIP_ENTRIES_MAX
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 
 MAGIC = 0xD5C0
 VERSIONS = (1, 2)

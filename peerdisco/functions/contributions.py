@@ -1,6 +1,6 @@
 """Lets peerdisco's own functions pass sizes and small tables to the tasks of later stages.
 
-This is internal. `spec/contributions.py` explains contributions.
+This is internal. `spec/shuffle/contributions.py` explains contributions.
 """
 
 from __future__ import annotations
@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator
 
 from peerdisco.functions.task import KEY, KEYS_MAX, SIDE_BYTES_MAX, Task
-from peerdisco.spec.contributions import MARK, Contributed, Wanted
 from peerdisco.spec.running_task import RUNNING, TaskFacts
+from peerdisco.spec.shuffle.contributions import MARK, Contributed, Wanted
 
 SIZE_MAX = 1 << 62
 
@@ -20,7 +20,7 @@ def contribute(name: str, size: int, data: bytes, records: int = 0, marks: bytes
     If the task succeeds, `size` is added to `total(name)`, and `data` to `contributions(name)`.
 
     The `records` in the data count among those that the task has made. `marks` is a bitmap of the
-    data's join keys, for the coordinator (`spec/pruning.py`).
+    data's join keys, for the coordinator (`spec/inputs/pruning.py`).
     Raises ValueError for a second call with the name, and if `data` is larger than `room()`.
     """
     facts = _facts()

@@ -1,10 +1,10 @@
-"""`increment_counter`, which adds to a counter of the running task. See `spec/counters.py`."""
+"""`increment_counter`, which adds to a counter of the running task. See `spec/reports/counters.py`."""
 
 from __future__ import annotations
 
 from operator import index
 
-from peerdisco.spec.counters import NAME_CHARACTERS_MAX, NAMES_MAX, Counters, has_room
+from peerdisco.spec.reports.counters import NAME_CHARACTERS_MAX, NAMES_MAX, Counters, has_room
 from peerdisco.spec.running_task import CALL_COUNTS, RUNNING
 
 COUNT_MAX = (1 << 63) - 1

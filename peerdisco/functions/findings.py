@@ -1,12 +1,12 @@
 """Lets peerdisco's own functions rerun a stage with information that its tasks discovered.
 
-This is internal. `spec/findings.py` explains findings.
+This is internal. `spec/inputs/findings.py` explains findings.
 """
 
 from __future__ import annotations
 
 from peerdisco.functions.task import Task
-from peerdisco.spec.findings import data_under
+from peerdisco.spec.inputs.findings import data_under
 
 
 def report_finding(key: str, data: bytes) -> None:

@@ -23,7 +23,7 @@ from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.streams import peek
 from peerdisco.functions.streams import utf8_lines
 from peerdisco.functions.task import Task
-from peerdisco.spec.table_folders import is_marker, partition_values
+from peerdisco.spec.writing.table_folders import is_marker, partition_values
 
 if TYPE_CHECKING:
     import pyarrow as pa

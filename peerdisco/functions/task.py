@@ -9,8 +9,8 @@ import re
 from typing import Any
 
 from peerdisco.dataflow.texts.decoding import origin_of
-from peerdisco.spec.contributions import MARK
 from peerdisco.spec.running_task import RUNNING, TaskFacts
+from peerdisco.spec.shuffle.contributions import MARK
 from peerdisco_common.bounded import BoundedDict
 
 KEY = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")

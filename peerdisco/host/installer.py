@@ -1,6 +1,6 @@
 """Works out how to install a library on this node, so that error messages can suggest a command.
 
-`spec/library_notes.py` writes those messages.
+`spec/reports/library_notes.py` writes those messages.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from peerdisco.spec.library_notes import DEPLOY
+from peerdisco.spec.reports.library_notes import DEPLOY
 
 CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
 

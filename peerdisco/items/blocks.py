@@ -38,10 +38,10 @@ from peerdisco.items.sharing import Pinned, Sharer
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Need
 from peerdisco.program.libraries import Imports, merge_imports
 from peerdisco.program.pickling import CLIENT_HINT, Unpicklable, culprit_in
-from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco.spec.job_options import Destination, sent_to
 from peerdisco.spec.limits import OverLimit
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.wire_versions import Feature
 
 STAGES = (StageSpec("map", Grouping.SPLIT),)

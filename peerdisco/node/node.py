@@ -85,7 +85,7 @@ from peerdisco.node.status.reports import MembershipView, Reports
 from peerdisco.node.status.retention_warning import RetentionWarning
 from peerdisco.node.status.slots import Slots
 from peerdisco.node.status.usage import UsageReader
-from peerdisco.spec.moves import MoversConfig
+from peerdisco.spec.shuffle.moves import MoversConfig
 from peerdisco_common.addresses import Address, format_address, is_loopback
 from peerdisco_common.codec import encode
 from peerdisco_common.rest.tokens import TokenKind

@@ -19,7 +19,7 @@ from typing import Any, ClassVar, NoReturn, ParamSpec
 
 from peerdisco.program.bytecode import passes_self_on
 from peerdisco.program.class_ids import id_of
-from peerdisco.spec.timing import Phase
+from peerdisco.spec.reports.timing import Phase
 from peerdisco_common.bounded import BoundedDict
 
 P = ParamSpec("P")

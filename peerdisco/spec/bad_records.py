@@ -14,8 +14,8 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import asdict
 
 from peerdisco.messages import WIRE, JobSpec
-from peerdisco.spec.counters import INTERNAL
-from peerdisco.spec.stage_messages import StageSpec
+from peerdisco.spec.messages.stage_messages import StageSpec
+from peerdisco.spec.reports.counters import INTERNAL
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import Message
 from peerdisco_common.rest.bad_records import BadRecordView

@@ -33,7 +33,7 @@ from email.utils import parsedate_to_datetime
 from typing import IO, TYPE_CHECKING, Any, BinaryIO
 from zlib import crc32
 
-from peerdisco.spec.splits import footer_size
+from peerdisco.spec.inputs.splits import footer_size
 from peerdisco_common.local_paths import is_windows
 from peerdisco_common.range_file import ReadAt
 from peerdisco_common.urls import FILE_VERSION, split_chain

@@ -26,7 +26,7 @@ from peerdisco.spec.option_checks import TOTAL as TOTAL
 from peerdisco.spec.option_checks import Check
 from peerdisco.spec.variables import checked_env, checked_secrets
 from peerdisco.spec.wire_versions import Feature
-from peerdisco.spec.written_output import FORMATS
+from peerdisco.spec.writing.written_output import FORMATS
 
 RETRIES_MAX = 100
 DISCO_PACK = "disco_pack"

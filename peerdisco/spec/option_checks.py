@@ -11,8 +11,8 @@ from typing import Any
 
 from peerdisco.spec import amounts
 from peerdisco.spec.amounts import BadOption
-from peerdisco.spec.asynchrony import is_async
-from peerdisco.spec.written_output import FORMATS, shown
+from peerdisco.spec.calls.asynchrony import is_async
+from peerdisco.spec.writing.written_output import FORMATS, shown
 from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.urls import FILE, TAG, is_foreign, split_token, tag_name
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from peerdisco.messages import GPU, Capacity, JobSpec, Resources
-from peerdisco.spec.stage_messages import StageSpec
+from peerdisco.spec.messages.stage_messages import StageSpec
 from peerdisco.spec.wire_versions import Feature
 
 GPU_VARIABLE = "CUDA_VISIBLE_DEVICES"

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
 from peerdisco.spec.batch_limits import BatchLimits
-from peerdisco.spec.call_limits import CallGrant, CallLimits, CallRequest
-from peerdisco.spec.contributions import Contributed
-from peerdisco.spec.findings import Findings
+from peerdisco.spec.calls.call_limits import CallGrant, CallLimits, CallRequest
+from peerdisco.spec.inputs.findings import Findings
+from peerdisco.spec.shuffle.contributions import Contributed
 
 T = TypeVar("T")
 

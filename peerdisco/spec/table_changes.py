@@ -27,9 +27,9 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from peerdisco.messages import TableChange, TableSnapshot
-from peerdisco.spec.table_folders import NULL, is_partition, name_in_table
 from peerdisco.spec.wire_versions import Feature, supports
-from peerdisco.spec.written_output import DIGITS_MIN, FORMATS, is_part, mark_of
+from peerdisco.spec.writing.table_folders import NULL, is_partition, name_in_table
+from peerdisco.spec.writing.written_output import DIGITS_MIN, FORMATS, is_part, mark_of
 
 REPLACE, REPLACE_PARTITIONS, APPEND = MODES = "replace", "replace_partitions", "append"
 UPSERT, REPLACE_WHERE = MERGES = "upsert", "replace_where"

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from peerdisco.spec.table_changes import parse_part_path
-from peerdisco.spec.written_output import SUCCESS, WRITES
+from peerdisco.spec.writing.written_output import SUCCESS, WRITES
 from peerdisco.stores.store import Store
 
 LISTINGS_MAX = 8

@@ -17,7 +17,7 @@ from peerdisco.dataflow.columns import ManyRecords
 from peerdisco.dataflow.errors import BadRecord, BadRow
 from peerdisco.dataflow.snapshot_records import PairColumns
 from peerdisco.spec.bad_records import LISTED_MAX, SetAside, TooManyBadRecords, over_count
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.failed_record import record_text, without_addresses
 from peerdisco.worker.failure import add_note, is_fault_of_record, last_line
 from peerdisco.worker.inputs.early_ends import watch_early_end

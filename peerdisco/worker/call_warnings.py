@@ -1,7 +1,7 @@
 """Captures the Python warnings of a user's function, so that its task can report them.
 
 The worker's warning filters still apply, and a call that records or logs its warnings keeps them.
-`peerdisco/spec/call_warnings.py` defines the format of the reports.
+`peerdisco/spec/calls/call_warnings.py` defines the format of the reports.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from traceback import walk_stack
 from typing import ClassVar, TextIO
 
-from peerdisco.spec.call_warnings import CALL_WARNS, CallWarning
+from peerdisco.spec.calls.call_warnings import CALL_WARNS, CallWarning
 from peerdisco.worker.messages import escape_surrogates
 
 TASK_WARNINGS_MAX = 20

@@ -19,11 +19,11 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.functions import counters
 from peerdisco.program.per_process import Objects
 from peerdisco.spec import bad_records
-from peerdisco.spec.contributions import MARK
-from peerdisco.spec.counters import Counters
-from peerdisco.spec.findings import Findings
+from peerdisco.spec.inputs.findings import Findings
+from peerdisco.spec.messages.task_messages import SideResults
+from peerdisco.spec.reports.counters import Counters
 from peerdisco.spec.running_task import RUNNING, TaskFacts
-from peerdisco.spec.task_messages import SideResults
+from peerdisco.spec.shuffle.contributions import MARK
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.worker.call_warnings import reported_in
 from peerdisco.worker.failure import note_missing_integer

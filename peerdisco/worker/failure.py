@@ -24,10 +24,10 @@ from peerdisco.errors import DataError, TimedOut
 from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.program.files import sources_shown
 from peerdisco.spec.bad_records import TooManyBadRecords
-from peerdisco.spec.library_notes import import_note
 from peerdisco.spec.limits import OverLimit
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
+from peerdisco.spec.reports.library_notes import import_note
 from peerdisco.spec.resources import get_asked_memory
-from peerdisco.spec.task_messages import ErrorKind, TaskError
 from peerdisco.worker.failed_record import describe_record
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.loading import BadFunctions, Functions, MissingHere, WorkerFailed

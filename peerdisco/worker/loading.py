@@ -23,8 +23,8 @@ from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program import submodules
 from peerdisco.program.extras import EXTRAS, STAGES
 from peerdisco.program.per_process import Objects
-from peerdisco.spec.library_notes import UNLOADABLE
-from peerdisco.spec.written_output import COMMIT
+from peerdisco.spec.reports.library_notes import UNLOADABLE
+from peerdisco.spec.writing.written_output import COMMIT
 from peerdisco_common.bounded import BoundedDict
 
 PACKS_MAX = 4

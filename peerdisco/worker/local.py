@@ -47,20 +47,20 @@ from peerdisco.spec.bad_records import (
     over_count,
     over_share,
 )
-from peerdisco.spec.column_orders import order_warnings
-from peerdisco.spec.contributions import (
+from peerdisco.spec.inputs.findings import BYTES_MAX, TOO_LARGE, Findings, merge_findings, size_of
+from peerdisco.spec.messages.task_messages import WHOLE, Assignment, SideResults
+from peerdisco.spec.reports.counters import sum_counters
+from peerdisco.spec.running_task import RUNNING, CallHost
+from peerdisco.spec.shuffle.contributions import (
     MARK,
     Gathered,
     Wanted,
     group_contributions,
     summarize_contributions,
 )
-from peerdisco.spec.counters import sum_counters
-from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, merge_findings, size_of
-from peerdisco.spec.running_task import RUNNING, CallHost
-from peerdisco.spec.sampling import choose_sample_inputs, keys_per_task
-from peerdisco.spec.task_messages import WHOLE, Assignment, SideResults
-from peerdisco.spec.written_output import is_writing
+from peerdisco.spec.shuffle.sampling import choose_sample_inputs, keys_per_task
+from peerdisco.spec.writing.column_orders import order_warnings
+from peerdisco.spec.writing.written_output import is_writing
 from peerdisco.worker.bad_records import listing
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.loading import Functions, WorkerOptions

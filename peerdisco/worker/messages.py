@@ -16,12 +16,12 @@ import enum
 from collections.abc import Mapping
 
 from peerdisco.messages import Split
-from peerdisco.spec.call_limits import CallRequest
-from peerdisco.spec.call_marks import MarkedCall
-from peerdisco.spec.counters import Counters
+from peerdisco.spec.calls.call_limits import CallRequest
+from peerdisco.spec.calls.call_marks import MarkedCall
+from peerdisco.spec.messages.task_messages import Assignment, Failed, Finished
+from peerdisco.spec.reports.counters import Counters
+from peerdisco.spec.reports.timing import Timing
 from peerdisco.spec.resources import Variables
-from peerdisco.spec.task_messages import Assignment, Failed, Finished
-from peerdisco.spec.timing import Timing
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 
@@ -152,7 +152,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         installer: The command that adds libraries to the node, for messages.
         inline_bytes_max: How many bytes of its outputs `Completed` may carry in place of files.
         masked: The values of secrets, which must not appear in its errors.
-        marks_path: The file in which a dataset's task marks its calls; see `spec/call_marks.py`.
+        marks_path: The file in which a dataset's task marks its calls; see `spec/calls/call_marks.py`.
         crashes: The calls that have ended earlier processes of this attempt.
         node_bytes: The memory that the node offers to all its tasks, or 0 if it is unknown.
     """

@@ -1,6 +1,6 @@
 """The tasks that sample keys and compute their ranges before the maps of a `sort="total"` job.
 
-`peerdisco/spec/sampling.py` plans these tasks; the arithmetic is in `dataflow/ranges.py`.
+`peerdisco/spec/shuffle/sampling.py` plans these tasks; the arithmetic is in `dataflow/ranges.py`.
 """
 
 from __future__ import annotations

@@ -16,10 +16,10 @@ from msgspec.structs import replace
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment, in_one_file
-from peerdisco.spec.output_index import INDEX, digest_of, encode_index, outputs_of
+from peerdisco.spec.messages.task_messages import ErrorKind, Failed, Finished, Output, TaskError
+from peerdisco.spec.reports.timing import Phase, Stopwatch, Timing
 from peerdisco.spec.running_task import RUNNING
-from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
-from peerdisco.spec.timing import Phase, Stopwatch, Timing
+from peerdisco.spec.shuffle.output_index import INDEX, digest_of, encode_index, outputs_of
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain, note_missing_module
 from peerdisco.worker.inputs.input_streams import Ask, InputStreams

@@ -39,9 +39,9 @@ from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
 from peerdisco.functions import task as current
-from peerdisco.spec.sides import PARTITIONS_MAX, Side
-from peerdisco.spec.timing import Phase
-from peerdisco.spec.written_output import COMMIT
+from peerdisco.spec.reports.timing import Phase
+from peerdisco.spec.shuffle.sides import PARTITIONS_MAX, Side
+from peerdisco.spec.writing.written_output import COMMIT
 from peerdisco.worker.checking import CheckTask
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import LocalInput, RunTask

@@ -38,11 +38,11 @@ from peerdisco.dataflow.snapshot_records import class_without_equality, snapshot
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.program.per_process import resolve_per_process
-from peerdisco.spec.column_orders import Order
-from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.input_versions import InputVersions
 from peerdisco.spec.job_options import is_total
-from peerdisco.spec.written_output import is_folder, shown
+from peerdisco.spec.reports.error_groups import ErrorGroup
+from peerdisco.spec.writing.column_orders import Order
+from peerdisco.spec.writing.written_output import is_folder, shown
 from peerdisco.util import takes_out
 from peerdisco.worker.bad_records import BadRecords
 from peerdisco.worker.inputs.early_ends import chain_and_watch, watch_early_end

@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 
 import pytest
 
-from peerdisco.spec.moves import MoversConfig
+from peerdisco.spec.shuffle.moves import MoversConfig
 from peerdisco_common.codec import encode
 from peerdisco_dht import (
     AddNodes,

@@ -24,7 +24,7 @@ from peerdisco.jobpack import (
     read_spec,
 )
 from peerdisco.messages import INPUTS_MAX, WIRE, JobSpec
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.worker.program.definitions import Definitions
 from peerdisco_common.codec import encode
 from peerdisco_sim.workloads.programs import add_up, count_words

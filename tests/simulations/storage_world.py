@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
-from peerdisco.spec.moves import MoversConfig
+from peerdisco.spec.shuffle.moves import MoversConfig
 from peerdisco_dht import Layout, Storage, StorageConfig, StorageContext, StorageError, StorageNode
 from peerdisco_dht.blobs.blob_store import SPOOL
 from peerdisco_dht.blobs.identity import ChunkList

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from peerdisco.spec.call_limits import CallGrant, CallLimits, CallResponse, Claim
+from peerdisco.spec.calls.call_limits import CallGrant, CallLimits, CallResponse, Claim
 from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.core import DispatcherCore
 from peerdisco.worker.calls.dispatcher import Dispatcher

@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco_sim.rules.calls import Attempt, CallRules, Job
 
 pytestmark = pytest.mark.quick

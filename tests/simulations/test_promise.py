@@ -6,7 +6,7 @@ from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import JobSpec
 from peerdisco.node.api.jobs.jobs import JobsApi
 from peerdisco.node.coordination.state.messages import Form
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest import errors
 from peerdisco_sim.run.daemon import PEER_PORT

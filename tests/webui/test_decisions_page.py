@@ -4,7 +4,7 @@ import asyncio
 
 from peerdisco import Job, Stage
 from peerdisco.functions.contributions import contribute
-from peerdisco.spec.stage_messages import Decision
+from peerdisco.spec.messages.stage_messages import Decision
 from tests.webui.job_pages import get
 
 

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any
 
 from peerdisco.client.jobs.progress import is_interactive, printed_in
-from peerdisco.spec.call_warnings import CALL_WARNING, CALL_WARNS, CallWarning
+from peerdisco.spec.calls.call_warnings import CALL_WARNING, CALL_WARNS, CallWarning
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.jobs import DoneBatches, Said
 from peerdisco_common.terminal import escape_line, escape_text

@@ -55,9 +55,9 @@ from peerdisco.messages import Block, Library
 from peerdisco.program.by_value import ByValue
 from peerdisco.program.libraries import Imports, libraries_of
 from peerdisco.program.modules import as_libraries
-from peerdisco.spec.asynchrony import unwrap_callable
-from peerdisco.spec.call_limits import CallLimits
-from peerdisco.spec.call_options import CALL_OPTIONS, MAP_OPTIONS
+from peerdisco.spec.calls.asynchrony import unwrap_callable
+from peerdisco.spec.calls.call_limits import CallLimits
+from peerdisco.spec.calls.call_options import CALL_OPTIONS, MAP_OPTIONS
 from peerdisco.spec.job_options import OPTIONS, BadOption, checked
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.option_checks import check_not_async

@@ -40,7 +40,7 @@ from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.runs.current import Steps, peeking
 from peerdisco.client.waiting import wait_for_result
 from peerdisco.items.blocks import ITEMS_MAX
-from peerdisco.spec.asynchrony import is_async
+from peerdisco.spec.calls.asynchrony import is_async
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.jobs import DoneBatch, JobView
 from peerdisco_common.urls import BLOB, blob_id

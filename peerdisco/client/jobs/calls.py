@@ -18,8 +18,8 @@ from peerdisco.client.warnings import warn
 from peerdisco.functions.params import Params
 from peerdisco.program.bytecode import compares_with_none
 from peerdisco.spec.job_options import is_total
-from peerdisco.spec.table_folders import PARQUET, is_marker, partition_values
 from peerdisco.spec.wire_versions import Feature
+from peerdisco.spec.writing.table_folders import PARQUET, is_marker, partition_values
 from peerdisco.util import argument_count, fourth_option, optional_params, takes_out
 from peerdisco_common.urls import is_foreign
 

@@ -45,17 +45,17 @@ from peerdisco.node.coordination.state.grouping import (
 )
 from peerdisco.node.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.spec.bad_records import TooManyBadRecords
-from peerdisco.spec.counters import sum_user_counters
-from peerdisco.spec.file_groups import group_files
+from peerdisco.spec.inputs.file_groups import group_files
+from peerdisco.spec.inputs.splits import split_inputs
+from peerdisco.spec.inputs.stage_inputs import decided, read_later, scanned_by
 from peerdisco.spec.job_options import AUTO, is_total
-from peerdisco.spec.sampling import STAGE_NAMES
-from peerdisco.spec.sides import Share
-from peerdisco.spec.splits import split_inputs
-from peerdisco.spec.stage_inputs import decided, read_later, scanned_by
-from peerdisco.spec.stage_messages import Grouping
-from peerdisco.spec.task_messages import WHOLE
+from peerdisco.spec.messages.stage_messages import Grouping
+from peerdisco.spec.messages.task_messages import WHOLE
+from peerdisco.spec.reports.counters import sum_user_counters
+from peerdisco.spec.shuffle.sampling import STAGE_NAMES
+from peerdisco.spec.shuffle.sides import Share
 from peerdisco.spec.variables import MissingSecret, secrets_from
-from peerdisco.spec.written_output import (
+from peerdisco.spec.writing.written_output import (
     MANIFEST,
     PATHS,
     commit_inputs,

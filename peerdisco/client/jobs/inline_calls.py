@@ -10,7 +10,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.limits.gate import Gate
 from peerdisco.program.per_process import Objects
-from peerdisco.spec.call_limits import CallCounts, CallGrant, CallRequest
+from peerdisco.spec.calls.call_limits import CallCounts, CallGrant, CallRequest
 from peerdisco.spec.running_task import CallHost
 from peerdisco.worker.process.event_loop import EventLoop
 

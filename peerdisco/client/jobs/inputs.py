@@ -38,8 +38,8 @@ from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.messages import Cut
 from peerdisco.spec.job_options import BYTES
-from peerdisco.spec.table_folders import name_in_table
-from peerdisco.spec.written_output import SUCCESS, WRITES, is_part
+from peerdisco.spec.writing.table_folders import name_in_table
+from peerdisco.spec.writing.written_output import SUCCESS, WRITES, is_part
 from peerdisco_common.local_paths import is_windows, with_slashes
 from peerdisco_common.rest.disco_urls import blob_of
 from peerdisco_common.rest.file_names import file_name, printable_name, readable

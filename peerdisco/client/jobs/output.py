@@ -1,7 +1,7 @@
 """The client's side of a job's `output` option.
 
 This module checks the target before submission, commits the output of inline jobs, and selects the
-committed parts when such an output is read as an input. See `peerdisco/spec/written_output.py` for
+committed parts when such an output is read as an input. See `peerdisco/spec/writing/written_output.py` for
 the file layout.
 """
 
@@ -27,11 +27,11 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
 from peerdisco.client.warnings import warn
 from peerdisco.messages import Input, JobSpec
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parse_part_path
-from peerdisco.spec.table_folders import PARQUET, partition_folders
-from peerdisco.spec.write_target import WriteTarget
-from peerdisco.spec.written_output import (
+from peerdisco.spec.writing.table_folders import PARQUET, partition_folders
+from peerdisco.spec.writing.write_target import WriteTarget
+from peerdisco.spec.writing.written_output import (
     COMMIT,
     EXTENSIONS,
     FORMATS,

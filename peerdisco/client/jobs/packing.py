@@ -50,12 +50,12 @@ from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import deferred_warnings, warn
 from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, JobSpec, Split
-from peerdisco.spec.file_groups import add_teams
-from peerdisco.spec.stage_inputs import read_later
-from peerdisco.spec.stage_messages import Grouping
-from peerdisco.spec.table_folders import name_in_table
+from peerdisco.spec.inputs.file_groups import add_teams
+from peerdisco.spec.inputs.stage_inputs import read_later
+from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.spec.wire_versions import Feature
-from peerdisco.spec.written_output import is_tag
+from peerdisco.spec.writing.table_folders import name_in_table
+from peerdisco.spec.writing.written_output import is_tag
 from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_common.local_paths import is_windows
 from peerdisco_common.urls import FILE, JOB, file_path, is_foreign

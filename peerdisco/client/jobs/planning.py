@@ -35,7 +35,7 @@ from peerdisco.spec.job_options import (
     of_stage,
     sent_to,
 )
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.util import takes_out
 
 if TYPE_CHECKING:

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from peerdisco.client.jobs.links import link_to_job
-from peerdisco.spec.library_notes import PREPARING, differences_in
-from peerdisco.spec.warning_texts import ALWAYS_SHOWN, TASK_WARNING
+from peerdisco.spec.reports.library_notes import PREPARING, differences_in
+from peerdisco.spec.reports.warning_texts import ALWAYS_SHOWN, TASK_WARNING
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
 from peerdisco_common.terminal import escape_line, escape_text, for_stream

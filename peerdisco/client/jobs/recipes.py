@@ -41,8 +41,8 @@ from peerdisco.program.modules import (
     own_modules_by_value,
     own_names,
 )
+from peerdisco.spec.inputs.stage_inputs import may_read, read_later
 from peerdisco.spec.job_options import DISCO_PACK, OPTIONS, Source, is_total
-from peerdisco.spec.stage_inputs import may_read, read_later
 from peerdisco_common.codec import BadMessage
 
 CACHE_S = 7 * 86_400.0

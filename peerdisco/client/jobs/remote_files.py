@@ -12,7 +12,7 @@ from glob import has_magic
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.folders import table_files
-from peerdisco.spec.written_output import WRITES
+from peerdisco.spec.writing.written_output import WRITES
 from peerdisco.stores.urls import locate
 from peerdisco_common.urls import split_chain
 

@@ -21,14 +21,14 @@ from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, JobSpec, Reuse
-from peerdisco.spec.auto_labels import count_job_labels
 from peerdisco.spec.earlier_queries import (
     OF_READ_OPTIONS,
     has_other_planner,
     is_earlier_query,
 )
-from peerdisco.spec.stage_messages import StageSpec
-from peerdisco.spec.task_messages import ErrorKind
+from peerdisco.spec.messages.stage_messages import StageSpec
+from peerdisco.spec.messages.task_messages import ErrorKind
+from peerdisco.spec.shuffle.auto_labels import count_job_labels
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import JobState, JobView

@@ -34,7 +34,7 @@ from peerdisco.dataflow.writing.content import Content, write_parquet, write_tex
 from peerdisco.dataflow.writing.exact_csv import ExactCsv
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import JSON, TextWriter
-from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET, is_tag
+from peerdisco.spec.writing.written_output import EXTENSIONS, FORMATS, PARQUET, is_tag
 from peerdisco.stores.urls import open_store
 from peerdisco_common.local_paths import from_url_path, with_slashes
 from peerdisco_common.urls import FILE, has_scheme

@@ -7,7 +7,7 @@ from typing import Protocol
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.results import Replicas, result_iterator
 from peerdisco.errors import CommError
-from peerdisco.spec.findings import data_under
+from peerdisco.spec.inputs.findings import data_under
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.rest.jobs import JobView
 

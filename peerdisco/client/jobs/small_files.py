@@ -1,4 +1,4 @@
-"""Chooses how many small files each task of a dataset reads. See `spec/file_groups.py`."""
+"""Chooses how many small files each task of a dataset reads. See `spec/inputs/file_groups.py`."""
 
 from __future__ import annotations
 

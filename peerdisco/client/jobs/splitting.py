@@ -1,4 +1,4 @@
-"""Chooses which Parquet input files to split among several tasks. See `spec/splits.py`.
+"""Chooses which Parquet input files to split among several tasks. See `spec/inputs/splits.py`.
 
 A file that this machine cannot read in ranges stays one task, which reports what is wrong with it.
 """
@@ -20,7 +20,7 @@ from peerdisco.client.file_cache import FILE_CACHE
 from peerdisco.client.tagging.walking import expand
 from peerdisco.messages import Split
 from peerdisco.spec.input_versions import checksum, validator_of_headers, validator_of_info
-from peerdisco.spec.splits import footer_size
+from peerdisco.spec.inputs.splits import footer_size
 from peerdisco.stores.urls import is_encoded, locate
 from peerdisco.worker.inputs.remote_inputs import current_info, open_exact
 from peerdisco_common.range_file import ReadAt, reading_at

@@ -19,9 +19,9 @@ from peerdisco.program.bytecode import attributes_read, code_names, may_use_argu
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import find_own_modules, own_modules_by_value
 from peerdisco.spec.earlier_queries import DATASET, OF_READ_OPTIONS, PLANNER
+from peerdisco.spec.inputs.stage_inputs import may_read, read_later
 from peerdisco.spec.job_options import BYTES, is_total
-from peerdisco.spec.stage_inputs import may_read, read_later
-from peerdisco.spec.written_output import is_tag
+from peerdisco.spec.writing.written_output import is_tag
 
 HELPERS_MAX = 50
 """How many of a map's functions to search for `Columns`, which cannot be mixed with pairs."""

@@ -28,8 +28,8 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import warn
 from peerdisco.messages import JobSpec, Library, Need
-from peerdisco.spec.library_notes import describe_libraries
 from peerdisco.spec.option_checks import SAME
+from peerdisco.spec.reports.library_notes import describe_libraries
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.worker.process.main_shim import PACK_VARIABLE, is_in_task
 from peerdisco_common.urls import blob_id, split_chain

@@ -15,10 +15,10 @@ from peerdisco.client.runs.current import INTERVAL_FILE, Steps, current_attempt
 from peerdisco.client.runs.rewrites import is_rewrite
 from peerdisco.client.table_ids import is_within, table_id
 from peerdisco.messages import JobSpec, TableChange
-from peerdisco.spec import run_logs
-from peerdisco.spec.run_logs import TableAppend
+from peerdisco.spec.reports import run_logs
+from peerdisco.spec.reports.run_logs import TableAppend
 from peerdisco.spec.table_changes import APPEND
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.urls import tag_url
 
 T = TypeVar("T")

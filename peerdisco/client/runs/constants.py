@@ -24,7 +24,7 @@ from uuid import UUID
 
 from peerdisco.client.runs.current import Attempt
 from peerdisco.program.bytecode import variables
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 
 VISITS_MAX = 10_000
 MEMBERS_MAX = 500

@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Protocol, TypeVar
 import msgspec
 
 from peerdisco.errors import PeerdiscoError
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.rest.jobs import JobView
 
 T = TypeVar("T")

@@ -16,7 +16,7 @@ from peerdisco.client.errors import NoCluster, NotFound, Refused, Unavailable
 from peerdisco.client.resolve import connect
 from peerdisco.client.runs.current import Attempt
 from peerdisco.client.transport.session import Session
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.urls import BLOB, blob_id
 
 OUTAGE_S_MAX = 600.0

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.runs.interval_condition import build_condition
 from peerdisco.errors import PeerdiscoError
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 

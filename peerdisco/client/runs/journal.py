@@ -47,7 +47,7 @@ from peerdisco.client.runs.replay import ADVICE, DIVERGED, OTHER_THREAD, Replay,
 from peerdisco.client.runs.stopping import is_stopped, mark_stopped, refuse_if_stopped
 from peerdisco.client.runs.unawaited import UnawaitedWork
 from peerdisco.errors import PeerdiscoError
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.codec import decode, encode
 
 T = TypeVar("T")

@@ -23,8 +23,8 @@ from peerdisco.client.runs.folder import FolderWatch, list_names
 from peerdisco.client.runs.output import OutputWriter
 from peerdisco.client.runs.process import ProgramProcess
 from peerdisco.client.runs.replay import ADVICE, DIVERGED
-from peerdisco.spec import run_logs
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports import run_logs
+from peerdisco.spec.reports.masking import Mask
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 

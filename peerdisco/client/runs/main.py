@@ -19,7 +19,7 @@ from peerdisco.client.runs.stopping import mark_stopped_on_sigterm
 from peerdisco.client.runs.supervised import SupervisedJournal
 from peerdisco.client.runs.threads import watch_threads
 from peerdisco.client.simulating import is_supervised
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.process.stacks import serve_stacks
 
 EXIT_STATUSES = 256

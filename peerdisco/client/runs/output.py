@@ -9,9 +9,9 @@ import time
 from itertools import groupby
 
 from peerdisco.client.runs.fenced_log import FencedLog
-from peerdisco.spec import run_logs
-from peerdisco.spec.masking import Mask
-from peerdisco.spec.run_logs import OutputChunk
+from peerdisco.spec.reports import run_logs
+from peerdisco.spec.reports.masking import Mask
+from peerdisco.spec.reports.run_logs import OutputChunk
 from peerdisco_common.codec import decode, encode
 
 OUTPUT_BYTES_MAX = 64 << 20

@@ -16,7 +16,7 @@ from peerdisco.client.transport.forking import PICKLING
 from peerdisco.errors import PeerdiscoError
 from peerdisco.program.fingerprint import Unkeyable
 from peerdisco.program.modules import own_modules_by_value
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 
 RESULT_BYTES_MAX = 16 << 20
 

@@ -15,7 +15,7 @@ from peerdisco.client.runs.advice import find_program_frames
 from peerdisco.client.runs.current import Attempt, Parts
 from peerdisco.client.runs.journal import Journal
 from peerdisco.client.simulating import Event, EventKind, report
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.addresses import format_address
 
 T = TypeVar("T")

@@ -15,8 +15,8 @@ from peerdisco.client.runs.constants import PartsWithConstants
 from peerdisco.client.runs.current import Attempt, Parts, Steps
 from peerdisco.client.runs.rewrites import note_reads
 from peerdisco.client.runs.stopping import refuse_if_stopped
-from peerdisco.spec.masking import Mask
-from peerdisco.spec.run_logs import RUN_HEADER
+from peerdisco.spec.reports.masking import Mask
+from peerdisco.spec.reports.run_logs import RUN_HEADER
 from peerdisco_common.rest.messages import OPERATION_HEADER, Append, TokenValue
 from peerdisco_common.urls import BLOB, INPUT_TAG, RUN_TAG, TAG
 

@@ -1,7 +1,7 @@
 """Finds the data files in a folder that holds a table written by Spark or pandas.
 
 Other folders are rejected, because only the user knows which of their files to read. See also
-`spec/table_folders.py`.
+`spec/writing/table_folders.py`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.sources import File, NamedFile
 from peerdisco.client.warnings import warn
-from peerdisco.spec.table_folders import (
+from peerdisco.spec.writing.table_folders import (
     PARQUET,
     is_partition,
     name_in_table,

@@ -20,7 +20,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.formats import TextIndex, detect
 from peerdisco.dataflow.texts.streams import HEAD_BYTES
-from peerdisco.spec.written_output import is_later_part
+from peerdisco.spec.writing.written_output import is_later_part
 from peerdisco_common.rest.file_names import file_name, is_file
 from peerdisco_common.urls import BLOB, blob_id, blob_url
 

@@ -11,8 +11,8 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import warn
 from peerdisco.spec import amounts
 from peerdisco.spec.job_options import OPTIONS
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.option_checks import Check, check_not_async, stream_chain
-from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 FUNCTIONS = {
     "init": ("interface", "params"),

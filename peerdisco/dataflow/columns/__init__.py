@@ -13,7 +13,7 @@ from typing import Any
 from peerdisco.dataflow.collect import Collector
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.segments import Segment
-from peerdisco.spec.timing import Phase
+from peerdisco.spec.reports.timing import Phase
 
 MISSING = (
     "tables need pyarrow and numpy, here and on the nodes that run the job: "

@@ -23,9 +23,9 @@ from peerdisco.dataflow.columns.stored import encode_table
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.record_stream import TABLES_MAGIC, Framed
 from peerdisco.dataflow.segments import Segment, SegmentWriter
-from peerdisco.spec.column_orders import ORDERS_MAX, order_of
 from peerdisco.spec.limits import check_outputs
-from peerdisco.spec.sides import Side
+from peerdisco.spec.shuffle.sides import Side
+from peerdisco.spec.writing.column_orders import ORDERS_MAX, order_of
 
 PART_BYTES = 1 << 17
 """Tables are buffered until each partition would get about this many bytes."""

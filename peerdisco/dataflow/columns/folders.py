@@ -16,8 +16,8 @@ import pyarrow as pa
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.spec.table_changes import trim_fraction
-from peerdisco.spec.table_folders import NULL, partition_folders
-from peerdisco.spec.written_output import is_part
+from peerdisco.spec.writing.table_folders import NULL, partition_folders
+from peerdisco.spec.writing.written_output import is_part
 from peerdisco_common.rest.file_names import printable_name
 
 NOTE = b"peerdisco.table"

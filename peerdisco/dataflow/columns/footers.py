@@ -13,7 +13,7 @@ from typing import Any, BinaryIO
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco.spec.splits import MAGIC, TRAILER_BYTES, footer_size
+from peerdisco.spec.inputs.splits import MAGIC, TRAILER_BYTES, footer_size
 from peerdisco_common.range_file import reading_at
 
 FOOTERS_MAX, FOOTER_BYTES_MAX = 8, 2 << 20

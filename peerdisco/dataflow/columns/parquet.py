@@ -23,8 +23,8 @@ from peerdisco.dataflow.columns.range_index import range_index, with_index
 from peerdisco.dataflow.columns.statistics import has_misordered_bounds
 from peerdisco.dataflow.columns.widths import READ_BYTES, estimate_row_bytes, find_leaves
 from peerdisco.dataflow.errors import BadRow
+from peerdisco.spec.reports.warning_texts import COLUMN_LEFT_OUT
 from peerdisco.spec.running_task import RUNNING
-from peerdisco.spec.warning_texts import COLUMN_LEFT_OUT
 
 BUFFERED_BYTES_MAX = 64 << 20
 """Row groups are read together up to this size, so that small ones need few requests."""

@@ -1,4 +1,4 @@
-"""Cuts the partitions of a join's side into the pieces of `peerdisco/spec/sides.py`."""
+"""Cuts the partitions of a join's side into the pieces of `peerdisco/spec/shuffle/sides.py`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from peerdisco.spec.sides import PARTITION_LABELS, PIECES, Divisible, Side
+from peerdisco.spec.shuffle.sides import PARTITION_LABELS, PIECES, Divisible, Side
 
 PIECE_ROWS = 1 << 16
 PIECE_BYTES = 2 << 20

@@ -22,7 +22,7 @@ from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
 from peerdisco.spec.running_task import RUNNING, RowWatcher
-from peerdisco.spec.written_output import is_part
+from peerdisco.spec.writing.written_output import is_part
 
 Parser = TypeVar("Parser", bound="TableParser")
 

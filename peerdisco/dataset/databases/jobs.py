@@ -15,8 +15,8 @@ from peerdisco.dataset.databases.address import Address, DatabaseUnavailable, Se
 from peerdisco.dataset.execution.running import _missing_libraries
 from peerdisco.functions.readers import arrow_reader
 from peerdisco.messages import TableChange
+from peerdisco.spec.inputs.stage_inputs import NO_INPUT
 from peerdisco.spec.job_options import BadOption
-from peerdisco.spec.stage_inputs import NO_INPUT
 from peerdisco.spec.variables import checked_env, checked_secrets, find_passwords
 
 OPTIONS = (

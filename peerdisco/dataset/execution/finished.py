@@ -20,7 +20,7 @@ from peerdisco.dataset.sources.source import Source, StoredRows
 from peerdisco.dataset.sources.statistics import statistics_from_size
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.functions.readers import arrow_reader
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.rest.jobs import JobView
 
 

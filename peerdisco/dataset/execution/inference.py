@@ -45,7 +45,7 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.functions.findings import findings, report_finding
 from peerdisco.functions.task import Task, put
-from peerdisco.spec.contributions import INFERRED_TYPES
+from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
 
 SCHEMAS_MAX = 32
 """The number of inferred schemas that each process caches."""

@@ -28,10 +28,10 @@ from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.functions.readers import file_reader
 from peerdisco.program.per_process import per_process
-from peerdisco.spec.call_limits import CallLimits
-from peerdisco.spec.stage_inputs import NO_INPUT
-from peerdisco.spec.stage_messages import StageInput
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.calls.call_limits import CallLimits
+from peerdisco.spec.inputs.stage_inputs import NO_INPUT
+from peerdisco.spec.messages.stage_messages import StageInput
+from peerdisco.spec.writing.written_output import shown
 
 GROUP_TASKS_PER_SLOT = 2
 """The number of `map_groups` tasks per worker slot. Extra tasks balance uneven groups."""

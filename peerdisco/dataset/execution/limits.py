@@ -18,7 +18,7 @@ from peerdisco.dataset.plan.python_steps import Limit, Read, RowFunction, Tabula
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import Project, Sort
-from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco_common.urls import TAG
 
 

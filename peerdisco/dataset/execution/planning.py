@@ -33,8 +33,8 @@ from peerdisco.dataset.sources.statistics import (
 from peerdisco.dataset.tables.schemas import is_wanted, lowercase_names
 from peerdisco.messages import JobSpec
 from peerdisco.spec.earlier_queries import may_be_replanned
-from peerdisco.spec.stage_inputs import HAND_OVER
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.inputs.stage_inputs import HAND_OVER
+from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.urls import BLOB, FILE, file_path, is_foreign
 

@@ -16,7 +16,7 @@ from peerdisco.dataset.plan.exchanges import SmallSide
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.functions.task import Task
-from peerdisco.spec.counters import BROADCAST, ONE_TASK, ROWS, SHUFFLE, STEP
+from peerdisco.spec.reports.counters import BROADCAST, ONE_TASK, ROWS, SHUFFLE, STEP
 from peerdisco.worker.inputs.entries import Entries
 
 

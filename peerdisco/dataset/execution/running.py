@@ -47,7 +47,7 @@ from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.dataset.sources.listing import Lister, Listing
 from peerdisco.messages import JobSpec
-from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco_common.rest.jobs import JobView
 
 LIBRARIES = ("duckdb", "numpy", "pyarrow")

@@ -35,8 +35,8 @@ from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.totals import Totals
 from peerdisco.dataset.tables.schemas import conformed, empty_table, unify_schemas, visible_schema
 from peerdisco.functions.task import Task
-from peerdisco.spec.counters import ROWS_DIVIDED
-from peerdisco.spec.sides import Divisible
+from peerdisco.spec.reports.counters import ROWS_DIVIDED
+from peerdisco.spec.shuffle.sides import Divisible
 
 Tables = Iterable[pa.Table]
 

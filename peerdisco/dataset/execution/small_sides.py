@@ -28,7 +28,7 @@ from peerdisco.dataset.plan.exchanges import LargeSide, Limits, SmallSide
 from peerdisco.dataset.tables.join_keys import KEY_ROWS_MAX, find_key_columns, list_keys
 from peerdisco.dataset.tables.rows import take_bytes
 from peerdisco.functions.contributions import contribute, contributions, room, total
-from peerdisco.spec.pruning import encode_marks, find_mark
+from peerdisco.spec.inputs.pruning import encode_marks, find_mark
 
 RESERVED_BYTES = 1 << 20
 """The number of bytes reserved for a task's side results other than join data."""

@@ -15,8 +15,8 @@ from peerdisco.dataset.execution.row_counts import count_fact
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import Tabulate
-from peerdisco.spec.counters import TIME
-from peerdisco.spec.timing import MICROSECONDS
+from peerdisco.spec.reports.counters import TIME
+from peerdisco.spec.reports.timing import MICROSECONDS
 from peerdisco.worker.failure import blame_steps
 
 BLOCK_ROWS = 32_768

@@ -34,11 +34,11 @@ from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
 from peerdisco.functions.task import values_with
-from peerdisco.spec.counters import ROWS_TAKEN
+from peerdisco.spec.inputs.stage_inputs import HAND_OVER
+from peerdisco.spec.messages.task_messages import WHOLE
+from peerdisco.spec.reports.counters import ROWS_TAKEN
 from peerdisco.spec.running_task import RUNNING
-from peerdisco.spec.sides import find_side, is_divided
-from peerdisco.spec.stage_inputs import HAND_OVER
-from peerdisco.spec.task_messages import WHOLE
+from peerdisco.spec.shuffle.sides import find_side, is_divided
 
 SPOOL_FRACTION = 1 / 2
 """The fraction of a task's buffer memory that may be used for buffered tables."""

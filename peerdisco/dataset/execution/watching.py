@@ -21,8 +21,8 @@ from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task
 from peerdisco.program.per_process import resolve_per_process
-from peerdisco.spec.call_marks import ROW_NUMBER, MarkedCall
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.calls.call_marks import ROW_NUMBER, MarkedCall
+from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.failure import blame_record
 from peerdisco.worker.process.call_marks import CallMarks
 from peerdisco.worker.stored_errors import MASK, is_sensitive_name

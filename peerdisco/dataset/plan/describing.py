@@ -23,8 +23,8 @@ from peerdisco.dataset.plan.remedies import find_remedy, find_remedy_after
 from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.sql_steps import KEY, Project, describe_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
-from peerdisco.spec.stage_messages import Decision, PlanStep
-from peerdisco.spec.written_output import without_tag_tokens
+from peerdisco.spec.messages.stage_messages import Decision, PlanStep
+from peerdisco.spec.writing.written_output import without_tag_tokens
 from peerdisco_common.units import format_size
 
 STEP_CHARACTERS_MAX = 200

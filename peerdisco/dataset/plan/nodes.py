@@ -16,7 +16,7 @@ from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, RowFunction, Tabulate
 from peerdisco.dataset.plan.sql_steps import PartialAggregate, Step
 from peerdisco.dataset.tables.schemas import RequiredColumns, lowercase_names
-from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.calls.call_limits import CallLimits
 
 if TYPE_CHECKING:
     from peerdisco.dataset.sources.source import Source

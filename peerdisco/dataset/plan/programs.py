@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from peerdisco.dataset.plan.binding import Binding
 from peerdisco.dataset.plan.exchanges import Exchange, Limits
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.spec.stage_inputs import HAND_OVER
+from peerdisco.spec.inputs.stage_inputs import HAND_OVER
 
 NO_ROWS = " (no rows)"
 """The name suffix of a placeholder input, which ensures that an empty source gets a task."""

@@ -5,7 +5,7 @@
 
 If the small side is empty, `sales` is not read. Otherwise, only those files and row groups are read
 that may contain one of the broadcast days. The coordinator leaves out whole files
-(`spec/pruning.py`), and tasks skip the rest (`execution/pruned_scans.py`).
+(`spec/inputs/pruning.py`), and tasks skip the rest (`execution/pruned_scans.py`).
 
 Only plain Parquet is pruned, since skipped rows of other sources might have been bad records, or
 have widened a type. The steps between the scan and the join must merely lose rows. They never
@@ -43,8 +43,8 @@ from peerdisco.dataset.plan.windows import Numbering
 from peerdisco.dataset.tables.join_keys import key_kind, list_keys
 from peerdisco.dataset.tables.schemas import conformed, find_field
 from peerdisco.errors import BadQuery
-from peerdisco.spec.pruning import encode_files, find_mark
-from peerdisco.spec.stage_messages import Pruning
+from peerdisco.spec.inputs.pruning import encode_files, find_mark
+from peerdisco.spec.messages.stage_messages import Pruning
 
 if TYPE_CHECKING:
     from peerdisco.dataset.plan.stages import PhysicalPlan, Stage

@@ -11,7 +11,7 @@ from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import Function, RowFunction
 from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.stages import PhysicalPlan
-from peerdisco.spec.stage_messages import Remedy
+from peerdisco.spec.messages.stage_messages import Remedy
 
 
 def find_remedy(node: Operator, plan: PhysicalPlan) -> str:

@@ -23,7 +23,7 @@ from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.sql_steps import Project
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
-from peerdisco.spec.stage_messages import StageInput
+from peerdisco.spec.messages.stage_messages import StageInput
 
 HANDED_STAGES_MIN = 3
 """A hand-over takes two tasks, so it saves nothing unless this many stages remain."""

@@ -1,6 +1,6 @@
 """Planning for frequent keys and null keys in joins.
 
-A job divides an oversized partition by its measured size (`spec/sides.py`), which needs no further
+A job divides an oversized partition by its measured size (`spec/shuffle/sides.py`), which needs no further
 stage. That is impossible if another step relies on the join's partitions, as an aggregate by the
 join key does. Such a step therefore receives its own shuffle if a sample shows a frequent key.
 """
@@ -18,7 +18,7 @@ from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.reshaping import Rename
 from peerdisco.dataset.plan.sql_steps import Aggregate, Distinct, Project
 from peerdisco.dataset.tables.schemas import lowercase_names
-from peerdisco.spec.sides import Divisible, Side, find_first_label
+from peerdisco.spec.shuffle.sides import Divisible, Side, find_first_label
 
 
 def find_fixed_nodes(root: Node) -> set[Node]:

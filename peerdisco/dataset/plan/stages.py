@@ -51,8 +51,8 @@ from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.skew import find_fixed_nodes, list_sides
 from peerdisco.dataset.plan.sql_steps import Aggregate, Step
 from peerdisco.dataset.plan.vectors import find_numpy_inputs
-from peerdisco.spec.sides import Side
-from peerdisco.spec.stage_messages import Pruning, StageInput
+from peerdisco.spec.messages.stage_messages import Pruning, StageInput
+from peerdisco.spec.shuffle.sides import Side
 
 
 @dataclass(eq=False)

@@ -30,7 +30,7 @@ from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sql.expressions import Tree, tree_to_sql
 from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
 from peerdisco.errors import BadQuery
-from peerdisco.spec.table_folders import PARQUET
+from peerdisco.spec.writing.table_folders import PARQUET
 from peerdisco_common.urls import TAG
 
 _JOBS_TAGS = "disco:"

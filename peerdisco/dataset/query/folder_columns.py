@@ -16,7 +16,7 @@ from peerdisco.dataset.query.grammar import walk_syntax
 from peerdisco.dataset.sources.files import list_files
 from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.dataset.tables.schemas import lowercase_names
-from peerdisco.spec.table_folders import PARQUET, partition_folders
+from peerdisco.spec.writing.table_folders import PARQUET, partition_folders
 
 
 def expand_home(location: str) -> str:

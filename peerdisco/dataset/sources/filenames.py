@@ -18,7 +18,7 @@ from peerdisco.dataset.tables.rows import Chunk
 from peerdisco.dataset.tables.schemas import VALUE
 from peerdisco.errors import BadQuery
 from peerdisco.functions.task import Task
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.urls import has_scheme
 
 

@@ -25,7 +25,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow, CorruptRecords, NoText, UnreadableKind
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataset.sources.folders import expand_folders, is_plain_folder
-from peerdisco.spec.table_folders import (
+from peerdisco.spec.writing.table_folders import (
     is_marker,
     name_in_table,
     partition_folders,

@@ -15,7 +15,7 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.shared_files import shared_path, shared_url
 from peerdisco.client.runs.current import read_recorded
 from peerdisco.client.storage.folders import local_table
-from peerdisco.spec.written_output import SUCCESS, TEMPORARY, WRITES
+from peerdisco.spec.writing.written_output import SUCCESS, TEMPORARY, WRITES
 from peerdisco_common.urls import FILE
 
 _CLUTTER = ("desktop.ini", "thumbs.db", "__macosx")

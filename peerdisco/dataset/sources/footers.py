@@ -11,7 +11,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataset.sources.files import File, inspect_files
-from peerdisco.spec.splits import MAGIC, footer_size
+from peerdisco.spec.inputs.splits import MAGIC, footer_size
 from peerdisco.spec.table_changes import parse_part_path
 from peerdisco_common.range_file import reading_at
 from peerdisco_common.rest.file_names import is_written_part, upload_stamp

@@ -21,7 +21,7 @@ from peerdisco.client.table_ids import table_id
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.dataset.sources.files import pin_files
 from peerdisco.spec.table_changes import parse_part_path
-from peerdisco.spec.written_output import is_tag
+from peerdisco.spec.writing.written_output import is_tag
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import FILE, TAG, is_foreign
 

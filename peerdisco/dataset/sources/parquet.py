@@ -30,7 +30,7 @@ from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import lowercase_names, unify_schemas, visible_names
 from peerdisco.dataset.tables.uniting import unite_files
 from peerdisco.functions.readers import parquet_reader
-from peerdisco.spec.table_folders import partition_values
+from peerdisco.spec.writing.table_folders import partition_values
 
 
 def parquet_source(

@@ -49,8 +49,8 @@ from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import VALUE
 from peerdisco.functions.readers import file_reader, json_reader
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
-from peerdisco.spec.remembered import CODE
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.calls.remembered import CODE
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import TAG, is_foreign

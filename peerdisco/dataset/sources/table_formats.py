@@ -16,8 +16,8 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, list_locations
-from peerdisco.spec.table_folders import is_partition
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.table_folders import is_partition
+from peerdisco.spec.writing.written_output import shown
 from peerdisco.stores.urls import locate
 from peerdisco_common.urls import is_foreign
 

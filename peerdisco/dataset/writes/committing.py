@@ -32,7 +32,7 @@ from peerdisco.spec.table_changes import (
     parse_part_path,
 )
 from peerdisco.spec.wire_versions import Feature
-from peerdisco.spec.write_target import WriteTarget
+from peerdisco.spec.writing.write_target import WriteTarget
 
 
 def commit(

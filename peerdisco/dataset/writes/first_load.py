@@ -15,8 +15,8 @@ from peerdisco.client.runs.current import current_attempt
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.errors import BadQuery
 from peerdisco.spec.table_changes import PartName
-from peerdisco.spec.write_target import WriteTarget
-from peerdisco.spec.written_output import mark_of
+from peerdisco.spec.writing.write_target import WriteTarget
+from peerdisco.spec.writing.written_output import mark_of
 
 
 def first_load_suffix() -> str:

@@ -20,7 +20,7 @@ from peerdisco.dataset.tables.evolution import missing_columns
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import CommError
 from peerdisco.spec.table_changes import APPEND, REPLACE, parse_part_path
-from peerdisco.spec.write_target import WriteTarget
+from peerdisco.spec.writing.write_target import WriteTarget
 
 
 def warn_if_temporary(request: Request, peer: Peer) -> None:

@@ -31,7 +31,7 @@ from peerdisco.dataset.sql.time_comparisons import find_interval_column
 from peerdisco.dataset.writes.matching import Compute, aggregate
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.plural import plural
 
 

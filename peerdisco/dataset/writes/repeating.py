@@ -16,8 +16,8 @@ from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Union
 from peerdisco.dataset.plan.sql_steps import Filter, Sort
 from peerdisco.dataset.sources.listing import Listing
-from peerdisco.spec import run_logs
-from peerdisco.spec.write_target import WriteTarget
+from peerdisco.spec.reports import run_logs
+from peerdisco.spec.writing.write_target import WriteTarget
 
 
 def is_repeatable(rows: Node, cluster: Cluster, target: WriteTarget) -> bool:

@@ -24,8 +24,8 @@ from peerdisco.spec.table_changes import (
     REPLACE_WHERE,
     UPSERT,
 )
-from peerdisco.spec.write_target import WriteTarget
-from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET
+from peerdisco.spec.writing.write_target import WriteTarget
+from peerdisco.spec.writing.written_output import EXTENSIONS, FORMATS, PARQUET
 from peerdisco_common.local_paths import is_windows
 
 _FOLDER_NAME = re.compile(r"[^\W_][\w .-]*")

@@ -29,8 +29,8 @@ from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import kind_of, parse_part_path
-from peerdisco.spec.write_target import WriteTarget
-from peerdisco.spec.written_output import PARQUET, without_credentials
+from peerdisco.spec.writing.write_target import WriteTarget
+from peerdisco.spec.writing.written_output import PARQUET, without_credentials
 
 FOOTERS_AT_ONCE = 256
 """The maximum number of Parquet footers to hold in memory at once."""

@@ -58,8 +58,8 @@ from peerdisco.spec.table_changes import (
     REPLACE_WHERE,
     kind_of,
 )
-from peerdisco.spec.write_target import WriteTarget
-from peerdisco.spec.written_output import PARQUET
+from peerdisco.spec.writing.write_target import WriteTarget
+from peerdisco.spec.writing.written_output import PARQUET
 from peerdisco_common.local_paths import with_slashes
 
 

@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import struct
 
-from peerdisco.spec.bundle_messages import Member
-from peerdisco.spec.moves import FileRange, WebRange
+from peerdisco.spec.messages.bundle_messages import Member
+from peerdisco.spec.shuffle.moves import FileRange, WebRange
 from peerdisco_common.codec import Message, encode
 
 LENGTH = struct.Struct(">I")
@@ -99,7 +99,7 @@ class Fetch(Message, frozen=True, array_like=True, tag=2):
 
 
 class MergeOutputs(Message, frozen=True, array_like=True, tag=3):
-    """Asks a data transfer process to merge small task outputs. See `spec/merges.py`."""
+    """Asks a data transfer process to merge small task outputs. See `spec/shuffle/merges.py`."""
 
     members: tuple[Member, ...]
     starts: tuple[int, ...]

@@ -43,7 +43,7 @@ from peerdisco.host.movers.messages import (
 from peerdisco.host.movers.relay import relay
 from peerdisco.host.tls_contexts import create_peer_context
 from peerdisco.spec.disk_space import check_space
-from peerdisco.spec.moves import PIECE_BYTES, FileRange, check_served
+from peerdisco.spec.shuffle.moves import PIECE_BYTES, FileRange, check_served
 from peerdisco_common.codec import BadMessage
 
 REPORT_BYTES = 32 << 20
@@ -276,8 +276,8 @@ def _fetch(order: Fetch, timeout_s: float, write: Write, reports: Reports) -> No
 
 def _merge(order: MergeOutputs, root: Path, write: Write, reports: Reports) -> None:
     # At the top of the module, these imports would add a third to each mover's startup time.
-    from peerdisco.spec.merges import Merge
-    from peerdisco.spec.output_index import INDEX, digest_of
+    from peerdisco.spec.shuffle.merges import Merge
+    from peerdisco.spec.shuffle.output_index import INDEX, digest_of
 
     merge = Merge(order.members, order.starts)
     for member in order.members:

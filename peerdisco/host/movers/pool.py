@@ -41,8 +41,8 @@ from peerdisco.host.storage.disk import HostWriter
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import FileWriter, PeerPort
 from peerdisco.security.certificates import host_name
-from peerdisco.spec.bundle_messages import Member
-from peerdisco.spec.moves import FileRange, MoversConfig, WebRange, Written
+from peerdisco.spec.messages.bundle_messages import Member
+from peerdisco.spec.shuffle.moves import FileRange, MoversConfig, WebRange, Written
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, decode

@@ -14,7 +14,7 @@ from functools import cache
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
-from peerdisco.spec.moves import PIECE_BYTES, WebRange
+from peerdisco.spec.shuffle.moves import PIECE_BYTES, WebRange
 
 
 def download_range(wanted: WebRange, timeout_s: float) -> Generator[memoryview, None, None]:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
 from peerdisco.host.processes.variables import worker_variables
-from peerdisco.spec.export_messages import FRAME_BYTES_MAX, LENGTH
+from peerdisco.spec.messages.export_messages import FRAME_BYTES_MAX, LENGTH
 
 
 class HostExporter:

@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from hashlib import sha256
 from pathlib import Path
 
-from peerdisco.spec.remembered import EXTENSION, NOTES, Listing
+from peerdisco.spec.calls.remembered import EXTENSION, NOTES, Listing
 
 CODE_FILE = "code"
 LOCK_FILE = ".lock"

@@ -25,7 +25,7 @@ from peerdisco.machine import Exporter, StartExporter
 from peerdisco.node.api.jobs.outputs import RECOMPUTING, OutputsApi, ReadSegment
 from peerdisco.node.api.storage.blobs import BlobsApi, build_download_headers
 from peerdisco.node.runner.config import ExportConfig
-from peerdisco.spec.export_messages import (
+from peerdisco.spec.messages.export_messages import (
     READ_BYTES_MAX,
     Export,
     ExportPiece,
@@ -35,7 +35,7 @@ from peerdisco.spec.export_messages import (
     Read,
     Refusal,
 )
-from peerdisco.spec.written_output import FORMATS
+from peerdisco.spec.writing.written_output import FORMATS
 from peerdisco_common.background import Spawn, background, both, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import convert, encode, load

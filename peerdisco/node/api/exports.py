@@ -25,9 +25,14 @@ from peerdisco.node.api.storage.tags import ENTRY_BYTES, TagsApi
 from peerdisco.node.coordination import Coordination
 from peerdisco.node.coordination.state.messages import DoneRequest
 from peerdisco.node.coordination.state.status_messages import DoneBatch
-from peerdisco.spec.export_messages import IMAGE_BYTES_MAX, IMAGE_HEAD_BYTES, Export, image_type
+from peerdisco.spec.messages.export_messages import (
+    IMAGE_BYTES_MAX,
+    IMAGE_HEAD_BYTES,
+    Export,
+    image_type,
+)
 from peerdisco.spec.table_changes import parse_part_path
-from peerdisco.spec.written_output import COMMIT, EXTENSIONS, FORMATS, is_part
+from peerdisco.spec.writing.written_output import COMMIT, EXTENSIONS, FORMATS, is_part
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest import errors

@@ -45,9 +45,9 @@ from peerdisco.node.coordination.state.messages import (
 from peerdisco.node.coordination.state.status_messages import DoneBatches, JobStatus, JobSummaries
 from peerdisco.node.peers import Peers
 from peerdisco.node.status.pauses import FAULT_METHOD, Fault
-from peerdisco.spec.bundle_messages import BundleContents
-from peerdisco.spec.call_limits import CallResponse
-from peerdisco.spec.task_messages import MoreInputs
+from peerdisco.spec.calls.call_limits import CallResponse
+from peerdisco.spec.messages.bundle_messages import BundleContents
+from peerdisco.spec.messages.task_messages import MoreInputs
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_dht.calls import A, Method, Nothing, Q, pack, unpack
 

@@ -22,8 +22,8 @@ from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.coordination.state.task_keys import list_finished_tasks
 from peerdisco.node.output_cache.names import resume_tag
 from peerdisco.node.runner.paths import job_of, split_segment_url
-from peerdisco.spec.task_messages import StoredTask
-from peerdisco.spec.written_output import is_writing, resumed_writers
+from peerdisco.spec.messages.task_messages import StoredTask
+from peerdisco.spec.writing.written_output import is_writing, resumed_writers
 from peerdisco_common.urls import SEGMENT
 from peerdisco_dht.pacing import in_steps
 

@@ -50,7 +50,7 @@ from peerdisco.node.coordination.state.results import compute_resume_deadline
 from peerdisco.node.coordination.state.status_messages import JobStatus, JobSummaries, ListedJob
 from peerdisco.node.coordination.state.view import hide_readiness, job_status, job_summary
 from peerdisco.node.coordination.voterless import VoterlessJobs
-from peerdisco.spec.task_messages import ErrorKind, TaskError
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco_common.background import Bell, Spawn, background, each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.calls import A, Method, Nothing, Q

@@ -54,7 +54,7 @@ from peerdisco.node.coordination.state.messages import JobRequest, Kill, Over, S
 from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobHandle, JobStatus
 from peerdisco.node.output_cache.names import resume_tag
-from peerdisco.spec.run_logs import journal_tag, output_tag
+from peerdisco.spec.reports.run_logs import journal_tag, output_tag
 from peerdisco.spec.variables import MissingSecret
 from peerdisco.spec.wire_versions import (
     Feature,

@@ -24,7 +24,7 @@ from peerdisco.node.coordination.state.messages import Discard, Response, Respon
 from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobStatus
 from peerdisco.spec.resources import resources_of
-from peerdisco.spec.written_output import is_folder, resumed_writers
+from peerdisco.spec.writing.written_output import is_folder, resumed_writers
 from peerdisco_common.background import Spawn
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.urls import FILE, JOB_TAG

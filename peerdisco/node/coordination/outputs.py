@@ -40,10 +40,8 @@ from peerdisco.node.coordination.state.messages import (
 )
 from peerdisco.node.coordination.state.side_results import select_urls
 from peerdisco.node.runner.shuffle.client import OutputsMissing
-from peerdisco.spec.bundle_messages import BundleContents, Member
-from peerdisco.spec.contributions import MARK, Wanted, version_of
-from peerdisco.spec.output_index import count_of, entry_at
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.bundle_messages import BundleContents, Member
+from peerdisco.spec.messages.task_messages import (
     RECOMPUTING,
     Assignment,
     ErrorKind,
@@ -53,6 +51,8 @@ from peerdisco.spec.task_messages import (
     Output,
     TaskError,
 )
+from peerdisco.spec.shuffle.contributions import MARK, Wanted, version_of
+from peerdisco.spec.shuffle.output_index import count_of, entry_at
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict

@@ -13,7 +13,7 @@ from peerdisco.node.output_cache.entries import EntryTags
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner import Runner
 from peerdisco.node.status.pauses import Pauses
-from peerdisco.spec.remembered import MemoStore
+from peerdisco.spec.calls.remembered import MemoStore
 from peerdisco_dht import Blobs, Registers, StorageError, Usage
 from peerdisco_dht.versions.versioned_tags import VersionedTags
 from peerdisco_election import Groups, RaftError

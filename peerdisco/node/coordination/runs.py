@@ -17,7 +17,7 @@ from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.background import each
 from peerdisco_common.rest.runs import PurgedJob
 from peerdisco_common.rest.space import PURGES_MAX

@@ -33,7 +33,7 @@ from peerdisco.node.output_cache.names import (
     resume_tag,
 )
 from peerdisco.node.output_cache.rows import EncodedEntry, Row, Table, characters, use_rows
-from peerdisco.spec.task_messages import StoredTask
+from peerdisco.spec.messages.task_messages import StoredTask
 from peerdisco_common.background import each
 from peerdisco_common.urls import REUSE_TAG
 from peerdisco_dht import (

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from peerdisco.spec.task_messages import Output, SideResults, StoredTask
+from peerdisco.spec.messages.task_messages import Output, SideResults, StoredTask
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.urls import BLOB
 

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from peerdisco.machine import Disk
 from peerdisco.node.runner.pool import WorkerLost
 from peerdisco.node.runner.stacks import format_stacks
-from peerdisco.spec.call_marks import FILE_BYTES_MAX, MarkedCall, decode_marks
-from peerdisco.spec.task_messages import TaskError
+from peerdisco.spec.calls.call_marks import FILE_BYTES_MAX, MarkedCall, decode_marks
+from peerdisco.spec.messages.task_messages import TaskError
 from peerdisco.worker.stored_errors import mask_credentials
 
 CRASHES_MAX = 32

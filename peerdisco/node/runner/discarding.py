@@ -18,8 +18,8 @@ from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.job_variables import ProcessVariables
 from peerdisco.node.runner.paths import SPOOL
 from peerdisco.node.runner.spool import Spool
-from peerdisco.spec.task_messages import Assignment, Failed
-from peerdisco.spec.written_output import COMMIT
+from peerdisco.spec.messages.task_messages import Assignment, Failed
+from peerdisco.spec.writing.written_output import COMMIT
 from peerdisco.worker.messages import Check, Completed, RunTask, decode_response, encode
 from peerdisco_dht import Blobs
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from peerdisco.node.runner.staging import Unreadable
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.task_messages import (
     Assignment,
     ErrorKind,
     Failed,

@@ -24,7 +24,7 @@ from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.downloads import OtherVersion
 from peerdisco.node.runner.spool import PIECE_BYTES, Move, SpoolFile
 from peerdisco.spec.input_versions import CHANGED, validator_of_headers, version_of_document
-from peerdisco.spec.moves import WebRange
+from peerdisco.spec.shuffle.moves import WebRange
 from peerdisco_common.addresses import format_address
 from peerdisco_common.connection_errors import reason_of
 from peerdisco_common.proxies import proxy_for, to_encoded_url, via_proxy

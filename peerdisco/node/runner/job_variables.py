@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from peerdisco.messages import JobSpec
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 from peerdisco.spec.resources import Variables
 from peerdisco.spec.variables import MASK_ONLY, MissingSecret, find_passwords, secrets_from
 from peerdisco_common.bounded import BoundedDict

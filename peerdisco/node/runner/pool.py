@@ -22,9 +22,9 @@ from dataclasses import dataclass, replace
 from peerdisco.machine import PrintSink, Process, Processes
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.persistent import Allocation, choose_processes_to_end
-from peerdisco.spec.call_limits import CallRequest
+from peerdisco.spec.calls.call_limits import CallRequest
+from peerdisco.spec.reports.run_logs import STOP_GRACE_S
 from peerdisco.spec.resources import Variables
-from peerdisco.spec.run_logs import STOP_GRACE_S
 from peerdisco.worker.messages import (
     Completed,
     ExtentWanted,

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from peerdisco.machine import Disk
 from peerdisco.node.runner.paths import segment_url
-from peerdisco.spec.task_messages import Assignment, Finished, Output
+from peerdisco.spec.messages.task_messages import Assignment, Finished, Output
 from peerdisco_common.urls import blob_url
 from peerdisco_dht import Blobs
 

@@ -34,10 +34,10 @@ from peerdisco.node.runner.stamps import (
     hash_of,
     hash_of_versions,
 )
-from peerdisco.spec.task_messages import Assignment, Finished, Outcome, StoredTask
-from peerdisco.spec.warning_texts import NOT_CACHED, NOT_REUSED
+from peerdisco.spec.messages.task_messages import Assignment, Finished, Outcome, StoredTask
+from peerdisco.spec.reports.warning_texts import NOT_CACHED, NOT_REUSED
 from peerdisco.spec.wire_versions import Feature, supports
-from peerdisco.spec.written_output import COMMIT
+from peerdisco.spec.writing.written_output import COMMIT
 from peerdisco.worker.messages import IN_FOLDER, Check
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict

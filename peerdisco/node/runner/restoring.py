@@ -25,9 +25,10 @@ from peerdisco.node.runner.segments import DAMAGED, SegmentMissing
 from peerdisco.node.runner.shuffle.client import ShuffleClient
 from peerdisco.node.runner.shuffle.messages import OutputSelection
 from peerdisco.node.runner.spool import read_file
-from peerdisco.spec.bundle_messages import Member
-from peerdisco.spec.moves import FileRange
-from peerdisco.spec.output_index import (
+from peerdisco.spec.messages.bundle_messages import Member
+from peerdisco.spec.messages.task_messages import Assignment, Finished, StoredTask
+from peerdisco.spec.shuffle.moves import FileRange
+from peerdisco.spec.shuffle.output_index import (
     DATA,
     ENTRY,
     INDEX,
@@ -37,7 +38,6 @@ from peerdisco.spec.output_index import (
     entry_at,
     outputs_of,
 )
-from peerdisco.spec.task_messages import Assignment, Finished, StoredTask
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import blob_id, blob_url

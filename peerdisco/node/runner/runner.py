@@ -58,12 +58,10 @@ from peerdisco.node.runner.stacks import WITHOUT_STACK, format_stacks
 from peerdisco.node.runner.staging import GONE, Stager, Staging, Unreadable, why_unreadable
 from peerdisco.node.runner.stamps import SIDE_RESULTS_MAX, Dependencies, hash_of
 from peerdisco.node.runner.totals import ByteTotals
-from peerdisco.spec.call_limits import CallRequest, CallResponse
-from peerdisco.spec.call_marks import MarkedCall
-from peerdisco.spec.contributions import INFERRED_TYPES, MARK
+from peerdisco.spec.calls.call_limits import CallRequest, CallResponse
+from peerdisco.spec.calls.call_marks import MarkedCall
 from peerdisco.spec.disk_space import says_no_space
-from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.task_messages import (
     YIELDED,
     Assignment,
     ErrorKind,
@@ -74,7 +72,9 @@ from peerdisco.spec.task_messages import (
     Outcome,
     TaskError,
 )
-from peerdisco.spec.timing import Phase, Stopwatch
+from peerdisco.spec.reports.timing import Phase, Stopwatch
+from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
+from peerdisco.spec.shuffle.contributions import INFERRED_TYPES, MARK
 from peerdisco.spec.variables import MissingSecret
 from peerdisco.worker.messages import (
     Check,

@@ -11,11 +11,11 @@ from itertools import accumulate, islice
 import msgspec
 
 from peerdisco.node.runner.job_variables import NO_VARIABLES, ProcessVariables
-from peerdisco.spec.call_marks import MarkedCall
-from peerdisco.spec.counters import Counters
-from peerdisco.spec.masking import Mask
-from peerdisco.spec.task_messages import Assignment, InputsLost, Outcome
-from peerdisco.spec.timing import Stopwatch, Timing, with_node
+from peerdisco.spec.calls.call_marks import MarkedCall
+from peerdisco.spec.messages.task_messages import Assignment, InputsLost, Outcome
+from peerdisco.spec.reports.counters import Counters
+from peerdisco.spec.reports.masking import Mask
+from peerdisco.spec.reports.timing import Stopwatch, Timing, with_node
 from peerdisco.worker.messages import (
     Check,
     Progress,

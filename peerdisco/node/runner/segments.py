@@ -25,8 +25,8 @@ from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.downloads import with_retries
 from peerdisco.node.runner.paths import is_segment_path
 from peerdisco.node.runner.spool import PIECE_BYTES, Spool, read_file
-from peerdisco.spec.moves import FileRange
-from peerdisco.spec.output_index import (
+from peerdisco.spec.shuffle.moves import FileRange
+from peerdisco.spec.shuffle.output_index import (
     DATA,
     INDEX,
     PAGE_BYTES,

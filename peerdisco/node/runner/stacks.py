@@ -11,7 +11,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable
 
-from peerdisco.spec.timing import Phase
+from peerdisco.spec.reports.timing import Phase
 from peerdisco_common.plural import plural
 
 WITHOUT_STACK = {

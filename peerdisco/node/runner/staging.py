@@ -42,9 +42,9 @@ from peerdisco.node.runner.shuffle.messages import OutputSelection
 from peerdisco.node.runner.shuffle.server import FindBundle, ShuffleServer
 from peerdisco.node.runner.spool import Spool, SpoolFile, SpoolFull
 from peerdisco.node.runner.stamps import FIXED, Dependencies, can_change
-from peerdisco.spec.bundle_messages import Bundle
-from peerdisco.spec.output_index import outputs_in
-from peerdisco.spec.task_messages import Assignment
+from peerdisco.spec.messages.bundle_messages import Bundle
+from peerdisco.spec.messages.task_messages import Assignment
+from peerdisco.spec.shuffle.output_index import outputs_in
 from peerdisco.worker.messages import InputKind, LocalInput, Stream
 from peerdisco_common.background import each
 from peerdisco_common.codec import decode

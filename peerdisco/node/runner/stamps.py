@@ -16,7 +16,7 @@ from blake3 import blake3
 
 from peerdisco.messages import Input
 from peerdisco.spec.input_versions import InputVersions
-from peerdisco.spec.task_messages import Assignment
+from peerdisco.spec.messages.task_messages import Assignment
 from peerdisco.worker.messages import Observed
 from peerdisco_common.codec import Message, decode, encode
 from peerdisco_common.urls import BLOB, RAW

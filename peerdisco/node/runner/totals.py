@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from peerdisco.spec.task_messages import Assignment, Finished
+from peerdisco.spec.messages.task_messages import Assignment, Finished
 
 
 @dataclass(slots=True)

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 
 from peerdisco.node.schedules.cron import latest_due, next_due
 from peerdisco.node.schedules.state import Contents, Hold, Interval, Run, Schedule
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.display import few
 from peerdisco_common.rest.schedules import (
     Cause,

@@ -17,9 +17,9 @@ from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobStatus
 from peerdisco.node.schedules.core import Outcome
-from peerdisco.spec import run_logs
-from peerdisco.spec.run_logs import TableAppend
-from peerdisco.spec.written_output import is_tag
+from peerdisco.spec.reports import run_logs
+from peerdisco.spec.reports.run_logs import TableAppend
+from peerdisco.spec.writing.written_output import is_tag
 from peerdisco_common.rest.schedules import RunState
 
 

@@ -31,8 +31,8 @@ from peerdisco.node.schedules.state import Schedule
 from peerdisco.node.schedules.store import ScheduleStore
 from peerdisco.node.schedules.watched_tags import WatchedTags
 from peerdisco.node.status.schedule_alerts import encode_alerts
-from peerdisco.spec import run_logs
 from peerdisco.spec.job_names import job_name
+from peerdisco.spec.reports import run_logs
 from peerdisco.spec.wire_versions import Feature, common_wire, supporting_nodes
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.codec import BadMessage

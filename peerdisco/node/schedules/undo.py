@@ -16,9 +16,9 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from peerdisco.node.schedules.state import Hold
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco.spec.table_changes import parse_part_path
-from peerdisco.spec.written_output import is_tag
+from peerdisco.spec.writing.written_output import is_tag
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import tag_name
 from peerdisco_dht import Caller

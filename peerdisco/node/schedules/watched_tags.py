@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from peerdisco.node.schedules.core import Authors
 from peerdisco.node.schedules.state import Contents
 from peerdisco.node.schedules.store import SCHEDULES_MAX
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import BLOB

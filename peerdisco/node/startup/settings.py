@@ -20,7 +20,7 @@ from peerdisco.node.notifications.core import NotificationsConfig
 from peerdisco.node.output_cache.sweeper import ReuseConfig
 from peerdisco.node.runner import ExecutionConfig
 from peerdisco.node.runner.config import ExportConfig
-from peerdisco.spec.moves import MoversConfig
+from peerdisco.spec.shuffle.moves import MoversConfig
 from peerdisco_common.docstrings import parse_attributes
 from peerdisco_common.units import SIZE_UNITS, parse_size
 from peerdisco_dht import PlannerConfig, StorageConfig

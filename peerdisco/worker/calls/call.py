@@ -14,9 +14,9 @@ from typing import Any
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.program.per_process import resolve_per_process
-from peerdisco.spec.asynchrony import is_async, is_per_process, unwrap_callable
-from peerdisco.spec.call_limits import RESULT_BYTES_MAX
-from peerdisco.spec.counters import Counters
+from peerdisco.spec.calls.asynchrony import is_async, is_per_process, unwrap_callable
+from peerdisco.spec.calls.call_limits import RESULT_BYTES_MAX
+from peerdisco.spec.reports.counters import Counters
 from peerdisco.spec.running_task import CALL_COUNTS, CallHost
 from peerdisco.worker.calls.hosts import hosts_in
 from peerdisco.worker.calls.keys import identify

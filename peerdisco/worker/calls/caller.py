@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator
 
 from peerdisco.functions.counters import increment_counter
-from peerdisco.spec.call_limits import ASK_S, CallLimits
+from peerdisco.spec.calls.call_limits import ASK_S, CallLimits
 from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.core import DispatcherCore, State
 from peerdisco.worker.calls.dispatcher import Dispatcher

@@ -16,7 +16,7 @@ from email.utils import mktime_tz, parsedate_tz
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.calls.hosts import host_of
 from peerdisco.worker.failure import BAD_CONTENT, CAUSES_MAX, is_transient, last_line
 from peerdisco.worker.messages import escape_surrogates

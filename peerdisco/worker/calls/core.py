@@ -57,7 +57,7 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import NamedTuple
 
-from peerdisco.spec.call_limits import (
+from peerdisco.spec.calls.call_limits import (
     MESSAGE_BYTES_MAX,
     STORE_S,
     UNSTORED_S_MAX,
@@ -66,7 +66,7 @@ from peerdisco.spec.call_limits import (
     CallRequest,
     Result,
 )
-from peerdisco.spec.host_pauses import HostPauses
+from peerdisco.spec.calls.host_pauses import HostPauses
 from peerdisco.worker.calls.bisection import Bisection
 from peerdisco.worker.calls.call import BadBatch, Call
 from peerdisco.worker.calls.classification import Cause, Diagnosis

@@ -12,7 +12,7 @@ import math
 from collections import deque
 from contextvars import Context
 
-from peerdisco.spec.call_limits import ASK_S
+from peerdisco.spec.calls.call_limits import ASK_S
 from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.classification import classify
 from peerdisco.worker.calls.core import DispatcherCore, State

@@ -15,7 +15,7 @@ from blake3 import blake3
 from peerdisco.program.fingerprint import LastingFingerprint, Unkeyable
 from peerdisco.program.named_files import file_hashes
 from peerdisco.program.value_hash import ATOMS, encoded
-from peerdisco.spec.remembered import KEY_BYTES
+from peerdisco.spec.calls.remembered import KEY_BYTES
 
 PLAIN_DEPTH_MAX = 8
 

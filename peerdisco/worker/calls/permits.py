@@ -11,7 +11,7 @@ import math
 from collections import deque
 from itertools import repeat
 
-from peerdisco.spec.call_limits import LEASE_S, SLACK_S, CallGrant
+from peerdisco.spec.calls.call_limits import LEASE_S, SLACK_S, CallGrant
 
 _ANY_TIME = -math.inf, math.inf
 

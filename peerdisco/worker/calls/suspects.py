@@ -24,7 +24,7 @@ import math
 from collections import Counter
 from itertools import islice
 
-from peerdisco.spec.call_limits import CallGrant
+from peerdisco.spec.calls.call_limits import CallGrant
 from peerdisco.worker.calls.call import Call
 from peerdisco.worker.calls.classification import Cause
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from itertools import islice
 
 from peerdisco.dataflow.remembered import Pickled
-from peerdisco.spec.call_limits import CHANGED_FILES_MAX, CallGrant, Claim, Tally
+from peerdisco.spec.calls.call_limits import CHANGED_FILES_MAX, CallGrant, Claim, Tally
 from peerdisco.worker.calls.call import Call
 
 HELD_BYTES_MAX = 64 << 20

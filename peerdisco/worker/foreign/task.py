@@ -40,7 +40,7 @@ from peerdisco.foreign.protocol import (
     WorkerInputs,
 )
 from peerdisco.spec.disk_space import check_space
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.worker.foreign.input_server import InputServer, file_url, serving
 from peerdisco.worker.foreign.outputs import OutputLocations
 from peerdisco.worker.foreign.program import ForeignWorker

@@ -17,7 +17,7 @@ from typing import BinaryIO, NoReturn
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.texts.streams import READ_BYTES
 from peerdisco.spec.input_versions import FileChanged
-from peerdisco.spec.output_index import Checksum, checksum_of, outputs_in
+from peerdisco.spec.shuffle.output_index import Checksum, checksum_of, outputs_in
 from peerdisco.worker.inputs.ranged_file import open_ranged
 from peerdisco.worker.messages import Extent, ExtentWanted, InputKind, LocalInput, Stream
 from peerdisco_common.range_file import RangeFile

@@ -13,7 +13,7 @@ from numbers import Number
 from typing import Any
 
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.spec.warning_texts import KEYS_APART
+from peerdisco.spec.reports.warning_texts import KEYS_APART
 
 TEXT, NUMBERS, TIMES = "text", "numbers", "times"
 REMEDY = "convert them to one type in the map, or in the stage that writes them"

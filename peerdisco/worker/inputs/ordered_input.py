@@ -13,7 +13,7 @@ from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.ranges import KeySample
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.segments import Segment, SegmentWriter
-from peerdisco.spec.timing import Phase
+from peerdisco.spec.reports.timing import Phase
 from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.reduce_input import EXPANSION, ReduceInput
 from peerdisco.worker.messages import InputKind, LocalInput

@@ -16,8 +16,8 @@ from peerdisco.dataflow.formats import PARQUET, detect
 from peerdisco.dataflow.texts.streams import HEAD_BYTES, buffered
 from peerdisco.spec.disk_space import NO_SPACE
 from peerdisco.spec.input_versions import Checksums, FileChanged
-from peerdisco.spec.library_notes import WHERE_NEEDED
-from peerdisco.spec.timing import Phase
+from peerdisco.spec.reports.library_notes import WHERE_NEEDED
+from peerdisco.spec.reports.timing import Phase
 from peerdisco_common.range_file import RangeFile
 
 if TYPE_CHECKING:

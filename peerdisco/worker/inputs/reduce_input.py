@@ -17,7 +17,7 @@ from peerdisco.dataflow.nan_keys import NAN_WARNING, has_nan
 from peerdisco.dataflow.ordering import gathered_records
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
-from peerdisco.spec.timing import Phase
+from peerdisco.spec.reports.timing import Phase
 from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.inputs.position import Place

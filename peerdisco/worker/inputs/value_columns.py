@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.spec.warning_texts import COLUMNS_MIXED
+from peerdisco.spec.reports.warning_texts import COLUMNS_MIXED
 
 
 class ValueColumns:

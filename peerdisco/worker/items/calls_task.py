@@ -11,9 +11,9 @@ from typing import Any
 
 from peerdisco.items.blocks import Entry
 from peerdisco.program.class_ids import known_class
-from peerdisco.spec.error_groups import FAILED_COMMAND
+from peerdisco.spec.reports.error_groups import FAILED_COMMAND
+from peerdisco.spec.reports.timing import Phase
 from peerdisco.spec.running_task import RUNNING
-from peerdisco.spec.timing import Phase
 from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.caller import Caller
 from peerdisco.worker.calls.retries import RetryPolicy

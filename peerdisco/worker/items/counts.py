@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from itertools import zip_longest
 
-from peerdisco.spec.counters import Counters
+from peerdisco.spec.reports.counters import Counters
 
 FrameCounts = tuple[list[str], list[tuple[int, ...]]]
 """The names of a task's counters, and their values before a frame's first item and after each.

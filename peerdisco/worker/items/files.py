@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from peerdisco.spec.warning_texts import FILES_LEFT
+from peerdisco.spec.reports.warning_texts import FILES_LEFT
 
 LISTED_MAX = 1000
 """The most entries of a working directory that are listed, since every task lists it."""

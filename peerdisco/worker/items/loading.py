@@ -36,8 +36,8 @@ from peerdisco.program.class_ids import id_of
 from peerdisco.program.per_process import resolve_per_process
 from peerdisco.program.pickling import LABEL
 from peerdisco.program.survey import NO_LABEL
-from peerdisco.spec.library_notes import UNLOADABLE
-from peerdisco.spec.task_messages import ItemBatch
+from peerdisco.spec.messages.task_messages import ItemBatch
+from peerdisco.spec.reports.library_notes import UNLOADABLE
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.attributes import SavedAttributes, unwrap_function
 from peerdisco.worker.items.taking import KeptResult, OldResults

@@ -32,7 +32,7 @@ from peerdisco.items.kinds import SCALARS
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program import enums
 from peerdisco.program.pickling import CallOnLoad
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.failure import LimitedBuffer, as_data, last_line, plain_attributes
 from peerdisco.worker.stored_errors import content_of, without_credentials
 

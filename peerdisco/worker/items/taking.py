@@ -19,7 +19,7 @@ from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.record_stream import frame_at, frame_places
 from peerdisco.dataflow.values.item_results import Results
 from peerdisco.items.blocks import RUN, Entry, Plan, located
-from peerdisco.spec.counters import Counters
+from peerdisco.spec.reports.counters import Counters
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.counts import FrameCounts, counted_by
 

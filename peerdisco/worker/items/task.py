@@ -21,7 +21,7 @@ from peerdisco.items.blocks import Entry
 from peerdisco.items.kinds import SCALARS
 from peerdisco.program import memmaps
 from peerdisco.program.per_process import resolve_per_process
-from peerdisco.spec.error_groups import (
+from peerdisco.spec.reports.error_groups import (
     BATCH_GROUPS_MAX,
     FAILED_COMMAND,
     Example,
@@ -29,7 +29,7 @@ from peerdisco.spec.error_groups import (
     create_group,
     with_group,
 )
-from peerdisco.spec.timing import Phase
+from peerdisco.spec.reports.timing import Phase
 from peerdisco.worker.failure import (
     add_note,
     is_transient,

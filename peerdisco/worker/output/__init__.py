@@ -1,4 +1,4 @@
 """The tasks that write a job's output files.
 
-`spec/written_output.py` explains how they work together.
+`spec/writing/written_output.py` explains how they work together.
 """

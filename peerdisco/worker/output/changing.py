@@ -28,7 +28,14 @@ from peerdisco.spec.table_changes import (
     in_partitions,
     parse_part_path,
 )
-from peerdisco.spec.written_output import SUCCESS, TEMPORARY, WRITES, is_mark, mark_of, shown
+from peerdisco.spec.writing.written_output import (
+    SUCCESS,
+    TEMPORARY,
+    WRITES,
+    is_mark,
+    mark_of,
+    shown,
+)
 from peerdisco.stores.ledger import COPIED, Ledger, read_ledger
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
 from peerdisco.worker.output.folder import Folder, batches

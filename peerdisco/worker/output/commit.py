@@ -15,7 +15,7 @@ from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
 from peerdisco.spec.table_changes import FOLDERS_MAX, TOO_MANY_FOLDERS, Write, kind_of
-from peerdisco.spec.written_output import MANIFEST, PARQUET, PATHS, part_names
+from peerdisco.spec.writing.written_output import MANIFEST, PARQUET, PATHS, part_names
 from peerdisco.worker.messages import LocalInput
 from peerdisco.worker.output.folder import Folder
 from peerdisco.worker.output.parts import Parts, PartsManifest, check_same_columns

@@ -20,10 +20,10 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.spec.library_notes import WHERE_NEEDED
+from peerdisco.spec.reports.library_notes import WHERE_NEEDED
 from peerdisco.spec.table_changes import parse_part_path
-from peerdisco.spec.table_folders import is_marker, is_partition
-from peerdisco.spec.written_output import (
+from peerdisco.spec.writing.table_folders import is_marker, is_partition
+from peerdisco.spec.writing.written_output import (
     SUCCESS,
     TEMPORARY,
     WRITES,

@@ -28,11 +28,11 @@ from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.functions.task import Task
 from peerdisco.messages import JobSpec, TableChange
 from peerdisco.spec.disk_space import says_no_space
-from peerdisco.spec.library_notes import WHERE_NEEDED
+from peerdisco.spec.reports.library_notes import WHERE_NEEDED
+from peerdisco.spec.reports.timing import Phase
 from peerdisco.spec.table_changes import FOLDERS_MAX, TOO_MANY_FOLDERS, Write
-from peerdisco.spec.timing import Phase
-from peerdisco.spec.written_output import MANIFEST, PARQUET, is_tag, resumed_writers
-from peerdisco.spec.written_output import shown as shown_url
+from peerdisco.spec.writing.written_output import MANIFEST, PARQUET, is_tag, resumed_writers
+from peerdisco.spec.writing.written_output import shown as shown_url
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed, WorkerOptions
 from peerdisco.worker.messages import IN_FOLDER, RunTask
 from peerdisco.worker.output.changing import ChangedFolder

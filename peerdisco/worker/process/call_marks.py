@@ -1,4 +1,4 @@
-"""Marks the call that a dataset's task is making, in the file that `spec/call_marks.py` defines.
+"""Marks the call that a dataset's task is making, in the file that `spec/calls/call_marks.py` defines.
 
 The worker also samples the marks every second, to find a step that keeps its task busy for long.
 """
@@ -14,8 +14,8 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, BinaryIO, ClassVar
 
-from peerdisco.spec.call_marks import BLOCK, BLOCK_BYTES, MarkedCall
-from peerdisco.spec.counters import BUSY, Counters
+from peerdisco.spec.calls.call_marks import BLOCK, BLOCK_BYTES, MarkedCall
+from peerdisco.spec.reports.counters import BUSY, Counters
 
 QUICK_ROW_S = 20e-6
 TIMED_ROWS = 256

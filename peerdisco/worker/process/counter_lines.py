@@ -6,7 +6,7 @@ import re
 
 from peerdisco.functions.counters import increment_counter
 from peerdisco.functions.task import Task
-from peerdisco.spec.counters import NAME_CHARACTERS_MAX, NAMES_MAX
+from peerdisco.spec.reports.counters import NAME_CHARACTERS_MAX, NAMES_MAX
 
 LINE_BYTES_MAX = 1000
 NOT_COUNTED = (

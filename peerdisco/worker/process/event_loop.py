@@ -19,7 +19,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
-from peerdisco.spec.call_limits import CallGrant, CallRequest
+from peerdisco.spec.calls.call_limits import CallGrant, CallRequest
 from peerdisco.worker.process.call_resources import exempt_thread_stack, raise_open_file_limit
 
 T = TypeVar("T")

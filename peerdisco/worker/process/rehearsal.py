@@ -15,9 +15,9 @@ from peerdisco import jobpack
 from peerdisco.items.parcels import Trailer
 from peerdisco.messages import WIRE, Input, JobSpec
 from peerdisco.program.per_process import Objects
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import Assignment, Finished
 from peerdisco.spec.running_task import RUNNING
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import Assignment, Finished
 from peerdisco.worker.loading import MAP, REDUCE, FunctionCache
 from peerdisco.worker.messages import (
     Completed,

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import ClassVar, TypedDict
 
 from peerdisco.functions.task import Task
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.process.counter_lines import count_lines
 from peerdisco.worker.process.environment import given_variables
 from peerdisco.worker.process.subprocesses import (

@@ -36,10 +36,10 @@ from peerdisco.dataflow import read_records
 from peerdisco.functions.task import ANY
 from peerdisco.program.per_process import Objects
 from peerdisco.security.private_dirs import make_private
-from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.calls.call_limits import CallGrant, CallRequest, CallResponse
+from peerdisco.spec.reports.masking import Mask
+from peerdisco.spec.reports.timing import Phase
 from peerdisco.spec.running_task import RUNNING
-from peerdisco.spec.timing import Phase
 from peerdisco.worker import call_warnings
 from peerdisco.worker.foreign.task import ForeignTask
 from peerdisco.worker.items.files import files_below

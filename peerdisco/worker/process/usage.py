@@ -6,7 +6,7 @@ import resource
 import sys
 from typing import Any
 
-from peerdisco.spec.timing import Phase
+from peerdisco.spec.reports.timing import Phase
 
 RSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
 

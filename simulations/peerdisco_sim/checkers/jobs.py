@@ -46,7 +46,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import JobHandle, JobStatus
 from peerdisco.node.node import Node
 from peerdisco.node.runner.paths import SEGMENTS, SPOOL, job_of
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.task_messages import (
     Assignment,
     Failed,
     Finished,

@@ -23,7 +23,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.joining.identity import save_secret
 from peerdisco.node.node import Node, run_node
-from peerdisco.spec.task_messages import Finished
+from peerdisco.spec.messages.task_messages import Finished
 from peerdisco.worker.messages import Completed, encode
 from peerdisco_common.urls import raw_url
 from peerdisco_sim.measure.memory import bytes_held

@@ -13,8 +13,8 @@ PLAIN = (dict, list, tuple, set, frozenset, deque, str, bytes, bytearray, array,
 OWNERS = (
     "peerdisco.node.coordination",
     "peerdisco.messages",
-    "peerdisco.spec.stage_messages",
-    "peerdisco.spec.task_messages",
+    "peerdisco.spec.messages.stage_messages",
+    "peerdisco.spec.messages.task_messages",
     "peerdisco_election",
 )
 """The packages whose objects are counted, along with the plain data that they refer to."""

@@ -19,7 +19,7 @@ from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.peers.calls import Calls, OwnCalls
 from peerdisco.node.peers.links import Links
 from peerdisco.node.peers.service import Peers
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
 from peerdisco_election import Group

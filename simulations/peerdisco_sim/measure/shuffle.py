@@ -15,9 +15,9 @@ from peerdisco.messages import Input
 from peerdisco.node.node import Node
 from peerdisco.node.runner.shuffle.messages import Summed, SumRequest
 from peerdisco.node.runner.staging import UNKNOWN_BUNDLE, Staging, Unreadable
-from peerdisco.spec.bundle_messages import Bundle, Member, Sums
-from peerdisco.spec.output_index import digest_of
-from peerdisco.spec.task_messages import Assignment, Finished, Output
+from peerdisco.spec.messages.bundle_messages import Bundle, Member, Sums
+from peerdisco.spec.messages.task_messages import Assignment, Finished, Output
+from peerdisco.spec.shuffle.output_index import digest_of
 from peerdisco.worker.messages import Completed, decode_request
 from peerdisco_common.codec import decode, encode
 from peerdisco_sim.world.files import SimFiles

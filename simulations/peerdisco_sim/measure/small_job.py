@@ -10,7 +10,7 @@ from __future__ import annotations
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
 from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, start_cluster

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from peerdisco.messages import WIRE
 from peerdisco.node.coordination.limits.gate import Gate
-from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, CallRequest, Result
+from peerdisco.spec.calls.call_limits import CallCounts, CallGrant, CallLimits, CallRequest, Result
 from peerdisco.worker.calls import core
 from peerdisco.worker.calls.core import DispatcherCore, State
 from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put

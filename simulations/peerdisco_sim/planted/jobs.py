@@ -21,8 +21,8 @@ from peerdisco.node.coordination.state.tasks import Attempt, JobTask, TaskKey
 from peerdisco.node.coordination.state.transitions import attempts, losses, mutations, revising
 from peerdisco.node.coordination.state.transitions.mutations import change_task
 from peerdisco.node.peers.service import Peers
-from peerdisco.spec.merges import Merge
-from peerdisco.spec.task_messages import Finished
+from peerdisco.spec.messages.task_messages import Finished
+from peerdisco.spec.shuffle.merges import Merge
 from peerdisco.worker import service
 from peerdisco.worker.inputs.input_streams import InputStreams
 from peerdisco.worker.messages import LocalInput, Stream

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from peerdisco.messages import WIRE
 from peerdisco.node.coordination.scheduling.reuse import Reusable
 from peerdisco.node.coordination.state import task_keys
-from peerdisco.spec.task_messages import StoredTask
+from peerdisco.spec.messages.task_messages import StoredTask
 from peerdisco_sim.planted.bug import bug, focus_schedule, put
 from peerdisco_sim.run.schedule import Schedule
 

@@ -19,7 +19,7 @@ from bisect import bisect_right
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from peerdisco.spec.call_limits import LEASE_S, CallLimits
+from peerdisco.spec.calls.call_limits import LEASE_S, CallLimits
 
 BURST_S, UNSTORED_S = 1.0, 2.0
 """The documented limits: the seconds of burst above the rate, and of results not yet stored."""

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from peerdisco.node.runner.paths import SEGMENTS
-from peerdisco.spec.output_index import INDEX
+from peerdisco.spec.shuffle.output_index import INDEX
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.restores import restore_later

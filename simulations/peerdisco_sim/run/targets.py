@@ -31,7 +31,7 @@ from peerdisco_sim.streams import Stream
 
 if TYPE_CHECKING:
     from peerdisco.node.node import Node
-    from peerdisco.spec.task_messages import Assignment
+    from peerdisco.spec.messages.task_messages import Assignment
     from peerdisco_sim.run.arena import Arena
 
 JOB_PREFIX = "job/"

@@ -23,7 +23,7 @@ from peerdisco import jobpack
 from peerdisco.client.errors import JobError
 from peerdisco.dataflow import read_records
 from peerdisco.messages import Input
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.worker.failure import explain
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local import LocalRunner, Setting

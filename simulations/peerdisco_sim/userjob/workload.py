@@ -16,7 +16,7 @@ from urllib.parse import quote
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.node.node import Node
-from peerdisco.spec.task_messages import Assignment, Finished, Outcome
+from peerdisco.spec.messages.task_messages import Assignment, Finished, Outcome
 from peerdisco_common.rest.jobs import JobState, JobView, OutputView, Submitted
 from peerdisco_common.rest.messages import Append, BlobView, TagView
 from peerdisco_common.urls import BLOB, blob_id

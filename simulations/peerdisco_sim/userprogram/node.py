@@ -12,7 +12,7 @@ from typing import Any
 from peerdisco.cli import main
 from peerdisco.client.simulating import Event, report
 from peerdisco.node.runner.runner import Runner
-from peerdisco.spec.task_messages import Assignment, Finished, Outcome
+from peerdisco.spec.messages.task_messages import Assignment, Finished, Outcome
 from peerdisco.worker.process.children import die_with_parent
 
 _run_task = Runner.run

@@ -26,9 +26,9 @@ from peerdisco.client.jobs.output import only_committed
 from peerdisco.client.opening import open_any
 from peerdisco.dataflow.formats import ReadOptions, identify_content
 from peerdisco.errors import PeerdiscoError
-from peerdisco.spec import remembered
-from peerdisco.spec.table_folders import partition_folders
-from peerdisco.spec.written_output import SUCCESS, is_part
+from peerdisco.spec.calls import remembered
+from peerdisco.spec.writing.table_folders import partition_folders
+from peerdisco.spec.writing.written_output import SUCCESS, is_part
 from peerdisco_common.rest.file_names import stored_files
 from peerdisco_common.urls import BLOB, JOB, TAG, is_internal_tag
 from peerdisco_sim.userprogram.rows import FILE_HASH, Tables, to_row

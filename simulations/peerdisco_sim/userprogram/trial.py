@@ -16,7 +16,7 @@ from peerdisco.client.errors import NoCluster, Unavailable
 from peerdisco.client.runs.run import Run, run_program
 from peerdisco.client.table_ids import is_within
 from peerdisco.errors import PeerdiscoError, TimedOut
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.rest.schedules import RunState
 from peerdisco_common.urls import TAG
 from peerdisco_sim.userprogram.plan import Fault, FaultKind, Step

@@ -21,7 +21,7 @@ from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import APPEND, REPLACE_PARTITIONS, parse_part_path
-from peerdisco.spec.table_folders import NULL
+from peerdisco.spec.writing.table_folders import NULL
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.rest.jobs import JobState
 from peerdisco_common.urls import tag_url

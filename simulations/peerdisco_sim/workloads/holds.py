@@ -23,7 +23,7 @@ import msgspec
 from peerdisco.messages import RunInfo
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec import run_logs
+from peerdisco.spec.reports import run_logs
 from peerdisco_common.rest.messages import RUN_HEADER, Append, TagView
 from peerdisco_common.rest.schedules import Decision, Resolution, ScheduleView
 from peerdisco_common.urls import RAW, tag_url

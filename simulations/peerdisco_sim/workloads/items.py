@@ -26,7 +26,7 @@ from peerdisco.items.parcels import Part
 from peerdisco.items.sharing import Sharer
 from peerdisco.messages import Block, RunOptions
 from peerdisco.node.coordination.scheduling.batches import IDLE_S
-from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco.spec.job_options import checked
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState, JobView, NewBlock, NewItems
 from peerdisco_common.rest.messages import Append

@@ -21,7 +21,7 @@ from urllib.parse import quote
 from peerdisco.dataflow import read_records
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import WIRE, JobSpec
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_common.rest.jobs import JobState, JobView, OutputView, Submitted
 from peerdisco_common.urls import JOB, blob_id, raw_url
 from peerdisco_sim.rules.histories import JobHistory

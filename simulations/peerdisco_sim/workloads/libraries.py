@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from peerdisco.functions import Task
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Environment, Library, Need
-from peerdisco.spec.library_notes import OTHER_VERSIONS
+from peerdisco.spec.reports.library_notes import OTHER_VERSIONS
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.jobs import JobRunner

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from peerdisco.messages import Block
-from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_sim.rules.calls import Job
 from peerdisco_sim.run.client import Client

@@ -23,7 +23,7 @@ from peerdisco.client.submitting.stages import Stage
 from peerdisco.foreign.packs import build_disco
 from peerdisco.functions import Task, put
 from peerdisco.spec.job_options import DISCO_PACK
-from peerdisco.spec.stage_messages import StageSpec
+from peerdisco.spec.messages.stage_messages import StageSpec
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.world.foreign import STAGES
 

@@ -8,7 +8,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from peerdisco.dataflow.values.item_results import Failure
-from peerdisco.spec.call_limits import CallRequest
+from peerdisco.spec.calls.call_limits import CallRequest
 from peerdisco_sim.rules.calls import Attempt, Call, CallRules, Job
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.calls import BALLAST_BYTES, RAISES, RETURNS, Item

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from peerdisco.messages import GPU
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_sim.run.schedule import Place, Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.jobs import JobRunner

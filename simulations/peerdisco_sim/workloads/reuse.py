@@ -20,7 +20,7 @@ from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task, put
 from peerdisco.messages import Recipe, Reuse
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.jobs import JobRunner

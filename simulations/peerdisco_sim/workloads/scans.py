@@ -23,7 +23,7 @@ from peerdisco.functions.contributions import contribute, total
 from peerdisco.functions.counters import increment_counter
 from peerdisco.functions.findings import findings, report_finding
 from peerdisco.messages import FileGroups, Recipe, Reuse
-from peerdisco.spec.stage_messages import Decision, StageInput
+from peerdisco.spec.messages.stage_messages import Decision, StageInput
 from peerdisco_sim.run.client import Client
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream

@@ -15,7 +15,7 @@ from typing import Any, BinaryIO
 from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.programs import SampleProgram
 

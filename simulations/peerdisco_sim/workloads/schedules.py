@@ -19,7 +19,7 @@ from peerdisco.node.coordination.replica import JobReplica
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.node import Node
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_common.rest.messages import Append
 from peerdisco_common.rest.schedules import NewSchedule
 from peerdisco_sim.checkers import taps

@@ -11,7 +11,7 @@ import contextvars
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
+from peerdisco.spec.calls.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.running_task import RUNNING, TaskFacts
 from peerdisco.worker.messages import encode
 from peerdisco_common.codec import decode

@@ -22,7 +22,7 @@ from peerdisco.foreign.protocol import (
     ForeignOutput,
     WorkerInputs,
 )
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.worker.inputs.entries import open_input
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask

@@ -15,7 +15,7 @@ from importlib.util import find_spec
 from msgspec.structs import replace
 
 from peerdisco.program.modules import OURS
-from peerdisco.spec.task_messages import Failed
+from peerdisco.spec.messages.task_messages import Failed
 from peerdisco.worker.messages import Completed, decode_response, encode
 
 

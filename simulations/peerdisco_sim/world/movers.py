@@ -17,7 +17,7 @@ from blake3 import blake3
 
 from peerdisco.machine import Disk, FileWriter, NoMovers, PeerPort
 from peerdisco.node.runner.spool import read_file
-from peerdisco.spec.moves import PIECE_BYTES, FileRange, MoversConfig, check_served
+from peerdisco.spec.shuffle.moves import PIECE_BYTES, FileRange, MoversConfig, check_served
 from peerdisco_common.codec import decode, encode
 
 READ = "movers/read"

@@ -19,7 +19,7 @@ from peerdisco.foreign.protocol import (
     WorkerFatal,
     WorkerInputs,
 )
-from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, TaskError
+from peerdisco.spec.messages.task_messages import ErrorKind, Failed, Finished, TaskError
 from peerdisco.worker import messages
 from tests.fuzz.inputs import Choices, noise, pieces, until_error
 

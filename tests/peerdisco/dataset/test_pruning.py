@@ -17,7 +17,7 @@ from peerdisco.dataflow.errors import BadRow  # noqa: E402
 from peerdisco.dataset.execution import direct_scans, planning, row_counts, small_sides  # noqa: E402
 from peerdisco.dataset.plan import joins  # noqa: E402
 from peerdisco.dataset.tables import join_keys  # noqa: E402
-from peerdisco.spec.pruning import find_mark  # noqa: E402
+from peerdisco.spec.inputs.pruning import find_mark  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts, without_pruning  # noqa: E402
 
 DAYS = [date(2026, 1, 1) + timedelta(number) for number in range(10)]

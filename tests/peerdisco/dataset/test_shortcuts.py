@@ -14,7 +14,7 @@ from peerdisco import from_items, read
 from peerdisco.dataset.execution import planning, rounds
 from peerdisco.dataset.plan import joins
 from peerdisco.messages import FileGroups, Input, Split
-from peerdisco.spec.file_groups import group_files
+from peerdisco.spec.inputs.file_groups import group_files
 from tests.differential.shortcuts import eager_shortcuts
 
 SMALL = {"runner": "inline", "single_task": True}

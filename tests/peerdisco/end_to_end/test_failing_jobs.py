@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco import Job, JobError, NotFound, Refused, jobpack
 from peerdisco.messages import JobSpec
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 
 WAIT_S = 60
 

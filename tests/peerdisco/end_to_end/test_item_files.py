@@ -7,7 +7,7 @@ import pytest
 
 import peerdisco
 from peerdisco.client.errors import NotFound
-from peerdisco.spec.warning_texts import FILES_LEFT
+from peerdisco.spec.reports.warning_texts import FILES_LEFT
 from peerdisco.worker.process.shell import Shell
 
 pytestmark = pytest.mark.ci

@@ -15,7 +15,7 @@ from peerdisco import DDFS, Job, NotFound, jobpack, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.messages import JobSpec
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 
 Connect = Callable[[DaemonProcess], Cluster]
 TEXT = "the cat and the dog\nand the bird\n" * 50

@@ -14,7 +14,7 @@ import pytest
 
 from peerdisco import DDFS, Job, JobError, NotFound, Stage, result_iterator
 from peerdisco.functions import Params, get, put, sum_combiner, sum_reduce, this_host, this_name
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.messages.stage_messages import Grouping
 
 ROOT = Path(__file__).parents[3]
 TEXT = "the cat and the dog\nand the bird\n" * 50

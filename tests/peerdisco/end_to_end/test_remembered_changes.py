@@ -4,7 +4,7 @@ import pytest
 
 import peerdisco as pd
 from peerdisco.program.fingerprint import LastingFingerprint
-from peerdisco.spec.remembered import VERSIONS_NOTE
+from peerdisco.spec.calls.remembered import VERSIONS_NOTE
 
 pytestmark = pytest.mark.ci
 

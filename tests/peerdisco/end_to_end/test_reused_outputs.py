@@ -10,7 +10,7 @@ import pytest
 from peerdisco import DDFS, Job, JobError
 from peerdisco.functions import Task
 from peerdisco.functions.commands import Command
-from peerdisco.spec.written_output import mark_of
+from peerdisco.spec.writing.written_output import mark_of
 
 NUMBERS = [f"raw://{number}" for number in range(4)]
 ROWS = [(a, b) for a in range(4) for b in range(10)]

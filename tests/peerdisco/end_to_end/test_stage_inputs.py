@@ -20,7 +20,7 @@ from peerdisco.functions.contributions import (
     total,
 )
 from peerdisco.functions.findings import findings, report_finding
-from peerdisco.spec.stage_messages import Decision, StageInput
+from peerdisco.spec.messages.stage_messages import Decision, StageInput
 
 
 @pytest.fixture(params=["cluster", "inline"])

@@ -21,7 +21,7 @@ from peerdisco.host.environments.programs import redact, run_program
 from peerdisco.jobpack import PYTHON
 from peerdisco.machine import EnvironmentsConfig, NoEnvironment
 from peerdisco.messages import Environment, JobSpec, Wheel
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from tests.peerdisco.worker.processes import Tasks, is_gone, until
 
 HASH = f"--hash=sha256:{'0' * 64}"

@@ -31,9 +31,9 @@ from peerdisco.node.runner import ExecutionConfig, http, paths
 from peerdisco.node.runner.shuffle.merging import merge_outputs
 from peerdisco.node.runner.spool import Spool
 from peerdisco.security.secrets import node_id_of_private
-from peerdisco.spec.bundle_messages import Member
-from peerdisco.spec.moves import MoversConfig, check_served
-from peerdisco.spec.output_index import DATA, digest_of, encode_index
+from peerdisco.spec.messages.bundle_messages import Member
+from peerdisco.spec.shuffle.moves import MoversConfig, check_served
+from peerdisco.spec.shuffle.output_index import DATA, digest_of, encode_index
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_sim.world.movers import MoverFaults, SimMovers
 

@@ -7,7 +7,7 @@ from functools import partial
 
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.items.blocks import BlockMaker
-from peerdisco.spec.task_messages import Assignment, ItemBatch
+from peerdisco.spec.messages.task_messages import Assignment, ItemBatch
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.service import Service
 

@@ -18,7 +18,7 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.values.item_results import ItemError
 from peerdisco.items import blocks, values
 from peerdisco.items.blocks import BlockContent, BlockMaker
-from peerdisco.spec.task_messages import ItemBatch
+from peerdisco.spec.messages.task_messages import ItemBatch
 from peerdisco.worker.items.loading import VALUES_MAX
 from peerdisco.worker.service import Service
 from tests.peerdisco.items.block_store import Store, mapped, results, run

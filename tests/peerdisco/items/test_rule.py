@@ -15,7 +15,7 @@ import peerdisco
 from peerdisco.items import sharing, values
 from peerdisco.items.blocks import BlockMaker, CallMaker
 from peerdisco.program import cloudpickle_internals
-from peerdisco.spec.task_messages import ItemBatch
+from peerdisco.spec.messages.task_messages import ItemBatch
 from peerdisco.worker.items import loading as item_loading
 from tests.peerdisco.items.block_store import Store, mapped, results
 

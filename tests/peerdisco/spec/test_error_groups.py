@@ -4,7 +4,7 @@ from functools import reduce
 
 import pytest
 
-from peerdisco.spec.error_groups import (
+from peerdisco.spec.reports.error_groups import (
     GROUPS_MAX,
     Example,
     Failing,

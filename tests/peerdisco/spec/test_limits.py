@@ -16,7 +16,7 @@ from peerdisco.foreign.packs import BadDiscoPack, parse_disco
 from peerdisco.foreign.protocol import Conversation, WorkerFatal, WorkerInputs
 from peerdisco.spec import limits
 from peerdisco.spec.limits import OUTPUTS_MAX, STAGES_MAX, OverLimit
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from tests.peerdisco.foreign.packs import MAPREDUCE, PIPELINE, disco_pack
 
 LABEL_MAX = 10**40 - 1

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 
 pytestmark = pytest.mark.quick
 

@@ -7,8 +7,8 @@ import pytest
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.messages import JobSpec
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import Assignment, Failed, Finished
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import Assignment, Failed, Finished
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,

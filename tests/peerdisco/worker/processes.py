@@ -10,8 +10,8 @@ from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.host.processes.task_processes import HostProcess, HostProcesses
 from peerdisco.messages import JobSpec
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import Assignment, Finished
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import Assignment, Finished
 from peerdisco.worker.messages import (
     Completed,
     InputKind,

@@ -10,8 +10,8 @@ import pytest
 from peerdisco import BadJob, Command
 from peerdisco.client.jobs.planning import plan_job
 from peerdisco.functions.commands import BLOCK_BYTES
+from peerdisco.spec.messages.task_messages import ErrorKind
 from peerdisco.spec.running_task import RUNNING
-from peerdisco.spec.task_messages import ErrorKind
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.process.subprocesses import pipe
 

@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.node.coordination.limits.gate import Gate
-from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, Claim
+from peerdisco.spec.calls.call_limits import CallCounts, CallGrant, CallLimits, Claim
 from peerdisco.worker.calls.call import Call
 from peerdisco.worker.calls.classification import Cause, Diagnosis, classify
 from peerdisco.worker.calls.core import DispatcherCore, State

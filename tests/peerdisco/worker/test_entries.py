@@ -21,7 +21,7 @@ from peerdisco.dataflow.record_stream import RecordWriter
 from peerdisco.dataflow.runs import bare
 from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
-from peerdisco.spec.task_messages import ErrorKind
+from peerdisco.spec.messages.task_messages import ErrorKind
 
 pytestmark = pytest.mark.ci
 

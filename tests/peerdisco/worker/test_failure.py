@@ -14,7 +14,7 @@ from peerdisco import messages
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.functions import csv_reader, json_reader
 from peerdisco.spec import disk_space
-from peerdisco.spec.task_messages import ErrorKind
+from peerdisco.spec.messages.task_messages import ErrorKind
 from peerdisco.worker.failure import as_data, explain
 from peerdisco.worker.messages import InputKind, LocalInput
 

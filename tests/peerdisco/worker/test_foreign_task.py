@@ -16,8 +16,8 @@ import pytest
 
 from peerdisco.messages import Input
 from peerdisco.spec import disk_space
+from peerdisco.spec.messages.task_messages import ErrorKind, Finished
 from peerdisco.spec.running_task import RUNNING
-from peerdisco.spec.task_messages import ErrorKind, Finished
 from peerdisco.worker.foreign import program as foreign_worker
 from peerdisco.worker.foreign import task as foreign_task
 from peerdisco.worker.foreign.task import ForeignTask

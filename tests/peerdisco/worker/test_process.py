@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.spec.task_messages import Failed, Finished
+from peerdisco.spec.messages.task_messages import Failed, Finished
 from tests.peerdisco.worker.processes import is_gone, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -278,7 +278,7 @@ async def test_pools_that_do_not_fork_find_the_main_module(tasks, method, tmp_pa
         "sys.path.insert(0, sys.argv[1])\n"
         "from peerdisco import jobpack\n"
         "from peerdisco.messages import JobSpec\n"
-        "from peerdisco.spec.stage_messages import Grouping, StageSpec\n"
+        "from peerdisco.spec.messages.stage_messages import Grouping, StageSpec\n"
         "def cube(number): return number ** 3\n"
         "def using(line, params):\n"
         "    import multiprocessing\n"

@@ -15,7 +15,7 @@ import pytest
 from peerdisco import Job, jobpack
 from peerdisco.messages import JobSpec
 from peerdisco.program import files as program_files
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.worker.loading import CLASSES
 from peerdisco.worker.program.definitions import Definitions
 

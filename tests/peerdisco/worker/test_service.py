@@ -6,7 +6,7 @@ import gc
 
 import pytest
 
-from peerdisco.spec.task_messages import ErrorKind, Failed
+from peerdisco.spec.messages.task_messages import ErrorKind, Failed
 from peerdisco.worker.loading import PACKS_MAX
 from peerdisco.worker.messages import Completed, InputKind, LocalInput, decode_response
 

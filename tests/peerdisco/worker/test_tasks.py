@@ -14,7 +14,7 @@ import zstandard
 from peerdisco.dataflow import default_partition
 from peerdisco.dataflow.records import chain_reader
 from peerdisco.functions import make_range_partition
-from peerdisco.spec.task_messages import ErrorKind
+from peerdisco.spec.messages.task_messages import ErrorKind
 from peerdisco.util import kvgroup
 from peerdisco.worker.messages import InputKind, LocalInput
 

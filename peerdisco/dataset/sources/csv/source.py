@@ -51,7 +51,7 @@ from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.formats import refuse_binary
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import lowercase_names
-from peerdisco.spec.written_output import is_part
+from peerdisco.spec.writing.written_output import is_part
 
 SAMPLE_BYTES = 2 << 20
 SAMPLE_ROWS = 20_000

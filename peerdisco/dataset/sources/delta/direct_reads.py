@@ -26,8 +26,8 @@ from peerdisco.dataset.sources.delta.log import LOG_FOLDER, has_log
 from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, list_locations
 from peerdisco.dataset.sources.listing import Lister
 from peerdisco.dataset.sources.source import Source
-from peerdisco.spec.table_folders import is_marker, is_partition
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.table_folders import is_marker, is_partition
+from peerdisco.spec.writing.written_output import shown
 from peerdisco.stores.urls import locate
 from peerdisco_common.urls import is_foreign
 

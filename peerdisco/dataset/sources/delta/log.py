@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from peerdisco.client.errors import BadInput
 from peerdisco.dataset.sources.delta.reader import DataFile, pack_deletions, stored_name
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 from peerdisco.stores.urls import locate
 from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.urls import FILE, file_path, has_scheme, is_foreign

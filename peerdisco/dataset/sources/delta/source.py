@@ -20,7 +20,7 @@ from peerdisco.dataset.sources.delta.log import Snapshot, has_log, read_snapshot
 from peerdisco.dataset.sources.delta.reader import decode_tables, delta_file_reader
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import unify_schemas
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.rest.file_names import printable_name
 from peerdisco_common.urls import has_scheme
 

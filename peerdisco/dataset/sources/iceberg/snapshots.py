@@ -24,7 +24,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.dataset.sources.delta.reader import pack_deletions
 from peerdisco.dataset.sources.files import FILES_AT_ONCE
 from peerdisco.dataset.sources.iceberg.reader import Selection
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.local_paths import from_url_path, with_slashes
 from peerdisco_common.urls import has_scheme
 

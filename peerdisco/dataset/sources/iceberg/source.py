@@ -21,7 +21,7 @@ from peerdisco.dataset.sources.iceberg.reader import iceberg_file_reader, parse_
 from peerdisco.dataset.sources.iceberg.snapshots import Snapshot, read_snapshot
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import unify_schemas
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.rest.file_names import printable_name
 from peerdisco_common.urls import has_scheme
 

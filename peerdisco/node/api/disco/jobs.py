@@ -32,7 +32,7 @@ from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.outputs import OutputReader
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.spec.job_options import DISCO_PACK
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.disco_urls import calendar
 from peerdisco_common.rest.errors import ApiError, RangeNotSatisfiable

@@ -13,7 +13,7 @@ from peerdisco.node.api.jobs.jobs import translate_job_errors
 from peerdisco.node.api.masking import Mask, choose_mask, mask_credentials
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.spec.bad_records import LISTED_MAX, SetAside, bad_records_in
-from peerdisco.spec.task_messages import SideResults
+from peerdisco.spec.messages.task_messages import SideResults
 from peerdisco_common.background import each
 from peerdisco_common.codec import decode
 from peerdisco_common.rest.bad_records import BadRecordList, BadRecordView

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.status_messages import JobStatus
-from peerdisco.spec.call_limits import CallCounts
+from peerdisco.spec.calls.call_limits import CallCounts
 from peerdisco_common.rest.jobs import CallsView
 
 

@@ -12,10 +12,10 @@ from peerdisco.node.api.jobs.jobs import LIST_MAX, JobsApi, translate_job_errors
 from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.coordination.details.messages import DescriptionRequest
 from peerdisco.node.coordination.details.reader import DetailReader
-from peerdisco.spec.counters import JOIN_METHODS, ROWS, TIME, sum_counters
-from peerdisco.spec.error_groups import OTHERS, ErrorGroup
-from peerdisco.spec.stage_messages import PlanStep, StageSpec
-from peerdisco.spec.timing import MICROSECONDS
+from peerdisco.spec.messages.stage_messages import PlanStep, StageSpec
+from peerdisco.spec.reports.counters import JOIN_METHODS, ROWS, TIME, sum_counters
+from peerdisco.spec.reports.error_groups import OTHERS, ErrorGroup
+from peerdisco.spec.reports.timing import MICROSECONDS
 from peerdisco.spec.variables import MASK_ONLY
 from peerdisco_common.rest.job_details import (
     ErrorExample,

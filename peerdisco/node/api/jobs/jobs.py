@@ -36,11 +36,11 @@ from peerdisco.node.coordination.state.history import (
 )
 from peerdisco.node.coordination.state.view import job_summary
 from peerdisco.spec.bad_records import bad_records_in
-from peerdisco.spec.counters import step_counts, sum_user_counters
 from peerdisco.spec.earlier_queries import is_earlier_query
-from peerdisco.spec.task_messages import TaskError
-from peerdisco.spec.timing import MICROSECONDS, Timing
-from peerdisco.spec.warning_texts import TASK_WARNING
+from peerdisco.spec.messages.task_messages import TaskError
+from peerdisco.spec.reports.counters import step_counts, sum_user_counters
+from peerdisco.spec.reports.timing import MICROSECONDS, Timing
+from peerdisco.spec.reports.warning_texts import TASK_WARNING
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import (

@@ -18,8 +18,8 @@ from aiohttp import web
 
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.jobs import WAIT_S_MAX, JobsApi
-from peerdisco.spec import run_logs
-from peerdisco.spec.run_logs import RUN_HEADER, OutputChunk
+from peerdisco.spec.reports import run_logs
+from peerdisco.spec.reports.run_logs import RUN_HEADER, OutputChunk
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import JobView

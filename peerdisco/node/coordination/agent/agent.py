@@ -58,9 +58,9 @@ from peerdisco.node.coordination.state.messages import (
     TaskReport,
 )
 from peerdisco.node.runner.memory import Intake
-from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
+from peerdisco.spec.calls.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.disk_space import says_no_space
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.task_messages import (
     RETURNED,
     Assignment,
     ErrorKind,

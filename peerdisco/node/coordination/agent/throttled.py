@@ -8,8 +8,8 @@ map's task can. While it waits, other jobs may use its slots. It keeps its memor
 
 from __future__ import annotations
 
-from peerdisco.spec.call_limits import CallGrant, CallRequest
-from peerdisco.spec.task_messages import Assignment
+from peerdisco.spec.calls.call_limits import CallGrant, CallRequest
+from peerdisco.spec.messages.task_messages import Assignment
 
 THROTTLED_PER_SLOT = 3
 """How many throttled tasks may give up each slot. This bounds the number of processes."""

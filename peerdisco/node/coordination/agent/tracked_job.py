@@ -16,7 +16,7 @@ from peerdisco.node.coordination.state.log_events import Printed
 from peerdisco.node.coordination.state.messages import (
     ReadyState,
 )
-from peerdisco.spec.task_messages import Outcome
+from peerdisco.spec.messages.task_messages import Outcome
 from peerdisco_common.backoff import Backoff
 
 

@@ -9,9 +9,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.counters import BROADCAST, TIME, name_counters, step_counts, unpack_counters
-from peerdisco.spec.stage_inputs import HAND_OVER
-from peerdisco.spec.stage_messages import Grouping, PlanStep, Remedy
+from peerdisco.spec.inputs.stage_inputs import HAND_OVER
+from peerdisco.spec.messages.stage_messages import Grouping, PlanStep, Remedy
+from peerdisco.spec.reports.counters import (
+    BROADCAST,
+    TIME,
+    name_counters,
+    step_counts,
+    unpack_counters,
+)
 
 TEXTS: dict[str, str] = {
     Remedy.PARALLEL: "pass `parallel=True` to the step '{step}', unless its function keeps state",

@@ -27,9 +27,9 @@ from peerdisco.node.coordination.details.tasks import describe_running
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import JobTask
-from peerdisco.spec.stage_messages import Grouping
-from peerdisco.spec.task_messages import WHOLE
-from peerdisco.spec.timing import MICROSECONDS
+from peerdisco.spec.messages.stage_messages import Grouping
+from peerdisco.spec.messages.task_messages import WHOLE
+from peerdisco.spec.reports.timing import MICROSECONDS
 
 STEP_TASKS = 500
 """How many tasks are examined in one step, which takes a few milliseconds."""

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.details.messages import Description, DescriptionRequest
-from peerdisco.spec.stage_inputs import NO_INPUT
+from peerdisco.spec.inputs.stage_inputs import NO_INPUT
 
 T = TypeVar("T")
 

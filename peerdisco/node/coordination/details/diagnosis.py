@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 from peerdisco.node.coordination.details.messages import JobStatistics, Span
 from peerdisco.node.coordination.state.status_messages import AttemptState
-from peerdisco.spec.sampling import STAGE_NAMES
-from peerdisco.spec.timing import MICROSECONDS
-from peerdisco.spec.written_output import COMMIT
+from peerdisco.spec.reports.timing import MICROSECONDS
+from peerdisco.spec.shuffle.sampling import STAGE_NAMES
+from peerdisco.spec.writing.written_output import COMMIT
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.tasks import Cause
 from peerdisco_common.units import span as duration

@@ -11,8 +11,8 @@ import enum
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.messages import JobRequest
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
-from peerdisco.spec.error_groups import ErrorGroup
-from peerdisco.spec.timing import Timing
+from peerdisco.spec.reports.error_groups import ErrorGroup
+from peerdisco.spec.reports.timing import Timing
 from peerdisco_common.codec import Message
 
 

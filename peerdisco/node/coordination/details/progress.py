@@ -20,7 +20,7 @@ from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.coordination.state.tasks import Attempt
-from peerdisco.spec.counters import BUSY, sum_counters, sum_user_counters
+from peerdisco.spec.reports.counters import BUSY, sum_counters, sum_user_counters
 from peerdisco.spec.resources import tasks_at_once
 
 SLOW_STEP_S = 10

@@ -23,7 +23,7 @@ from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.messages import JobRequest
 from peerdisco.node.coordination.state.task_blocks import BLOCK_TASKS
-from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.reports.error_groups import ErrorGroup
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, decode
 

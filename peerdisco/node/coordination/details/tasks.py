@@ -19,9 +19,9 @@ from peerdisco.node.coordination.state.status_messages import AttemptState, Task
 from peerdisco.node.coordination.state.task_keys import compute_cache_key, has_cache_keys
 from peerdisco.node.coordination.state.tasks import BY_NODE, READING_ALL, Attempt, JobTask
 from peerdisco.node.coordination.state.view import has_task_failed
-from peerdisco.spec.sides import find_partition
-from peerdisco.spec.stage_messages import Grouping
-from peerdisco.spec.task_messages import WHOLE
+from peerdisco.spec.messages.stage_messages import Grouping
+from peerdisco.spec.messages.task_messages import WHOLE
+from peerdisco.spec.shuffle.sides import find_partition
 from peerdisco_common.urls import SEGMENT
 
 RESULTS_SHOWN_MAX = 10

@@ -22,8 +22,8 @@ from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.input_list import PIECE_INPUTS
-from peerdisco.spec.splits import split_inputs
-from peerdisco.spec.task_messages import ErrorKind, TaskError
+from peerdisco.spec.inputs.splits import split_inputs
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 logger = logging.getLogger(__name__)

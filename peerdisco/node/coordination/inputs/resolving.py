@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from peerdisco.messages import INPUTS_MAX, Input, JobSpec
 from peerdisco.node.coordination.ports import STORAGE_ERRORS
 from peerdisco.node.coordination.state.kept_outputs import node_of
-from peerdisco.spec.task_messages import ErrorKind, TaskError
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco_common.rest.file_names import file_name, readable
 from peerdisco_common.urls import BLOB, JOB, SEGMENT, TAG, WEB, blob_id, split_token, tag_name
 from peerdisco_dht import Tag

@@ -76,9 +76,9 @@ from peerdisco.node.coordination.state.task_inputs import (
 )
 from peerdisco.node.coordination.voters import VoterUpkeep
 from peerdisco.node.status.pauses import Fault
-from peerdisco.spec.bundle_messages import BundleContents
-from peerdisco.spec.call_limits import CallResponse
-from peerdisco.spec.task_messages import Finished, MoreInputs, TaskError
+from peerdisco.spec.calls.call_limits import CallResponse
+from peerdisco.spec.messages.bundle_messages import BundleContents
+from peerdisco.spec.messages.task_messages import Finished, MoreInputs, TaskError
 from peerdisco_common.background import Bell, Spawn, background
 from peerdisco_dht.calls import NOTHING, Nothing
 

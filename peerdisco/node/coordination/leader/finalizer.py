@@ -47,7 +47,7 @@ from peerdisco.node.coordination.state.results import compute_resume_deadline, h
 from peerdisco.node.coordination.state.status_messages import ArchivedJob, Event, JobStatus
 from peerdisco.node.coordination.state.view import hide_readiness
 from peerdisco.spec.wire_versions import Feature, supports
-from peerdisco.spec.written_output import is_tag
+from peerdisco.spec.writing.written_output import is_tag
 from peerdisco_common.background import Spawn, each
 from peerdisco_dht import OverQuota, StorageFull
 

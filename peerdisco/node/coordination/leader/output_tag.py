@@ -9,10 +9,10 @@ from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.parts.commit import list_written_blobs
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write
-from peerdisco.spec.task_messages import ErrorKind, TaskError
-from peerdisco.spec.write_summaries import summarize_write
-from peerdisco.spec.written_output import PATHS, final_parts, part_names
+from peerdisco.spec.writing.write_summaries import summarize_write
+from peerdisco.spec.writing.written_output import PATHS, final_parts, part_names
 from peerdisco_common.codec import decode
 from peerdisco_common.rest.file_names import file_name, file_url, written_part_url
 from peerdisco_common.urls import blob_id, tag_name

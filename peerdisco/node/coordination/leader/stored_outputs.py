@@ -21,7 +21,7 @@ from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.output_cache.names import cache_tag, resume_tag
 from peerdisco.node.runner.stamps import Stamp
-from peerdisco.spec.task_messages import ErrorKind, StoredTask, TaskError
+from peerdisco.spec.messages.task_messages import ErrorKind, StoredTask, TaskError
 from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.pacing import in_steps

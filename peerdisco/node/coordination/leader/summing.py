@@ -24,7 +24,7 @@ from peerdisco.node.coordination.state.bundles import (
 )
 from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.runner.shuffle.client import decode_summed
-from peerdisco.spec.bundle_messages import Sums
+from peerdisco.spec.messages.bundle_messages import Sums
 from peerdisco_common.background import Spawn
 
 logger = logging.getLogger(__name__)

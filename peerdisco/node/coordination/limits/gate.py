@@ -25,7 +25,7 @@ from dataclasses import dataclass
 
 from peerdisco.node.coordination.limits.health import Health
 from peerdisco.node.coordination.limits.throttle import Throttle
-from peerdisco.spec.call_limits import (
+from peerdisco.spec.calls.call_limits import (
     HORIZON_S,
     LEASE_S,
     CallCounts,

@@ -8,8 +8,8 @@ Tasks use it to pause calls to one host, and to distinguish an outage from a few
 
 from __future__ import annotations
 
-from peerdisco.spec.call_limits import CallRequest
-from peerdisco.spec.host_pauses import HostPauses
+from peerdisco.spec.calls.call_limits import CallRequest
+from peerdisco.spec.calls.host_pauses import HostPauses
 
 SUSPECTS_MAX = 1000
 

@@ -10,7 +10,7 @@ import struct
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from peerdisco.spec.remembered import ENTRY, HEAD, KEY_BYTES
+from peerdisco.spec.calls.remembered import ENTRY, HEAD, KEY_BYTES
 
 STEP_ENTRIES = 10_000
 BUCKETS = 1 << 14

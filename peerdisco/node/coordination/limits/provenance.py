@@ -8,8 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from peerdisco.spec.call_limits import CHANGED_FILES_MAX, SERVER_WARNING, CallLimits, CallRequest
-from peerdisco.spec.remembered import (
+from peerdisco.spec.calls.call_limits import (
+    CHANGED_FILES_MAX,
+    SERVER_WARNING,
+    CallLimits,
+    CallRequest,
+)
+from peerdisco.spec.calls.remembered import (
     FILE,
     FUNCTION_NOTE,
     VERSIONS_NOTE,

@@ -27,9 +27,15 @@ from msgspec.structs import replace
 
 from peerdisco.node.coordination.limits.index import Place, ResultIndex
 from peerdisco.node.coordination.limits.provenance import Provenance
-from peerdisco.spec import remembered
-from peerdisco.spec.call_limits import MESSAGE_BYTES_MAX, CallLimits, CallRequest, Claim, Result
-from peerdisco.spec.remembered import HEAD, Listing, MemoStore
+from peerdisco.spec.calls import remembered
+from peerdisco.spec.calls.call_limits import (
+    MESSAGE_BYTES_MAX,
+    CallLimits,
+    CallRequest,
+    Claim,
+    Result,
+)
+from peerdisco.spec.calls.remembered import HEAD, Listing, MemoStore
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Denied

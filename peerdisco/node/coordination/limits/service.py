@@ -22,7 +22,7 @@ from peerdisco.node.coordination.limits.throttle import HOPELESS_S
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
-from peerdisco.spec.call_limits import (
+from peerdisco.spec.calls.call_limits import (
     SERVER_WARNING,
     STORE_S,
     CallCounts,
@@ -30,7 +30,7 @@ from peerdisco.spec.call_limits import (
     CallRequest,
     Claim,
 )
-from peerdisco.spec.task_messages import ErrorKind, TaskError
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco_common.background import each, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Denied, OverQuota

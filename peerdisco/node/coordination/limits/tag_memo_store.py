@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import ExitStack
 
-from peerdisco.spec.remembered import CODE, EXTENSION, NOTES, Listing
+from peerdisco.spec.calls.remembered import CODE, EXTENSION, NOTES, Listing
 from peerdisco_common.rest.file_names import file_url
 from peerdisco_common.urls import BLOB, blob_id, blob_url
 from peerdisco_dht import Caller, Conflict, NoSuchTag, Storage

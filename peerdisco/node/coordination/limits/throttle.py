@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 
-from peerdisco.spec.call_limits import Tally
+from peerdisco.spec.calls.call_limits import Tally
 
 PERIOD_S = 1.0
 GROWTH = 1.05

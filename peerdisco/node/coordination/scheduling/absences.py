@@ -21,7 +21,7 @@ from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.log_events import Assigned, AttemptEnded, LogEvent
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import JobTask, TaskKey
-from peerdisco.spec.task_messages import Finished
+from peerdisco.spec.messages.task_messages import Finished
 
 
 class Absences:

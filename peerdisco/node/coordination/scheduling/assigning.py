@@ -28,8 +28,8 @@ from peerdisco.node.coordination.state.repetition import collect_findings
 from peerdisco.node.coordination.state.results import compute_logged_bytes_max
 from peerdisco.node.coordination.state.task_inputs import is_only_reader, list_initial_inputs
 from peerdisco.node.coordination.state.tasks import TaskKey
+from peerdisco.spec.messages.task_messages import Assignment, MoreInputs
 from peerdisco.spec.resources import has_own_memory, memory_limit
-from peerdisco.spec.task_messages import Assignment, MoreInputs
 from peerdisco.spec.wire_versions import Feature, supports
 
 

@@ -33,7 +33,14 @@ from peerdisco.messages import Input
 from peerdisco.node.coordination.state.log_events import InputsListed
 from peerdisco.node.coordination.state.messages import Heartbeat
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, ItemBatch, Outcome, TaskError
+from peerdisco.spec.messages.task_messages import (
+    ErrorKind,
+    Failed,
+    Finished,
+    ItemBatch,
+    Outcome,
+    TaskError,
+)
 from peerdisco_common.codec import encode
 
 BATCH_S = 1.0

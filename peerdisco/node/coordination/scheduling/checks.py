@@ -14,7 +14,7 @@ from peerdisco.messages import Input
 from peerdisco.node.coordination.scheduling.context import Context
 from peerdisco.node.coordination.scheduling.heartbeats import ResponseBuilder
 from peerdisco.node.coordination.state.log_events import NodesLacking
-from peerdisco.spec.task_messages import ErrorKind, TaskError
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.urls import blob_url
 

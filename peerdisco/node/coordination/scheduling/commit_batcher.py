@@ -26,7 +26,7 @@ from peerdisco.node.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.task_messages import Finished
+from peerdisco.spec.messages.task_messages import Finished
 from peerdisco.spec.wire_versions import Feature, supports
 
 AHEAD_MAX = 16

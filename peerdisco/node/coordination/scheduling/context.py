@@ -28,7 +28,7 @@ from peerdisco.node.coordination.state.giving_up import NodeFaults
 from peerdisco.node.coordination.state.log_events import ForecastMade, JobEnded, JobPhase, LogEvent
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
-from peerdisco.spec.task_messages import TaskError
+from peerdisco.spec.messages.task_messages import TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 

@@ -80,9 +80,9 @@ from peerdisco.node.coordination.state.log_events import (
 from peerdisco.node.coordination.state.messages import Heartbeat
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.view import count_waiting
-from peerdisco.spec.call_limits import CallCounts
-from peerdisco.spec.task_messages import TaskError
-from peerdisco.spec.warning_texts import SLOW_STEP_ADVICE
+from peerdisco.spec.calls.call_limits import CallCounts
+from peerdisco.spec.messages.task_messages import TaskError
+from peerdisco.spec.reports.warning_texts import SLOW_STEP_ADVICE
 
 
 class CoordinatorCore:

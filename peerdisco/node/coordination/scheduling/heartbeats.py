@@ -14,7 +14,7 @@ from peerdisco.node.coordination.scheduling.offers import Peer
 from peerdisco.node.coordination.state.messages import Heartbeat, HeartbeatResponse
 from peerdisco.node.coordination.state.results import compute_resume_deadline, has_kept_stages
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.task_messages import Assignment
+from peerdisco.spec.messages.task_messages import Assignment
 from peerdisco.spec.wire_versions import Feature, supports
 
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from peerdisco.node.coordination.scheduling.absences import Absences
 from peerdisco.node.coordination.scheduling.context import Context
 from peerdisco.node.coordination.state.log_events import NodeLost, StandbyAdopted
-from peerdisco.spec.task_messages import Finished
+from peerdisco.spec.messages.task_messages import Finished
 
 
 class Liveness:

@@ -12,8 +12,8 @@ from peerdisco.node.coordination.scheduling.context import Context
 from peerdisco.node.coordination.state.log_events import OutputsLost, OutputsSummed
 from peerdisco.node.coordination.state.results import can_recompute_for_readers
 from peerdisco.node.coordination.state.tasks import LOSSES_MAX, TaskKey, has_output
-from peerdisco.spec.bundle_messages import BundleContents, Sums
-from peerdisco.spec.task_messages import ErrorKind, TaskError
+from peerdisco.spec.messages.bundle_messages import BundleContents, Sums
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 
 
 class OutputRequests:

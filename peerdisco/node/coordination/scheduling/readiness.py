@@ -24,7 +24,7 @@ from peerdisco.node.coordination.state.messages import (
     Requirements,
 )
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.task_messages import ErrorKind, Finished, TaskError
+from peerdisco.spec.messages.task_messages import ErrorKind, Finished, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 GONE_WAIT_S = 600.0

@@ -11,7 +11,7 @@ from peerdisco.messages import Library
 from peerdisco.node.coordination.state.log_events import NodeChecked
 from peerdisco.node.coordination.state.messages import Readiness, ReadyState
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.library_notes import (
+from peerdisco.spec.reports.library_notes import (
     PREPARING,
     Difference,
     describe_libraries,

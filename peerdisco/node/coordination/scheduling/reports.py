@@ -28,8 +28,7 @@ from peerdisco.node.coordination.state.log_events import (
 from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.node.coordination.state.tasks import Attempt
 from peerdisco.node.coordination.state.transitions.attempts import has_unrecorded_lines
-from peerdisco.spec.resources import memory_limit
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.task_messages import (
     RETURNED,
     YIELDED,
     Failed,
@@ -38,6 +37,7 @@ from peerdisco.spec.task_messages import (
     Outcome,
     TaskError,
 )
+from peerdisco.spec.resources import memory_limit
 from peerdisco.spec.wire_versions import Feature, supports
 
 

@@ -29,7 +29,7 @@ from peerdisco.node.coordination.scheduling.placement import Placement
 from peerdisco.node.coordination.state.dependencies import is_task_ready
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import IdleTasks, TaskKey
-from peerdisco.spec.task_messages import ErrorKind
+from peerdisco.spec.messages.task_messages import ErrorKind
 
 ELSEWHERE_FACTOR = 8
 """The factor by which a task's wait for a different node grows with each machine error."""

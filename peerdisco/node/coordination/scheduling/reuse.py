@@ -19,7 +19,7 @@ from peerdisco.node.coordination.state.task_keys import compute_cache_key, has_c
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.node.output_cache.names import cache_tag
 from peerdisco.spec.bad_records import bad_records_in
-from peerdisco.spec.task_messages import CachePlace, StoredTask
+from peerdisco.spec.messages.task_messages import CachePlace, StoredTask
 from peerdisco_common.urls import FILE
 
 ByStage = Sequence[Mapping[bytes, StoredTask]]

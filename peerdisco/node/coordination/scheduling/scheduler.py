@@ -46,7 +46,7 @@ from peerdisco.node.coordination.state.dependencies import (
     order_stages_by_urgency,
 )
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.call_limits import PAUSED_TASKS_FACTOR
+from peerdisco.spec.calls.call_limits import PAUSED_TASKS_FACTOR
 
 
 @dataclass(slots=True)

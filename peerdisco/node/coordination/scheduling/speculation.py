@@ -28,8 +28,8 @@ from peerdisco.node.coordination.state.dependencies import is_task_ready
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_inputs import list_inputs
 from peerdisco.node.coordination.state.tasks import Attempt, JobTask, TaskKey
+from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.spec.resources import resources_of
-from peerdisco.spec.stage_messages import Grouping
 
 SEARCH_LASTS_S = 0.001
 """How long a search for overdue attempts is reused, per running attempt, to bound its cost."""

@@ -34,7 +34,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import TaskKey, has_segments
 from peerdisco.node.coordination.state.transitions.attempts import LOST_ATTEMPTS_MAX
 from peerdisco.node.coordination.state.transitions.losses import list_needed
-from peerdisco.spec.task_messages import RETURNED, Finished
+from peerdisco.spec.messages.task_messages import RETURNED, Finished
 from peerdisco.spec.wire_versions import Feature, supports
 
 STANDBYS_MAX = LOST_ATTEMPTS_MAX // 2

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection
 from peerdisco.node.coordination.scheduling.placement import Placement
 from peerdisco.node.coordination.state.messages import Heartbeat
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.warning_texts import NO_SLOT
+from peerdisco.spec.reports.warning_texts import NO_SLOT
 from peerdisco.spec.wire_versions import Feature, supports
 
 STARVED_S = 60.0

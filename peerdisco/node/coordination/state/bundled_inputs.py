@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from peerdisco.node.coordination.state.bundles import Bundles
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, TaskKey
-from peerdisco.spec.bundle_messages import Bundled
-from peerdisco.spec.sides import Share, Side
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.messages.bundle_messages import Bundled
+from peerdisco.spec.messages.stage_messages import Grouping
+from peerdisco.spec.shuffle.sides import Share, Side
 from peerdisco.spec.wire_versions import Feature, supports
 
 

@@ -23,8 +23,8 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from peerdisco.node.coordination.state.tasks import JobTask, StageState
-from peerdisco.spec.bundle_messages import Bundle, BundleContents, Member
-from peerdisco.spec.sides import Share
+from peerdisco.spec.messages.bundle_messages import Bundle, BundleContents, Member
+from peerdisco.spec.shuffle.sides import Share
 from peerdisco_common.codec import encode
 
 OUTPUTS_LISTED_MAX = 16

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from peerdisco.node.coordination.state.bundles import Bundles
 from peerdisco.node.coordination.state.tasks import JobTask, Totals
-from peerdisco.spec.contributions import Gathered
+from peerdisco.spec.shuffle.contributions import Gathered
 
 
 @dataclass(slots=True)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from peerdisco.node.coordination.state.history import PRINTED_MAX, JobHistory
 from peerdisco.node.coordination.state.messages import DoneRequest
 from peerdisco.node.coordination.state.status_messages import DoneBatches, Event
-from peerdisco.spec.call_warnings import CALL_WARNING
+from peerdisco.spec.calls.call_warnings import CALL_WARNING
 
 PRINTED = "MSG: "
 

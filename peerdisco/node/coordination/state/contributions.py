@@ -1,7 +1,7 @@
 """Collects the values that tasks pass to later stages, and derives decisions from them.
 
 A contribution is a named side result whose size the coordinator adds up, for example to decide
-which inputs a later stage scans. See `peerdisco/spec/contributions.py`.
+which inputs a later stage scans. See `peerdisco/spec/shuffle/contributions.py`.
 
 Decisions are not stored, but derived from the current side results. When those change, all later
 stages are revised (`revision.py`), which gives them the scan tasks for the new decisions. This
@@ -14,14 +14,14 @@ from functools import partial
 
 from peerdisco.node.coordination.state.grouping import InputGroup
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.contributions import (
+from peerdisco.spec.inputs.file_groups import group_files
+from peerdisco.spec.inputs.stage_inputs import decided, scanned_by
+from peerdisco.spec.shuffle.contributions import (
     Contributed,
     Gathered,
     group_contributions,
     summarize_contributions,
 )
-from peerdisco.spec.file_groups import group_files
-from peerdisco.spec.stage_inputs import decided, scanned_by
 from peerdisco.spec.wire_versions import Feature, supports
 
 

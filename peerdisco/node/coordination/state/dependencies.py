@@ -16,8 +16,8 @@ from __future__ import annotations
 from peerdisco.node.coordination.state.input_list import InputList
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, TaskKey
-from peerdisco.spec.stage_inputs import read_later
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.inputs.stage_inputs import read_later
+from peerdisco.spec.messages.stage_messages import Grouping
 
 
 def find_next_stage(state: JobState) -> int | None:

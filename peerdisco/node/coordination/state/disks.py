@@ -16,7 +16,7 @@ from peerdisco.node.coordination.state.forecasts import SizeConfig, estimate_rem
 from peerdisco.node.coordination.state.log_events import OutputsReleased
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.disk_space import says_no_space
-from peerdisco.spec.task_messages import Failed, Finished, Outcome
+from peerdisco.spec.messages.task_messages import Failed, Finished, Outcome
 
 RELEASED_TASKS_MAX = 2000
 """The maximum number of tasks whose outputs are released in one turn."""

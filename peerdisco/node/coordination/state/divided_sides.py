@@ -1,4 +1,4 @@
-"""Creates the tasks of a stage whose joins have labels for each side (`spec/sides.py`).
+"""Creates the tasks of a stage whose joins have labels for each side (`spec/shuffle/sides.py`).
 
 This module is pure.
 """
@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
 from peerdisco.messages import AUTO_LABELS_MIN
-from peerdisco.spec.bundle_messages import Sums
-from peerdisco.spec.sides import JOIN_LABELS, PIECES, find_partition_labels, find_side
-from peerdisco.spec.task_messages import WHOLE
+from peerdisco.spec.messages.bundle_messages import Sums
+from peerdisco.spec.messages.task_messages import WHOLE
+from peerdisco.spec.shuffle.sides import JOIN_LABELS, PIECES, find_partition_labels, find_side
 
 LabelRange = tuple[int, int, tuple[int, int]]
 """The first label, the last label and the share of a task."""

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 
 from peerdisco.node.coordination.state.history import FORECAST, select_forecasts
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.stage_messages import Grouping
-from peerdisco.spec.task_messages import Finished
-from peerdisco.spec.written_output import COMMIT
+from peerdisco.spec.messages.stage_messages import Grouping
+from peerdisco.spec.messages.task_messages import Finished
+from peerdisco.spec.writing.written_output import COMMIT
 from peerdisco_common.units import format_size
 
 TASKS_MIN = 3

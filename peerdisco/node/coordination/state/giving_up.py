@@ -13,8 +13,8 @@ import msgspec
 
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.tasks import JobTask
+from peerdisco.spec.messages.task_messages import RETURNED, ErrorKind, Failed, Outcome, TaskError
 from peerdisco.spec.resources import MORE_MEMORY
-from peerdisco.spec.task_messages import RETURNED, ErrorKind, Failed, Outcome, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 RETRIES = 5

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from peerdisco.messages import FileGroups, Input
 from peerdisco.node.coordination.state.partitions import plan_label_ranges
 from peerdisco.node.coordination.state.tasks import BY_NODE, JobTask, StageState
-from peerdisco.spec.file_groups import group_files
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import WHOLE
+from peerdisco.spec.inputs.file_groups import group_files
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import WHOLE
 from peerdisco.spec.wire_versions import Feature, supports
 
 GATHERED_OUTPUTS_MAX = 1024

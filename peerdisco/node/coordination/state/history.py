@@ -16,13 +16,13 @@ from operator import attrgetter
 
 from peerdisco.node.coordination.state.log_events import NodeChecked
 from peerdisco.node.coordination.state.status_messages import Event, JobStatus
-from peerdisco.spec.call_limits import SERVER_WARNING
-from peerdisco.spec.call_warnings import CALL_WARNING
-from peerdisco.spec.column_orders import Order, order_warnings
-from peerdisco.spec.counters import Counters
-from peerdisco.spec.error_groups import ErrorGroup, locate_group, with_group
-from peerdisco.spec.library_notes import PREPARING, VERSIONS_WARNINGS
-from peerdisco.spec.warning_texts import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT, SLOW_STEP
+from peerdisco.spec.calls.call_limits import SERVER_WARNING
+from peerdisco.spec.calls.call_warnings import CALL_WARNING
+from peerdisco.spec.reports.counters import Counters
+from peerdisco.spec.reports.error_groups import ErrorGroup, locate_group, with_group
+from peerdisco.spec.reports.library_notes import PREPARING, VERSIONS_WARNINGS
+from peerdisco.spec.reports.warning_texts import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT, SLOW_STEP
+from peerdisco.spec.writing.column_orders import Order, order_warnings
 
 EVENTS_MAX = 200
 PRINTED_MAX = 200

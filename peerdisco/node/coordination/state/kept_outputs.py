@@ -19,7 +19,7 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from peerdisco.node.coordination.state.messages import JobRequest
-from peerdisco.spec.task_messages import Output, TaskError
+from peerdisco.spec.messages.task_messages import Output, TaskError
 from peerdisco_common.codec import Message
 from peerdisco_common.urls import JOB
 

@@ -19,9 +19,9 @@ from __future__ import annotations
 import enum
 
 from peerdisco.messages import Block, Input, JobSpec
-from peerdisco.spec.bundle_messages import Sums
-from peerdisco.spec.call_limits import CallCounts
-from peerdisco.spec.task_messages import Outcome, TaskError
+from peerdisco.spec.calls.call_limits import CallCounts
+from peerdisco.spec.messages.bundle_messages import Sums
+from peerdisco.spec.messages.task_messages import Outcome, TaskError
 from peerdisco_common.codec import Message
 
 
@@ -115,7 +115,7 @@ class StageOpened(Message, frozen=True, array_like=True, tag="opened"):
 class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
     """Log event: a sort has finished sampling keys, and has chosen each partition's key range.
 
-    See `peerdisco/spec/sampling.py`.
+    See `peerdisco/spec/shuffle/sampling.py`.
 
     Attributes:
         url: The URL of the blob with the key ranges, or empty if the sample was too small.

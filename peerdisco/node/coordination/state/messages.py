@@ -12,10 +12,10 @@ import enum
 
 from peerdisco.messages import Block, Environment, JobSpec, Library, Resources
 from peerdisco.node.coordination.state.log_events import Printed
-from peerdisco.spec.call_limits import CallRequest
-from peerdisco.spec.counters import Counters
-from peerdisco.spec.task_messages import Assignment, Outcome
-from peerdisco.spec.timing import Timing
+from peerdisco.spec.calls.call_limits import CallRequest
+from peerdisco.spec.messages.task_messages import Assignment, Outcome
+from peerdisco.spec.reports.counters import Counters
+from peerdisco.spec.reports.timing import Timing
 from peerdisco_common.codec import Message
 
 

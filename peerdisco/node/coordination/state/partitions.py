@@ -24,9 +24,9 @@ from peerdisco.node.coordination.state.divided_sides import (
     list_tasks,
     sum_partitions,
 )
-from peerdisco.spec.bundle_messages import Sums
-from peerdisco.spec.sides import JOIN_LABELS
-from peerdisco.spec.stage_messages import StageSpec
+from peerdisco.spec.messages.bundle_messages import Sums
+from peerdisco.spec.messages.stage_messages import StageSpec
+from peerdisco.spec.shuffle.sides import JOIN_LABELS
 
 TASK_BYTES = 64 << 20
 TASK_RECORDS = 4_000_000

@@ -5,14 +5,14 @@ become a result. When all its tasks are done, the job discards the stage and all
 opens the stage again with the findings.
 
 If the stage's inputs change after that, the findings may be wrong or incomplete, so the stage
-*starts over* with a new first round. See `peerdisco/spec/findings.py`. This module is pure.
+*starts over* with a new first round. See `peerdisco/spec/inputs/findings.py`. This module is pure.
 """
 
 from __future__ import annotations
 
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import StageState
-from peerdisco.spec.findings import Findings, merge_findings
+from peerdisco.spec.inputs.findings import Findings, merge_findings
 
 
 def must_start_over(stage: StageState) -> bool:

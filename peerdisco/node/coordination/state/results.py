@@ -19,7 +19,7 @@ from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.spec.wire_versions import Feature, supports
-from peerdisco.spec.written_output import MANIFEST
+from peerdisco.spec.writing.written_output import MANIFEST
 
 LOGGING_TASKS_MAX = 16
 """Larger stages keep their results out of the log, or the coordinator would be a bottleneck."""

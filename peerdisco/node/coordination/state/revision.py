@@ -29,8 +29,8 @@ from peerdisco.node.coordination.state.grouping import (
 )
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, StageState
-from peerdisco.spec.output_index import NO_OUTPUTS
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.shuffle.output_index import NO_OUTPUTS
 
 INPUTS_CHANGED = "its inputs have changed"
 VOID = {

@@ -15,8 +15,8 @@ from peerdisco.functions.task import ANY
 from peerdisco.node.coordination.state.contributions import collect_contributions
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import TaskKey
-from peerdisco.spec.contributions import MARK
-from peerdisco.spec.task_messages import SideResults
+from peerdisco.spec.messages.task_messages import SideResults
+from peerdisco.spec.shuffle.contributions import MARK
 
 
 def list_side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideResults, ...]:

@@ -15,10 +15,10 @@ from peerdisco.node.coordination.state.parts.items import Items
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import Event
 from peerdisco.node.coordination.state.tasks import Attempt, IdleTasks, StageState, has_segments
-from peerdisco.spec.call_limits import CallCounts
-from peerdisco.spec.counters import Counters
-from peerdisco.spec.error_groups import ErrorGroup
-from peerdisco.spec.task_messages import TaskError
+from peerdisco.spec.calls.call_limits import CallCounts
+from peerdisco.spec.messages.task_messages import TaskError
+from peerdisco.spec.reports.counters import Counters
+from peerdisco.spec.reports.error_groups import ErrorGroup
 from peerdisco_common.codec import array_head, decode, encode
 
 

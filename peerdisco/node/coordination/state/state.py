@@ -44,12 +44,12 @@ from peerdisco.node.coordination.state.tasks import (
     TaskKey,
     Totals,
 )
-from peerdisco.spec.auto_labels import count_job_labels
-from peerdisco.spec.call_limits import CallCounts
+from peerdisco.spec.calls.call_limits import CallCounts
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import TaskError
 from peerdisco.spec.resources import resources_of
-from peerdisco.spec.sampling import STAGE_NAMES
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import TaskError
+from peerdisco.spec.shuffle.auto_labels import count_job_labels
+from peerdisco.spec.shuffle.sampling import STAGE_NAMES
 from peerdisco.spec.wire_versions import Feature, supports
 
 

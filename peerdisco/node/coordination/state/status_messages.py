@@ -6,12 +6,12 @@ import enum
 
 from peerdisco.messages import JobSpec, Resources, RunInfo
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.spec.call_limits import CallCounts, CallLimits
-from peerdisco.spec.counters import Counters
-from peerdisco.spec.error_groups import ErrorGroup
-from peerdisco.spec.findings import Findings
-from peerdisco.spec.task_messages import SideResults, TaskError
-from peerdisco.spec.timing import Timing
+from peerdisco.spec.calls.call_limits import CallCounts, CallLimits
+from peerdisco.spec.inputs.findings import Findings
+from peerdisco.spec.messages.task_messages import SideResults, TaskError
+from peerdisco.spec.reports.counters import Counters
+from peerdisco.spec.reports.error_groups import ErrorGroup
+from peerdisco.spec.reports.timing import Timing
 from peerdisco_common.codec import Message
 
 

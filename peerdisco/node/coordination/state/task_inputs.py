@@ -15,8 +15,8 @@ from peerdisco.node.coordination.state.dependencies import is_task_ready
 from peerdisco.node.coordination.state.messages import InputsRequest
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKey
-from peerdisco.spec.stage_messages import Grouping
-from peerdisco.spec.task_messages import MoreInputs
+from peerdisco.spec.messages.stage_messages import Grouping
+from peerdisco.spec.messages.task_messages import MoreInputs
 
 
 def list_inputs(state: JobState, key: TaskKey) -> tuple[Input, ...]:

@@ -22,11 +22,11 @@ from peerdisco.node.coordination.state.kept_outputs import output_address
 from peerdisco.node.coordination.state.repetition import collect_findings
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKey
-from peerdisco.spec.contributions import INFERRED_TYPES
-from peerdisco.spec.counters import ROWS_DIVIDED, name_counters, unpack_counters
-from peerdisco.spec.output_index import NO_OUTPUTS
-from peerdisco.spec.sides import is_divided
-from peerdisco.spec.task_messages import WHOLE, Finished, StoredTask
+from peerdisco.spec.messages.task_messages import WHOLE, Finished, StoredTask
+from peerdisco.spec.reports.counters import ROWS_DIVIDED, name_counters, unpack_counters
+from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
+from peerdisco.spec.shuffle.output_index import NO_OUTPUTS
+from peerdisco.spec.shuffle.sides import is_divided
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB

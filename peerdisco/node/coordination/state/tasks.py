@@ -15,11 +15,10 @@ import msgspec
 
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.spec.bad_records import Tally
-from peerdisco.spec.bundle_messages import Sums
-from peerdisco.spec.counters import unpack_counters
-from peerdisco.spec.findings import Findings
-from peerdisco.spec.stage_messages import Grouping
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.inputs.findings import Findings
+from peerdisco.spec.messages.bundle_messages import Sums
+from peerdisco.spec.messages.stage_messages import Grouping
+from peerdisco.spec.messages.task_messages import (
     RETURNED,
     WHOLE,
     YIELDED,
@@ -31,7 +30,8 @@ from peerdisco.spec.task_messages import (
     Output,
     SideResults,
 )
-from peerdisco.spec.timing import Timing
+from peerdisco.spec.reports.counters import unpack_counters
+from peerdisco.spec.reports.timing import Timing
 from peerdisco_common.urls import SEGMENT
 
 TaskKey = tuple[int, int]

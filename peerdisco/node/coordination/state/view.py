@@ -29,13 +29,13 @@ from peerdisco.node.coordination.state.status_messages import (
     StageStatus,
 )
 from peerdisco.node.coordination.state.tasks import TaskKey
-from peerdisco.spec.call_limits import CallCounts
-from peerdisco.spec.counters import INTERNAL, ROWS_DIVIDED, ROWS_TAKEN, STEP, name_counters
-from peerdisco.spec.error_groups import commands_failed
-from peerdisco.spec.query_labels import label_query
-from peerdisco.spec.sampling import STAGE_NAMES
+from peerdisco.spec.calls.call_limits import CallCounts
+from peerdisco.spec.messages.task_messages import TaskError
+from peerdisco.spec.reports.counters import INTERNAL, ROWS_DIVIDED, ROWS_TAKEN, STEP, name_counters
+from peerdisco.spec.reports.error_groups import commands_failed
+from peerdisco.spec.reports.query_labels import label_query
+from peerdisco.spec.shuffle.sampling import STAGE_NAMES
 from peerdisco.spec.table_changes import APPEND
-from peerdisco.spec.task_messages import TaskError
 
 RUNNING_SHOWN_MAX = 100
 BATCHES_SHOWN_MAX = 1000

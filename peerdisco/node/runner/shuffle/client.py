@@ -33,7 +33,7 @@ from peerdisco.node.runner.shuffle.messages import (
     SumRequest,
 )
 from peerdisco.node.runner.shuffle.server import ShuffleServer, ranges_in
-from peerdisco.spec.bundle_messages import Member
+from peerdisco.spec.messages.bundle_messages import Member
 from peerdisco.worker.messages import Extent, Stream
 from peerdisco_common.codec import BadMessage, decode, encode
 

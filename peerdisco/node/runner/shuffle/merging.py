@@ -2,7 +2,7 @@
 
 A reader then costs two disk reads, instead of one for each producing task. The merged file is only
 a copy. The original outputs stay, and are served if the file cannot be written or read. A mover (a
-data transfer process) writes large merged files. `peerdisco/spec/merges.py` defines the format.
+data transfer process) writes large merged files. `peerdisco/spec/shuffle/merges.py` defines the format.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from peerdisco.machine import Disk, FileWriter, Movers
-from peerdisco.spec.bundle_messages import Member
-from peerdisco.spec.merges import PLACE, TINY_BYTES, Merge
-from peerdisco.spec.output_index import count_of, span_of
+from peerdisco.spec.messages.bundle_messages import Member
+from peerdisco.spec.shuffle.merges import PLACE, TINY_BYTES, Merge
+from peerdisco.spec.shuffle.output_index import count_of, span_of
 from peerdisco.worker.messages import Extent
 
 MERGED_MIN = 8

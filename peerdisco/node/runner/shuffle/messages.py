@@ -9,8 +9,8 @@ the message. If the message is a `Head`, the requested bytes follow.
 
 from __future__ import annotations
 
-from peerdisco.spec.bundle_messages import Member, Sums
-from peerdisco.spec.sides import Share
+from peerdisco.spec.messages.bundle_messages import Member, Sums
+from peerdisco.spec.shuffle.sides import Share
 from peerdisco.worker.messages import Extent
 from peerdisco_common.codec import Message
 
@@ -72,7 +72,7 @@ class Head(Message, frozen=True, array_like=True):
 
     Attributes:
         size: The size of the whole stream.
-        table: Lists the outputs in the stream; see `peerdisco/spec/output_index.py`.
+        table: Lists the outputs in the stream; see `peerdisco/spec/shuffle/output_index.py`.
         lost: The task numbers or list positions of the outputs that are missing or damaged.
         is_unknown: True if the job's coordinator no longer knows the requested group of outputs, or
             does not respond.

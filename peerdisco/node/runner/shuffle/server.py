@@ -37,9 +37,9 @@ from peerdisco.node.runner.shuffle.messages import (
     SumRequest,
 )
 from peerdisco.node.runner.spool import PIECE_BYTES, read_file
-from peerdisco.spec.bundle_messages import BundleContents, Member, Sums
-from peerdisco.spec.moves import FileRange
-from peerdisco.spec.output_index import (
+from peerdisco.spec.messages.bundle_messages import BundleContents, Member, Sums
+from peerdisco.spec.shuffle.moves import FileRange
+from peerdisco.spec.shuffle.output_index import (
     DATA,
     ENTRY,
     IndexPart,
@@ -48,7 +48,7 @@ from peerdisco.spec.output_index import (
     section,
     span_of,
 )
-from peerdisco.spec.sides import Share
+from peerdisco.spec.shuffle.sides import Share
 from peerdisco.worker.messages import Extent
 from peerdisco_common.background import Spawn, background, set_within
 from peerdisco_common.bounded import BoundedDict

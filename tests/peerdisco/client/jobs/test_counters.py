@@ -10,7 +10,7 @@ import pytest
 import peerdisco
 from peerdisco import Command, Job, JobError, Stage, increment_counter
 from peerdisco.functions import Task, sum_reduce
-from peerdisco.spec.counters import INTERNAL, NAMES_MAX, OTHERS
+from peerdisco.spec.reports.counters import INTERNAL, NAMES_MAX, OTHERS
 
 LINES = ["a b", "b c", "c d a", "d e", "e a f"]
 INPUTS = [f"raw://{line}" for line in LINES]

@@ -20,7 +20,7 @@ import pytest
 from peerdisco import BadInput, BadJob, Columns, Job, Stage, csv_reader
 from peerdisco.functions import nop_reduce, parquet_reader, sum_combiner
 from peerdisco.functions.commands import Command
-from peerdisco.spec.written_output import mark_of, part_names
+from peerdisco.spec.writing.written_output import mark_of, part_names
 from peerdisco.worker.loading import WorkerFailed
 from peerdisco.worker.output import parts as task_parts
 from peerdisco.worker.output.folder import Folder

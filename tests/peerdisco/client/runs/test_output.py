@@ -4,7 +4,7 @@ import pytest
 
 from peerdisco.client.runs import output
 from peerdisco.client.runs.output import OutputWriter
-from peerdisco.spec.run_logs import OutputChunk
+from peerdisco.spec.reports.run_logs import OutputChunk
 from peerdisco_common.codec import decode
 
 pytestmark = pytest.mark.quick

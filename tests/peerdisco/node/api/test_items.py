@@ -17,7 +17,7 @@ from peerdisco.node.coordination import JobPhase, JobStatus
 from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco.node.coordination.state.messages import DoneRequest
 from peerdisco.node.coordination.state.status_messages import ArchivedJob
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_common.urls import blob_id
 
 pytestmark = pytest.mark.ci

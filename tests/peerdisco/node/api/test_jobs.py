@@ -13,7 +13,7 @@ from peerdisco.node.api.jobs.jobs import JobsApi
 from peerdisco.node.coordination import JobPhase, JobStatus, ListedJob
 from peerdisco.node.coordination.catalog.listing import JobList
 from peerdisco.node.coordination.state.status_messages import Event
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 
 pytestmark = pytest.mark.ci
 

@@ -3,7 +3,7 @@
 import pytest
 
 from peerdisco.node.api.masking import mask_credentials
-from peerdisco.spec.masking import Mask
+from peerdisco.spec.reports.masking import Mask
 
 pytestmark = pytest.mark.ci
 

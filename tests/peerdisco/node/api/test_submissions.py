@@ -10,7 +10,7 @@ from peerdisco.dataflow import read_records
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.messages import INPUTS_MAX, RunOptions
 from peerdisco.node.api.jobs.submissions import FILES_MAX, URLS_MAX, Submissions
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_common.rest.errors import BadRequest, TooLarge
 from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX, Caller
 

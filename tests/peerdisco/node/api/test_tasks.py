@@ -5,7 +5,7 @@ import pytest
 from peerdisco import jobpack
 from peerdisco.client.names import unique_job_name
 from peerdisco.messages import JobSpec
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 
 pytestmark = pytest.mark.ci
 

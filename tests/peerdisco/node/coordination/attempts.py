@@ -10,8 +10,8 @@ from peerdisco.messages import Capacity, Input
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.memory import MemoryWatch
 from peerdisco.node.runner.shuffle.messages import Summed
-from peerdisco.spec.bundle_messages import Bundle, Sums
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.bundle_messages import Bundle, Sums
+from peerdisco.spec.messages.task_messages import (
     YIELDED,
     Assignment,
     ErrorKind,

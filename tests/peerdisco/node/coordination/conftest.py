@@ -3,8 +3,8 @@
 import pytest
 
 from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import ErrorKind, Failed, TaskError
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import ErrorKind, Failed, TaskError
 from peerdisco_common.codec import encode
 from tests.peerdisco.node.coordination.world import ClientLoop, World
 from tests.simulated import bury, frozen_heap  # noqa: F401 - a fixture

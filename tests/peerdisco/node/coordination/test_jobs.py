@@ -18,8 +18,8 @@ from peerdisco.node.coordination.state.messages import (
     StatusRequest,
 )
 from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import ErrorKind
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import ErrorKind
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import Blobs, Registers
 from peerdisco_election.messages import Envelope, Frame, Heartbeat

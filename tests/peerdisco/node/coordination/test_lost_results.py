@@ -6,8 +6,8 @@ import pytest
 
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 from peerdisco.node.coordination.limits.results import RememberedResults
-from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
-from peerdisco.spec.remembered import KEY_BYTES
+from peerdisco.spec.calls.call_limits import CallLimits, CallRequest, Claim, Result
+from peerdisco.spec.calls.remembered import KEY_BYTES
 
 pytestmark = pytest.mark.quick
 

@@ -9,7 +9,7 @@ import pytest
 from peerdisco.node.coordination import JobPhase, JobUnreachable, NoSuchJob
 from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco.node.coordination.scheduling.commit_batcher import AHEAD_MAX
-from peerdisco.spec.task_messages import Finished, Output, SideResults
+from peerdisco.spec.messages.task_messages import Finished, Output, SideResults
 from tests.peerdisco.node.coordination.world import RAFT, STORAGE
 
 NODES = ("n0", "n1", "n2")

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.node.coordination import JobUnreachable
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_election import RaftError
 
 STAGES = (

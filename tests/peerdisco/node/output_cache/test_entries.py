@@ -13,8 +13,8 @@ from peerdisco.node.output_cache import entries as module
 from peerdisco.node.output_cache.entries import EntryTags, NotCached
 from peerdisco.node.output_cache.names import cache_tag, resume_tag
 from peerdisco.node.output_cache.sweeper import ReuseConfig, Sweeper
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import Finished, Output, SideResults, StoredTask
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import Finished, Output, SideResults, StoredTask
 from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_dht import Denied, Quota, QuotaKind, TokenKind
 from tests.dht_storage.conftest import in_cluster

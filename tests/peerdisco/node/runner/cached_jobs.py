@@ -5,8 +5,8 @@ import dataclasses
 from msgspec.structs import replace
 
 from peerdisco.messages import Input, Library
-from peerdisco.spec.task_messages import CachePlace, Finished, StoredTask
-from peerdisco.spec.warning_texts import NOT_REUSED
+from peerdisco.spec.messages.task_messages import CachePlace, Finished, StoredTask
+from peerdisco.spec.reports.warning_texts import NOT_REUSED
 from tests.peerdisco.node.runner.conftest import new_machine
 
 TEXT = Input(("raw://" + "%20".join(f"w{number % 70}" for number in range(200)),))

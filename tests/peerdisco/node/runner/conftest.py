@@ -19,9 +19,9 @@ from peerdisco.dataflow import read_records
 from peerdisco.messages import JobSpec
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner import ExecutionConfig, JobServices, Runner
-from peerdisco.spec.moves import MoversConfig
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import Assignment, Finished
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import Assignment, Finished
+from peerdisco.spec.shuffle.moves import MoversConfig
 from peerdisco.worker.service import Service
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_id

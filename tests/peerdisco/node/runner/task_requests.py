@@ -4,7 +4,7 @@ import hashlib
 
 from msgspec.structs import replace
 
-from peerdisco.spec.task_messages import Assignment
+from peerdisco.spec.messages.task_messages import Assignment
 from peerdisco.worker.messages import (
     InputKind,
     LocalInput,

@@ -11,7 +11,7 @@ from peerdisco.messages import GPU, Resources
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.persistent import Allocation
 from peerdisco.node.runner.pool import WorkerPool
-from peerdisco.spec.task_messages import Failed
+from peerdisco.spec.messages.task_messages import Failed
 from tests.peerdisco.node.runner.conftest import (
     alive,
     nothing,

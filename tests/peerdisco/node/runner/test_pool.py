@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.pool import SHARING_TASKS_MAX, STARTS_MAX, NoSlot, WorkerLost, WorkerPool
-from peerdisco.spec.task_messages import Finished
+from peerdisco.spec.messages.task_messages import Finished
 from peerdisco.worker.messages import (
     InputsArrived,
     InputsWanted,

@@ -13,8 +13,8 @@ from peerdisco import functions
 from peerdisco.host.machine import host_machine
 from peerdisco.machine import SameInstallation
 from peerdisco.messages import Input
-from peerdisco.spec.task_messages import ErrorKind
-from peerdisco.spec.warning_texts import NOT_CACHED
+from peerdisco.spec.messages.task_messages import ErrorKind
+from peerdisco.spec.reports.warning_texts import NOT_CACHED
 from tests.peerdisco.node.runner.cached_jobs import Jobs, why, words
 from tests.peerdisco.node.runner.conftest import STORAGE_NODE, Runners, serving, until
 

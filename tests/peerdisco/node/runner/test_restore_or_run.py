@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from peerdisco import functions
 from peerdisco.messages import Input
 from peerdisco.spec.input_versions import InputVersions
-from peerdisco.spec.task_messages import InputsLost, StoredTask
-from peerdisco.spec.warning_texts import NOT_CACHED
+from peerdisco.spec.messages.task_messages import InputsLost, StoredTask
+from peerdisco.spec.reports.warning_texts import NOT_CACHED
 from tests.peerdisco.node.runner.cached_jobs import Jobs, unchanged, why, words
 from tests.peerdisco.node.runner.conftest import bytes_of
 

@@ -13,7 +13,7 @@ import pytest
 
 from peerdisco.functions import plain_output_stream
 from peerdisco.messages import Input
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.task_messages import (
     YIELDED,
     ErrorKind,
     Failed,

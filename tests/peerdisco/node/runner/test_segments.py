@@ -26,7 +26,13 @@ from peerdisco.node.runner.segments import (
     SegmentRead,
 )
 from peerdisco.node.runner.spool import PIECE_BYTES, Spool
-from peerdisco.spec.output_index import ENTRY, checksum_of, count_of, digest_of, encode_index
+from peerdisco.spec.shuffle.output_index import (
+    ENTRY,
+    checksum_of,
+    count_of,
+    digest_of,
+    encode_index,
+)
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.ci

@@ -7,9 +7,9 @@ from peerdisco.messages import Input
 from peerdisco.node.runner.shuffle import merging
 from peerdisco.node.runner.shuffle.client import decode_summed
 from peerdisco.node.runner.shuffle.messages import READ_METHOD, OutputSelection
-from peerdisco.spec import merges
-from peerdisco.spec.bundle_messages import Bundle, BundleContents, Bundled, Member
-from peerdisco.spec.task_messages import Finished, InputsLost
+from peerdisco.spec.messages.bundle_messages import Bundle, BundleContents, Bundled, Member
+from peerdisco.spec.messages.task_messages import Finished, InputsLost
+from peerdisco.spec.shuffle import merges
 from peerdisco.worker.inputs import input_streams
 from peerdisco_common.codec import encode
 from tests.peerdisco.node.runner.conftest import (

@@ -2,7 +2,7 @@
 
 The previous stage's outputs are replicated blobs, and the commit stage opens only when all other
 stages are complete. Its inputs therefore never change, and every attempt publishes the same files.
-See `peerdisco/spec/written_output.py`. This module is pure.
+See `peerdisco/spec/writing/written_output.py`. This module is pure.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state.tasks import JobTask, StageState
-from peerdisco.spec.written_output import commit_inputs, is_tag
+from peerdisco.spec.writing.written_output import commit_inputs, is_tag
 
 KILL_DELAY_S_MAX = 60.0
 """The longest that a kill waits for a running commit, which may have moved only some files."""

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state.giving_up import explain_failed_inputs
 from peerdisco.node.coordination.state.tasks import StageState
-from peerdisco.spec.stage_inputs import HAND_OVER
-from peerdisco.spec.task_messages import TaskError
+from peerdisco.spec.inputs.stage_inputs import HAND_OVER
+from peerdisco.spec.messages.task_messages import TaskError
 
 
 @dataclass(slots=True)

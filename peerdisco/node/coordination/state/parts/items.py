@@ -20,9 +20,9 @@ from msgspec.structs import replace
 
 from peerdisco.messages import Block
 from peerdisco.node.coordination.state.status_messages import DoneBatch
-from peerdisco.spec.error_groups import ErrorGroup, Failing
-from peerdisco.spec.task_messages import ErrorKind, Finished, ItemBatch, TaskError
-from peerdisco.spec.warning_texts import FIRST_FAILED, FIRST_ITEMS
+from peerdisco.spec.messages.task_messages import ErrorKind, Finished, ItemBatch, TaskError
+from peerdisco.spec.reports.error_groups import ErrorGroup, Failing
+from peerdisco.spec.reports.warning_texts import FIRST_FAILED, FIRST_ITEMS
 
 CRASHED_FEW = 20
 """A job fails once this many items have crashed, if they are most of the items so far."""

@@ -1,7 +1,7 @@
 """`Sampling`: the state of the key sampling that precedes a total sort. This module is pure.
 
 Such a job runs its stages twice. The first run only samples keys to choose the range of each
-partition. See `peerdisco/spec/sampling.py`.
+partition. See `peerdisco/spec/shuffle/sampling.py`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from peerdisco.messages import Reuse
 from peerdisco.node.coordination.state.tasks import StageState
-from peerdisco.spec.sampling import keys_per_task
+from peerdisco.spec.shuffle.sampling import keys_per_task
 
 
 @dataclass(slots=True)

@@ -24,8 +24,8 @@ from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.coordination.state.transitions.losses import close_reopened
 from peerdisco.node.coordination.state.transitions.mutations import discard_all_work, retire_attempt
 from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
-from peerdisco.spec.counters import unpack_counters
-from peerdisco.spec.task_messages import ErrorKind, TaskError
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
+from peerdisco.spec.reports.counters import unpack_counters
 from peerdisco.spec.wire_versions import Feature, supports
 
 COORDINATORS_MAX = 100

@@ -16,7 +16,7 @@ from peerdisco.node.coordination.state.transitions.mutations import (
     count_done,
     reopen_task,
 )
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.messages.stage_messages import Grouping
 
 
 def on_outputs_lost(state: JobState, event: OutputsLost) -> None:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import PAST_MAX, Attempt, JobTask
-from peerdisco.spec.timing import Timing
+from peerdisco.spec.reports.timing import Timing
 
 
 def change_task(state: JobState, stage: int, number: int, **changes: object) -> JobTask:

@@ -23,9 +23,9 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import AttemptState
 from peerdisco.node.coordination.state.tasks import JobTask, TaskKey
 from peerdisco.node.coordination.state.transitions.mutations import change_task, retire_attempt
-from peerdisco.spec.output_index import NO_OUTPUTS
-from peerdisco.spec.stage_messages import Grouping
-from peerdisco.spec.task_messages import SideResults
+from peerdisco.spec.messages.stage_messages import Grouping
+from peerdisco.spec.messages.task_messages import SideResults
+from peerdisco.spec.shuffle.output_index import NO_OUTPUTS
 from peerdisco.spec.wire_versions import Feature, supports
 
 

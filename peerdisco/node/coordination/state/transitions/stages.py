@@ -29,10 +29,10 @@ from peerdisco.node.coordination.state.tasks import IdleTasks, JobTask, StageSta
 from peerdisco.node.coordination.state.transitions.losses import reopen_lost
 from peerdisco.node.coordination.state.transitions.mutations import change_task, discard_stages
 from peerdisco.node.coordination.state.transitions.revising import revise_stage
-from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, merge_findings, size_of
-from peerdisco.spec.sampling import choose_sample_inputs
-from peerdisco.spec.stage_inputs import read_later
-from peerdisco.spec.task_messages import ErrorKind, TaskError
+from peerdisco.spec.inputs.findings import BYTES_MAX, TOO_LARGE, merge_findings, size_of
+from peerdisco.spec.inputs.stage_inputs import read_later
+from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
+from peerdisco.spec.shuffle.sampling import choose_sample_inputs
 from peerdisco.spec.wire_versions import Feature, supports
 
 REPEATED = "Stage %s runs once more, with what its tasks have found out about their inputs"

@@ -19,7 +19,7 @@ from peerdisco.node.coordination.state.messages import (
     ResponseCode,
 )
 from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.task_messages import (
     RETURNED,
     Assignment,
     ErrorKind,

@@ -6,7 +6,7 @@ import pytest
 
 from peerdisco.messages import GPU, WIRE, RunInfo, RunOptions
 from peerdisco.node.coordination import CoordinationConfig, NoNodeFits
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
 pytestmark = pytest.mark.ci

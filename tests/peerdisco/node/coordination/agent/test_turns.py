@@ -10,8 +10,8 @@ from peerdisco.node.coordination import CoordinationConfig
 from peerdisco.node.coordination.agent.throttled import THROTTLED_PER_SLOT
 from peerdisco.node.coordination.leader_client import LeaderClient
 from peerdisco.node.coordination.state.messages import CallsAsked
-from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.calls.call_limits import CallGrant, CallRequest, CallResponse
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
 

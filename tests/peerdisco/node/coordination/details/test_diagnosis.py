@@ -14,10 +14,10 @@ from peerdisco.node.coordination.state.log_events import AttemptEnded, NodeCheck
 from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
 from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.view import job_status
-from peerdisco.spec.library_notes import PREPARING
-from peerdisco.spec.stage_messages import PlanStep
-from peerdisco.spec.task_messages import Finished, Output
-from peerdisco.spec.timing import MICROSECONDS, Timing
+from peerdisco.spec.messages.stage_messages import PlanStep
+from peerdisco.spec.messages.task_messages import Finished, Output
+from peerdisco.spec.reports.library_notes import PREPARING
+from peerdisco.spec.reports.timing import MICROSECONDS, Timing
 from tests.peerdisco.node.coordination.details.logged_job import STAGES, Job
 
 pytestmark = pytest.mark.ci

@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco.node.coordination.limits.gate import Gate
 from peerdisco.node.coordination.limits.throttle import HOPELESS_S, Throttle
-from peerdisco.spec.call_limits import ASK_S, CallCounts, CallLimits, CallRequest, Tally
+from peerdisco.spec.calls.call_limits import ASK_S, CallCounts, CallLimits, CallRequest, Tally
 from peerdisco.worker.calls.permits import Permits
 from tests.provider import most_within
 

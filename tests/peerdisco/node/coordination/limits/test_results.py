@@ -7,7 +7,7 @@ import pytest
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 from peerdisco.node.coordination.limits import results as module
 from peerdisco.node.coordination.limits.results import RememberedResults, Unusable
-from peerdisco.spec.call_limits import CallLimits, CallRequest, Claim, Result
+from peerdisco.spec.calls.call_limits import CallLimits, CallRequest, Claim, Result
 
 pytestmark = pytest.mark.ci
 

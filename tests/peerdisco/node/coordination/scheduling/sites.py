@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from peerdisco.messages import RunOptions
 from peerdisco.node.coordination import JobPhase
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import Assignment
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import Assignment
 
 GB = 1 << 30
 

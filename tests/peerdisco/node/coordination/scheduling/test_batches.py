@@ -18,8 +18,8 @@ from peerdisco.node.coordination.state.parts import items
 from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco_common.codec import decode, encode
 
 NODES = ["n0", "n1", "n2"]

@@ -34,8 +34,15 @@ from peerdisco.node.coordination.state.messages import (
 from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, InputsLost, Output, TaskError
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import (
+    ErrorKind,
+    Failed,
+    Finished,
+    InputsLost,
+    Output,
+    TaskError,
+)
 from peerdisco_common.codec import decode, encode
 
 pytestmark = pytest.mark.ci

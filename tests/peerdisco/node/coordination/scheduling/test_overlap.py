@@ -8,7 +8,7 @@ import pytest
 
 from peerdisco.messages import RunOptions
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 
 INPUTS = [f"raw://w{number} w" for number in range(6)]
 ANSWER = {"w": 6} | {f"w{number}": 1 for number in range(6)}

@@ -13,8 +13,8 @@ import pytest
 from peerdisco.messages import GPU, RunOptions
 from peerdisco.node.coordination import NoNodeFits
 from peerdisco.node.coordination.scheduling.config import JobDefaults
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import ErrorKind, Failed, TaskError
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import ErrorKind, Failed, TaskError
 from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
 

@@ -10,8 +10,8 @@ import pytest
 from peerdisco.machine import NoEnvironment, Prepared
 from peerdisco.messages import GPU, Environment, Library, Need
 from peerdisco.node.coordination import JobPhase
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import ErrorKind, Failed, TaskError
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import ErrorKind, Failed, TaskError
 
 INSTALLERS = {
     "n1": "peerdisco deploy --upgrade ada@n1",

@@ -25,8 +25,8 @@ from peerdisco.node.coordination.state.snapshots import decode_state, encode_sna
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_inputs import list_inputs
 from peerdisco.node.coordination.state.transitions.apply import apply
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.ci

@@ -13,8 +13,8 @@ from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_keys import list_finished_tasks
 from peerdisco.node.coordination.state.transitions.apply import apply
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import (
     ErrorKind,
     Failed,
     Finished,

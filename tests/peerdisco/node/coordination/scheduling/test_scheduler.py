@@ -22,8 +22,15 @@ from peerdisco.node.coordination.state.log_events import (
 )
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import RECOMPUTING, ErrorKind, Failed, Finished, Output, TaskError
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import (
+    RECOMPUTING,
+    ErrorKind,
+    Failed,
+    Finished,
+    Output,
+    TaskError,
+)
 
 pytestmark = pytest.mark.quick
 

@@ -11,8 +11,8 @@ from peerdisco.messages import RunOptions
 from peerdisco.node.coordination.scheduling import standbys
 from peerdisco.node.coordination.state.log_events import StandbyAdopted, StandbyAssigned
 from peerdisco.node.coordination.state.transitions import revising
-from peerdisco.spec.call_limits import CallLimits
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.calls.call_limits import CallLimits
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.wire_versions import Feature
 from tests.peerdisco.node.coordination.world import JOB
 

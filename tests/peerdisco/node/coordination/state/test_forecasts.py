@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from peerdisco.node.coordination.state.history import select_forecasts
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import Finished, Output
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import Finished, Output
 from tests.peerdisco.node.coordination.world import STORAGE
 
 pytestmark = pytest.mark.ci

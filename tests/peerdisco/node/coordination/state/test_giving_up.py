@@ -6,7 +6,7 @@ import pytest
 
 from peerdisco.messages import RunOptions
 from peerdisco.node.coordination import CoordinationConfig
-from peerdisco.spec.task_messages import ErrorKind, Failed, TaskError
+from peerdisco.spec.messages.task_messages import ErrorKind, Failed, TaskError
 
 NODES = ("n0", "n1", "n2")
 MANY = 5000

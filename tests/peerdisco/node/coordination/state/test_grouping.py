@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group
-from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.messages.stage_messages import Grouping
 
 pytestmark = pytest.mark.ci
 

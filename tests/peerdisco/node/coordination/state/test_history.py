@@ -12,7 +12,7 @@ from peerdisco.node.coordination.state.history import (
     number_events,
 )
 from peerdisco.node.coordination.state.status_messages import Event
-from peerdisco.spec.column_orders import order_of
+from peerdisco.spec.writing.column_orders import order_of
 
 pytestmark = pytest.mark.ci
 

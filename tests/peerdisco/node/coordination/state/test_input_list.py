@@ -9,8 +9,8 @@ from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.input_list import InputList
 from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.node.coordination.state.view import job_status
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import Finished, SideResults
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import Finished, SideResults
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.quick

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.node.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, plan_label_ranges
-from peerdisco.spec.bundle_messages import Sums
-from peerdisco.spec.sides import PARTITION_LABELS, Divisible, Share, Side, find_first_label
-from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.bundle_messages import Sums
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.shuffle.sides import PARTITION_LABELS, Divisible, Share, Side, find_first_label
 
 pytestmark = pytest.mark.ci
 

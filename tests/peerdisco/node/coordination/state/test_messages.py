@@ -11,8 +11,8 @@ from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state import log_events as f
 from peerdisco.node.coordination.state import messages as m
 from peerdisco.node.coordination.state import record_messages, status_messages
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import (
     Assignment,
     ErrorKind,
     Failed,

@@ -44,11 +44,16 @@ from peerdisco.node.coordination.state.task_keys import compute_cache_key
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec import bad_records
-from peerdisco.spec.bundle_messages import Bundle, Sums
-from peerdisco.spec.output_index import digest_of
-from peerdisco.spec.pruning import encode_files, encode_marks
-from peerdisco.spec.stage_messages import Decision, Grouping, Pruning, StageInput, StageSpec
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.inputs.pruning import encode_files, encode_marks
+from peerdisco.spec.messages.bundle_messages import Bundle, Sums
+from peerdisco.spec.messages.stage_messages import (
+    Decision,
+    Grouping,
+    Pruning,
+    StageInput,
+    StageSpec,
+)
+from peerdisco.spec.messages.task_messages import (
     YIELDED,
     ErrorKind,
     Failed,
@@ -58,6 +63,7 @@ from peerdisco.spec.task_messages import (
     SideResults,
     TaskError,
 )
+from peerdisco.spec.shuffle.output_index import digest_of
 from peerdisco_common.codec import decode
 
 NODES = ("n0", "n1", "n2")

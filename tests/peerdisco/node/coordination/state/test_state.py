@@ -49,8 +49,8 @@ from peerdisco.node.coordination.state.task_inputs import (
 )
 from peerdisco.node.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
 from peerdisco.node.coordination.state.transitions.apply import apply
-from peerdisco.spec.stage_messages import Grouping, StageSpec
-from peerdisco.spec.task_messages import (
+from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.messages.task_messages import (
     YIELDED,
     ErrorKind,
     Failed,

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.spec.call_limits import CallLimits
-from peerdisco.spec.sides import Side
+from peerdisco.spec.calls.call_limits import CallLimits
+from peerdisco.spec.shuffle.sides import Side
 from peerdisco_common.codec import Message
 
 
@@ -47,7 +47,7 @@ class Decision(Message, frozen=True, array_like=True):
 
     The choice depends on whether a total size stays within `limit`.
 
-    The total is the sum of the sizes that tasks contribute under `name` (`spec/contributions.py`).
+    The total is the sum of the sizes that tasks contribute under `name` (`spec/shuffle/contributions.py`).
 
     Attributes:
         if_within, if_beyond: The optional message for users in each case. `{size}` is replaced with
@@ -63,7 +63,7 @@ class Decision(Message, frozen=True, array_like=True):
 class Pruning(Message, frozen=True, array_like=True):
     """Describes the inputs that later stages may skip, depending on the rows of a join input.
 
-    See `spec/pruning.py`.
+    See `spec/inputs/pruning.py`.
 
     Attributes:
         sizes: The names of the side's contributions, whose totals are all 0 if it has no rows. The
@@ -98,7 +98,7 @@ class PlanStep(Message, frozen=True, array_like=True):
 
     Attributes:
         inputs: The indexes of the earlier steps that provide its rows, with the main input first.
-        operators: The numbers of the operators whose counters describe it; see `spec/counters.py`.
+        operators: The numbers of the operators whose counters describe it; see `spec/reports/counters.py`.
         stage: The stage that is planned to run the step. Another stage may take it over.
         sql: In the last step, the SQL that the user wrote for the query, if any.
         remedy: A `Remedy`, or "" if that of the main input applies. Unknown values are ignored.
@@ -121,7 +121,7 @@ class StageSpec(Message, frozen=True, array_like=True):
         name: The stage's name, which is unique within the job.
         grouping: How the outputs of the previous stage are grouped into this stage's tasks.
         concurrent: True if tasks may start while the previous stage is still running.
-        inputs: The job inputs that this stage reads with *scan tasks*; see `spec/stage_inputs.py`.
+        inputs: The job inputs that this stage reads with *scan tasks*; see `spec/inputs/stage_inputs.py`.
         decisions: The decisions that are made when this stage is complete.
         tasks_min: The desired minimum number of tasks; see `coordination/state/partitions.py`.
         divides: True if a skewed label may be split among several tasks.
@@ -133,7 +133,7 @@ class StageSpec(Message, frozen=True, array_like=True):
         gathered_bytes: If not 0, a task of a `split` stage reads consecutive outputs up to this
             total size.
         sides: The inputs of joins that the previous stage shuffles to this stage. Jobs of older
-            wire versions ignore them; see `spec/sides.py`.
+            wire versions ignore them; see `spec/shuffle/sides.py`.
         slots: If not 0, the stage's results do not depend on its tasks, and it may have smaller
             tasks than usual in order to use this many slots. Jobs of older wire versions ignore it.
     """

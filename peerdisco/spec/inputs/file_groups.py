@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 
 from peerdisco.messages import FileGroups, Input
-from peerdisco.spec.stage_messages import StageSpec
+from peerdisco.spec.messages.stage_messages import StageSpec
 
 LONGEST_FACTOR = 2
 """A group ends at this multiple of the average length, whatever the names of its files are."""

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from peerdisco.messages import Input, JobSpec
-from peerdisco.spec.contributions import Gathered
-from peerdisco.spec.pruning import prune
-from peerdisco.spec.stage_messages import Decision, Grouping, StageSpec
+from peerdisco.spec.inputs.pruning import prune
+from peerdisco.spec.messages.stage_messages import Decision, Grouping, StageSpec
+from peerdisco.spec.shuffle.contributions import Gathered
 from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.units import format_size
 

@@ -14,13 +14,13 @@ from peerdisco.messages import (
     Library,
     Resources,
 )
-from peerdisco.spec.bundle_messages import Bundled
-from peerdisco.spec.contributions import Contributed
-from peerdisco.spec.counters import Counters
-from peerdisco.spec.error_groups import ErrorGroup
-from peerdisco.spec.findings import Findings
-from peerdisco.spec.sides import Side
-from peerdisco.spec.timing import Timing
+from peerdisco.spec.inputs.findings import Findings
+from peerdisco.spec.messages.bundle_messages import Bundled
+from peerdisco.spec.reports.counters import Counters
+from peerdisco.spec.reports.error_groups import ErrorGroup
+from peerdisco.spec.reports.timing import Timing
+from peerdisco.spec.shuffle.contributions import Contributed
+from peerdisco.spec.shuffle.sides import Side
 from peerdisco_common.codec import Message
 
 
@@ -62,7 +62,7 @@ class Assignment(Message, frozen=True, array_like=True):
         is_scan: True if the task reads a job input although its stage is not the first.
         share: The task's index among the tasks that read the same labels, and their count.
         is_alone: True if this is the only task of a stage that is grouped by label.
-        findings: The schema updates from this and earlier stages; see `spec/findings.py`.
+        findings: The schema updates from this and earlier stages; see `spec/inputs/findings.py`.
         is_repeated: True if the stage is running a second time because of such updates.
         contributed: The contributions of earlier stages, and of this stage's finished tasks.
         put_version: A number that changes with the side results of earlier stages, if known.
@@ -71,7 +71,7 @@ class Assignment(Message, frozen=True, array_like=True):
         sample_keys: If not 0, the job is still sampling, and a map writes at most this many keys.
         ranges: The URL of the blob with the key ranges by which a map partitions, if any.
         stage_tasks: The number of tasks in the stage, which limits how finely rows are divided.
-        sides: How to shuffle the tables that the next stage joins; see `spec/sides.py`.
+        sides: How to shuffle the tables that the next stage joins; see `spec/shuffle/sides.py`.
     Output:
         final: True if the outputs go to DDFS. Otherwise they stay on the node as segments.
         indexed: True if the segments need an index (`output_index.py`).
@@ -227,7 +227,7 @@ class SideResults(Message, frozen=True, array_like=True):
         stage, task: The task that stored the data. These are set only in a job's status.
         bad_records: The start and end offsets of the task's encoded `SetAside` records in the blob.
         contributed: The name and size of each contribution in the stream. `keys` omits these.
-        marks: The name and the bitmap of each contribution that has one; see `spec/pruning.py`.
+        marks: The name and the bitmap of each contribution that has one; see `spec/inputs/pruning.py`.
     """
 
     url: str

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-from peerdisco.spec.written_output import is_tag, shown
+from peerdisco.spec.writing.written_output import is_tag, shown
 from peerdisco_common.urls import has_scheme, tag_name
 
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from blake3 import blake3
 
-from peerdisco.spec.task_messages import Output
+from peerdisco.spec.messages.task_messages import Output
 
 DATA, INDEX = "data", "index"
 CHECKSUM_BYTES = 8

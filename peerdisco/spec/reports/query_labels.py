@@ -8,7 +8,7 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Sequence
 
-from peerdisco.spec.stage_messages import PlanStep
+from peerdisco.spec.messages.stage_messages import PlanStep
 
 LABEL_CHARACTERS_MAX = 120
 STEPS_MAX = 3

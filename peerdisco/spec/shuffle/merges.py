@@ -15,9 +15,9 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 
-from peerdisco.spec.bundle_messages import Member
-from peerdisco.spec.moves import FileRange
-from peerdisco.spec.output_index import DATA, ENTRY, key_of, section, span_of
+from peerdisco.spec.messages.bundle_messages import Member
+from peerdisco.spec.shuffle.moves import FileRange
+from peerdisco.spec.shuffle.output_index import DATA, ENTRY, key_of, section, span_of
 
 TINY_BYTES = 64 << 10
 """Outputs are merged if a reader gets fewer bytes than this from each task, on average."""

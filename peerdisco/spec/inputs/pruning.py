@@ -19,8 +19,8 @@ from hashlib import blake2b
 from struct import Struct
 
 from peerdisco.messages import Input
-from peerdisco.spec.contributions import Gathered
-from peerdisco.spec.stage_messages import Pruning
+from peerdisco.spec.messages.stage_messages import Pruning
+from peerdisco.spec.shuffle.contributions import Gathered
 
 MARK_BITS = 1 << 15
 """The size of a bitmap. With 30 keys, one in 1,100 needless partitions is read by coincidence."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 
-from peerdisco.spec.sides import Share
+from peerdisco.spec.shuffle.sides import Share
 from peerdisco_common.codec import Message
 
 

@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from peerdisco.spec.call_limits import CallLimits, Result
+from peerdisco.spec.calls.call_limits import CallLimits, Result
 
 MAGIC = b"\x89PDMEM\n\x01"
 KEY_BYTES = 16

@@ -1,0 +1,1 @@
+"""The rules that split, group and skip the inputs of a job."""

@@ -1,0 +1,1 @@
+"""What a job reports besides its results, such as counters, errors and times."""

@@ -1,0 +1,1 @@
+"""The partitions and files in which one stage passes its outputs to the next."""

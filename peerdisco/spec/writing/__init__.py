@@ -1,0 +1,1 @@
+"""The targets, names and formats of the files that a job writes."""
