@@ -26,7 +26,7 @@ from tests.released.nodes import RELEASES, ROOT, take_out
 from tests.released.public_tests import public_part
 
 JUDGES = (
-    "tests/peerdisco/end_to_end/test_*.py",
+    "tests/peerdisco/end_to_end/**/test_*.py",
     "tests/peerdisco/disco/test_programs.py",
     "tests/examples/test_*.py",
 )

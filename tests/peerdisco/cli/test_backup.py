@@ -1,4 +1,4 @@
-"""The command line of backups; they are made in `end_to_end/test_backups.py`."""
+"""The command line of backups; they are made in `end_to_end/storage/test_backups.py`."""
 
 import pytest
 from click.testing import CliRunner

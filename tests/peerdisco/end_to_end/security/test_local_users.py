@@ -34,7 +34,7 @@ pytestmark = pytest.mark.skipif(
     sys.platform != "linux", reason="this machine's kernel tells no users"
 )
 Until = Callable[..., None]
-ARCHIVE = Path(__file__).parents[2] / "released" / "format-2.tar.xz"
+ARCHIVE = Path(__file__).parents[3] / "released" / "format-2.tar.xz"
 
 
 def ask(

@@ -19,7 +19,7 @@ from tests.peerdisco.end_to_end.conftest import CommandLine, Nodes, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("prometheus", "promtool")]
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 MANUAL = (ROOT / "docs/monitoring.md").read_text()
 RULES = ROOT / "deploy/prometheus/alerts.yml"
 DASHBOARD = ROOT / "deploy/grafana/peerdisco.json"

@@ -35,7 +35,7 @@ def test_joblibs_own_tests_pass(three, tmp_path):
             **os.environ,
             "JOBLIB_TEMP_FOLDER": str(tmp_path),
             "PEERDISCO": three[0].http,
-            "PYTHONPATH": os.pathsep.join([str(tmp_path), str(Path(__file__).parent)]),
+            "PYTHONPATH": os.pathsep.join([str(tmp_path), str(Path(__file__).parents[1])]),
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
         },
         capture_output=True,

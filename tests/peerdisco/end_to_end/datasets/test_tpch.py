@@ -16,7 +16,7 @@ SCALE = 0.02
 @pytest.fixture(scope="module")
 def check(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
-        patch.syspath_prepend(Path(__file__).parents[3] / "benchmarks")
+        patch.syspath_prepend(Path(__file__).parents[4] / "benchmarks")
         names = "data", "queries", "systems.duckdb"
         data, queries, judge = (import_module(f"datasets_parts.{name}") for name in names)
     if not data.GENERATOR.exists():

@@ -8,7 +8,7 @@ from peerdisco import Job, result_iterator
 from peerdisco.client.results import records_or_lines
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 
-EXAMPLE = Path(__file__).parents[3] / "examples/workers/wordcount.sh"
+EXAMPLE = Path(__file__).parents[4] / "examples/workers/wordcount.sh"
 TEXTS = 9
 
 

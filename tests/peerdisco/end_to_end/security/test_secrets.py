@@ -144,7 +144,7 @@ subprocess.run(["grep", "-rls", os.environ["OPENAI_API_KEY"], tempfile.gettempdi
 
 @pytest.mark.ci
 def test_without_a_cluster_each_job_sees_the_current_environment(tmp_path):
-    page = (Path(__file__).parents[3] / "docs/secrets.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[4] / "docs/secrets.md").read_text(encoding="utf-8")
     variables = {
         "PEERDISCO": ":embedded:",
         "OPENAI_API_KEY": uuid.uuid4().hex,

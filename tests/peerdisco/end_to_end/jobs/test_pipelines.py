@@ -16,7 +16,7 @@ from peerdisco import DDFS, Job, JobError, NotFound, Stage, result_iterator
 from peerdisco.functions import Params, get, put, sum_combiner, sum_reduce, this_host, this_name
 from peerdisco.spec.messages.stage_messages import Grouping
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 TEXT = "the cat and the dog\nand the bird\n" * 50
 COUNTS = {"the": 150, "cat": 50, "and": 100, "dog": 50, "bird": 50}
 WAIT_S = 60
