@@ -1,7 +1,7 @@
 """Defines the messages that describe a job, on the wire and on disk.
 
-A client submits a `JobSpec`. Its stages are described in `spec/messages/stage_messages.py`, and the messages
-about its tasks are in `spec/messages/task_messages.py`.
+A client submits a `JobSpec`. Its stages are described in `spec/messages/stage_messages.py`, and the
+messages about its tasks are in `spec/messages/task_messages.py`.
 
 Every message is a frozen Struct that is encoded as a CBOR array, so a field is identified by its
 position. Add new fields at the end, with a default, and never reorder fields. Use only `encode` and
@@ -276,7 +276,7 @@ class Cut(Message, frozen=True, array_like=True):
 
 
 class FileGroups(Message, frozen=True, array_like=True):
-    """How the small files of a named input are grouped into tasks; see `spec/inputs/file_groups.py`.
+    """How the small files of a named input are grouped into tasks (`spec/inputs/file_groups.py`).
 
     Attributes:
         length: The average number of files in a group.

@@ -33,7 +33,8 @@ def find_tests(path):
         path = path.relative_to("tests")
         if path.match("test_*.py"):
             return set(TESTS.glob(str(path)))  # The file may have been deleted.
-        if path.name == "conftest.py" or len(path.parts) == 1:  # It serves the subfolders too.
+        if path.name == "conftest.py" or path.parent.name in ("", "end_to_end"):
+            # Such a file serves the subfolders too.
             return set((TESTS / path.parent).rglob("test_*.py"))
     mirrors = (set((TESTS / folder).glob("test_*.py")) for folder in path.parents[:-1])
     return next(filter(None, mirrors), set())

@@ -4,8 +4,8 @@ Records spill to disk when memory runs short. Pure: it does no I/O and reads no 
 
 A spill is a single file with the batches of all labels one after the other. At the end every
 label's batches are copied, as they are, from the spills into its stream. Streams that stay on the
-node follow one another in one file (`peerdisco/spec/shuffle/output_index.py`); results have a file each.
-`collect.py` decides when to spill.
+node follow one another in one file (`peerdisco/spec/shuffle/output_index.py`); results have a file
+each. `collect.py` decides when to spill.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""`increment_counter`, which adds to a counter of the running task. See `spec/reports/counters.py`."""
+"""`increment_counter`, which adds to a counter of the running task.
+
+See `spec/reports/counters.py`.
+"""
 
 from __future__ import annotations
 

@@ -152,7 +152,8 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         installer: The command that adds libraries to the node, for messages.
         inline_bytes_max: How many bytes of its outputs `Completed` may carry in place of files.
         masked: The values of secrets, which must not appear in its errors.
-        marks_path: The file in which a dataset's task marks its calls; see `spec/calls/call_marks.py`.
+        marks_path: The file in which a dataset's task marks its calls; see
+            `spec/calls/call_marks.py`.
         crashes: The calls that have ended earlier processes of this attempt.
         node_bytes: The memory that the node offers to all its tasks, or 0 if it is unknown.
     """

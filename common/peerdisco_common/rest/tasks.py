@@ -37,7 +37,9 @@ class AttemptState(enum.StrEnum):
 
 
 class TimingView(View, frozen=True, kw_only=True):
-    """The time that one or more attempts spent in each phase. `spec/reports/timing.py` lists the phases.
+    """The time that one or more attempts spent in each phase.
+
+    `spec/reports/timing.py` lists the phases.
 
     Attributes:
         peak_bytes: The most memory that one task's process has had.

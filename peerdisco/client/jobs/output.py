@@ -1,8 +1,8 @@
 """The client's side of a job's `output` option.
 
 This module checks the target before submission, commits the output of inline jobs, and selects the
-committed parts when such an output is read as an input. See `peerdisco/spec/writing/written_output.py` for
-the file layout.
+committed parts when such an output is read as an input. See
+`peerdisco/spec/writing/written_output.py` for the file layout.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 Each scan in a team supplies the smaller input of a join.
 
 A star join has many small tables. Starting a task and storing its broadcast costs more than reading
-such a table, so the scans of a stage share their tasks. `spec/inputs/file_groups.py` forms these tasks.
+such a table, so the scans of a stage share their tasks. `spec/inputs/file_groups.py` forms these
+tasks.
 """
 
 from __future__ import annotations

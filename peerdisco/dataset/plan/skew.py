@@ -1,8 +1,9 @@
 """Planning for frequent keys and null keys in joins.
 
-A job divides an oversized partition by its measured size (`spec/shuffle/sides.py`), which needs no further
-stage. That is impossible if another step relies on the join's partitions, as an aggregate by the
-join key does. Such a step therefore receives its own shuffle if a sample shows a frequent key.
+A job divides an oversized partition by its measured size (`spec/shuffle/sides.py`), which needs no
+further stage. That is impossible if another step relies on the join's partitions, as an aggregate
+by the join key does. Such a step therefore receives its own shuffle if a sample shows a frequent
+key.
 """
 
 from __future__ import annotations

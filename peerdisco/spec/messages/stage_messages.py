@@ -47,7 +47,8 @@ class Decision(Message, frozen=True, array_like=True):
 
     The choice depends on whether a total size stays within `limit`.
 
-    The total is the sum of the sizes that tasks contribute under `name` (`spec/shuffle/contributions.py`).
+    The total is the sum of the sizes that tasks contribute under `name`
+    (`spec/shuffle/contributions.py`).
 
     Attributes:
         if_within, if_beyond: The optional message for users in each case. `{size}` is replaced with
@@ -98,7 +99,8 @@ class PlanStep(Message, frozen=True, array_like=True):
 
     Attributes:
         inputs: The indexes of the earlier steps that provide its rows, with the main input first.
-        operators: The numbers of the operators whose counters describe it; see `spec/reports/counters.py`.
+        operators: The numbers of the operators whose counters describe it; see
+            `spec/reports/counters.py`.
         stage: The stage that is planned to run the step. Another stage may take it over.
         sql: In the last step, the SQL that the user wrote for the query, if any.
         remedy: A `Remedy`, or "" if that of the main input applies. Unknown values are ignored.
@@ -121,7 +123,8 @@ class StageSpec(Message, frozen=True, array_like=True):
         name: The stage's name, which is unique within the job.
         grouping: How the outputs of the previous stage are grouped into this stage's tasks.
         concurrent: True if tasks may start while the previous stage is still running.
-        inputs: The job inputs that this stage reads with *scan tasks*; see `spec/inputs/stage_inputs.py`.
+        inputs: The job inputs that this stage reads with *scan tasks*; see
+            `spec/inputs/stage_inputs.py`.
         decisions: The decisions that are made when this stage is complete.
         tasks_min: The desired minimum number of tasks; see `coordination/state/partitions.py`.
         divides: True if a skewed label may be split among several tasks.

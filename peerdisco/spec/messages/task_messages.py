@@ -227,7 +227,8 @@ class SideResults(Message, frozen=True, array_like=True):
         stage, task: The task that stored the data. These are set only in a job's status.
         bad_records: The start and end offsets of the task's encoded `SetAside` records in the blob.
         contributed: The name and size of each contribution in the stream. `keys` omits these.
-        marks: The name and the bitmap of each contribution that has one; see `spec/inputs/pruning.py`.
+        marks: The name and the bitmap of each contribution that has one; see
+            `spec/inputs/pruning.py`.
     """
 
     url: str

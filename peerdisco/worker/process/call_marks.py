@@ -1,4 +1,4 @@
-"""Marks the call that a dataset's task is making, in the file that `spec/calls/call_marks.py` defines.
+"""Marks the call that a dataset's task is making, as `spec/calls/call_marks.py` describes.
 
 The worker also samples the marks every second, to find a step that keeps its task busy for long.
 """

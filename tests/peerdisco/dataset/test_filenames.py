@@ -1,4 +1,4 @@
-"""`read(..., filename=True)` on local files; `end_to_end/datasets/test_dataset_files.py` has the others."""
+"""`read(..., filename=True)` on local files; `test_dataset_files.py` has the others."""
 
 import json
 

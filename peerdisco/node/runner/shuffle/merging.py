@@ -2,7 +2,8 @@
 
 A reader then costs two disk reads, instead of one for each producing task. The merged file is only
 a copy. The original outputs stay, and are served if the file cannot be written or read. A mover (a
-data transfer process) writes large merged files. `peerdisco/spec/shuffle/merges.py` defines the format.
+data transfer process) writes large merged files. `peerdisco/spec/shuffle/merges.py` defines the
+format.
 """
 
 from __future__ import annotations
