@@ -155,15 +155,24 @@ def _transitive_dependencies(requirements: Iterable[str]) -> dict[str, metadata.
     The result may include distributions that are not really needed.
     """
     needed: dict[str, metadata.Distribution] = {}
-    waiting = list(map(package_name, requirements))
+    seen: set[str] = set()
+    waiting = set(requirements)
     while waiting:
-        name = waiting.pop()
-        if name not in (*needed, "peerdisco") and (library := _find_installed(name)) is not None:
+        requirement = waiting.pop()
+        seen.add(requirement)
+        name = package_name(requirement)
+        if name != "peerdisco" and (library := _find_installed(name)) is not None:
             needed[name] = library
-            waiting += [
-                package_name(line) for line in library.requires or () if not _EXTRA.search(line)
-            ]
-    return needed
+            by_extra = _requirements(library)
+            for extra in ("", *_parse_extras(requirement)):
+                waiting |= set(by_extra.get(extra, ())) - seen
+    return dict(sorted(needed.items()))
+
+
+def _parse_extras(requirement: str) -> list[str]:
+    """Return the extras in a requirement, such as `binary` in `psycopg[binary]>=3`."""
+    match = re.search(r"\[(.*?)]", requirement)
+    return match[1].replace(",", " ").split() if match else []
 
 
 def _pin(requirement: str) -> str:

@@ -47,3 +47,11 @@ def test_fetched_wheels_match_the_python_and_platform_of_the_host(tmp_path, monk
     assert listed == {f"site/{one}.dist-info/METADATA" for one in ("outer-1.0", "inner-17.0")}
     with pytest.raises(PeerdiscoError, match="inner"):
         build.fetched_archive(["outer"], "3.14", "linux x86_64 glibc 2.36")
+
+
+def test_the_extras_of_a_library_are_sent_too(tmp_path):
+    pytest.importorskip("psycopg")
+    pytest.importorskip("psycopg_binary")
+    names = {pin.partition("==")[0] for pin in Build(["postgres"], tmp_path).pins}
+    assert {"psycopg", "psycopg-binary", "duckdb"} <= names
+    assert "pytest" not in names
