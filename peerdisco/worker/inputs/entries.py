@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import io
 import os
+import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
@@ -308,13 +309,15 @@ class Entries:
         """Open all files of a named input, provided that all are on this machine's disk.
 
         Otherwise, or if the process may not open that many files, no file is opened and the list is
-        empty.
+        empty. It is always empty on systems other than Linux.
 
         Closing `ending` closes the files, and raises InputError if a file has changed. The caller
         reports what it has read with `count_read`.
         """
         inputs = [local for local in self._inputs if local.name == name]
         if any(local.stream or not local.path for local in inputs):
+            return []
+        if sys.platform != "linux":  # Elsewhere, `sysconf` may be missing or report no limit.
             return []
         if len(self._open_files) + len(inputs) > OPEN_FRACTION_MAX * os.sysconf("SC_OPEN_MAX"):
             return []
