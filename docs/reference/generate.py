@@ -69,6 +69,8 @@ example, this command appends a text file to the tag `notes`:
 curl -H 'X-Peerdisco: 1' -T notes.txt -X POST localhost:8989/api/v1/tags/notes/chunks
 ```
 
+You can also [submit a shell job and download its results](../shell-commands.md#from-curl).
+
 ## Generate a client
 
 This page is generated from the OpenAPI 3.1 description that every node serves:

@@ -334,8 +334,23 @@ def query_durability(request: web.Request) -> Durability | None:
     return None if text is None else Durability(text)
 
 
-def query_flag(request: web.Request, name: str) -> bool:
-    """Return True if the query parameter `name` is `1` or `true`."""
+def query_flag(request: web.Request, name: str, *, if_empty: bool = False) -> bool:
+    """Return a Boolean query parameter, or False if it is missing. Raises BadRequest if invalid."""
+    text = request.query.get(name, "0")
+    if not text:
+        return if_empty
+    if text.lower() in ("1", "true", "yes", "on"):
+        return True
+    if text.lower() in ("0", "false", "no", "off"):
+        return False
+    raise BadRequest(f"invalid {name} {text[:40]!r}: use 1 or 0")
+
+
+def query_destructive_flag(request: web.Request, name: str) -> bool:
+    """Return True if a query parameter that deletes more data is exactly `1` or `true`.
+
+    Existing programs may send `True`, and must not start to delete more after an upgrade.
+    """
     return request.query.get(name, "") in ("1", "true")
 
 

@@ -100,3 +100,15 @@ def test_a_browser_that_is_still_sending_learns_that_the_disk_is_full(whole_node
         urlopen(Request(f"{site}/api/v1/tags/t/files?name=a", bytes(1 << 25), headers), timeout=60)
     with refusal.value as response:
         assert (507, True) == (response.code, b"disk is full" in response.read())
+
+
+def test_only_a_clearly_false_dry_run_replaces_a_file(whole_node, ddfs):
+    def replace(dry_run):
+        status, _ = post(whole_node, "dry", b"new", name="a", existing="replace", dry_run=dry_run)
+        return status, [file.read() for file in ddfs.pull("dry")]
+
+    post(whole_node, "dry", b"old", name="a")
+    for value in (1, "true", True, "YES", ""):
+        assert (204, [b"old"]) == replace(value)
+    assert (400, [b"old"]) == replace("maybe")
+    assert (201, [b"new"]) == replace(False)

@@ -94,6 +94,9 @@ async def test_a_deleted_tag_can_be_restored_unless_deleted_for_good(web, tag):
     assert await deleted() == [tag]
     async with web.post(f"{tag}/undelete") as response:
         assert (response.status, (await response.json())["urls"]) == (200, [["raw://x"]])
+    for value in ("True", "maybe", ""):
+        assert await status(web, "DELETE", f"{tag}?now={value}") == 204
+        assert await status(web, "POST", f"{tag}/undelete") == 200
     assert await status(web, "DELETE", f"{tag}?now=1") == 204
     assert await deleted() == []
     assert await status(web, "POST", f"{tag}/undelete") == 404
