@@ -26,7 +26,7 @@ def read_rows(
     The connection is closed without a commit.
     """
     with open_connection(connect) as connection:
-        cursor = connection.cursor()
+        cursor = open_cursor(connection)
         if type(connection).__module__ == "sqlite3":
             cursor.execute("PRAGMA query_only = ON")
         execute(cursor, statement)
@@ -51,6 +51,19 @@ def open_connection(connect: Callable[[], Any]) -> closing[Any]:
             f"method; got a {type(connection).__name__}. With SQLAlchemy, use raw_connection()"
         )
     return closing(connection)
+
+
+def is_duckdb(connection: object) -> bool:
+    """Return True for a connection of DuckDB's own driver."""
+    return type(connection).__name__ == "DuckDBPyConnection"
+
+
+def open_cursor(connection: Any) -> Any:
+    """Return a cursor that has the connection's settings.
+
+    DuckDB's `cursor()` opens another connection, which ignores `USE` and temporary tables.
+    """
+    return connection if is_duckdb(connection) else connection.cursor()
 
 
 def execute(cursor: Any, statement: Statement) -> None:

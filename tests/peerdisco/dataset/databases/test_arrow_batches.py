@@ -58,6 +58,46 @@ def test_nothing_is_committed(tmp_path):
         assert [(1,)] == judge.execute("select * from t").fetchall()
 
 
+def test_duckdb_cannot_modify_a_table(tmp_path):
+    path = str(tmp_path / "shop.db")
+    with duckdb.connect(path) as judge:
+        judge.execute("create table t as select 1 as n")
+        with pytest.raises(Exception, match="read-only"):
+            fetch("delete from t returning n", lambda: duckdb.connect(path))
+        assert [(1,)] == judge.execute("from t").fetchall()
+
+
+@pytest.mark.parametrize("arrow", [True, False])
+def test_duckdb_reads_the_schema_that_the_function_chose(arrow):
+    def connect():
+        return duckdb.connect().execute(
+            "create table t as select 1 n; create schema s; use s; create table t as select 2 n"
+        )
+
+    rows = read_sql("from t", connect, arrow=arrow, runner="inline")
+    assert [{"n": 2}] == rows.take(2, runner="inline")
+
+
+@pytest.mark.parametrize("value", ["~0::uhugeint", "{a: '101'::bit}", "['01:00:00+02'::timetz]"])
+def test_types_that_duckdb_would_change_are_refused(value):
+    with pytest.raises(BadQuery, match="DuckDB would change"):
+        fetch(f"select {value} as x", lambda: duckdb.connect())
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "iif(n = 1024, 123456.78, '')",
+        "iif(n = 1, x'ff', 123456.78)",
+        "iif(n = 2000, -9007199254740993, 0.5)",
+    ],
+)
+def test_numbers_that_the_sqlite_driver_rounds_are_refused(monkeypatch, value):
+    monkeypatch.setattr(arrow_batches, "BATCH_BYTES", 2000)
+    with pytest.raises(BadQuery, match="'x' may mix"):
+        fetch(NUMBERS + f"select 1e300 as large, {value} as x from t")
+
+
 def test_mistakes_are_explained():
     with pytest.raises(BadQuery, match="sqlite3 offers no Arrow batches"):
         fetch("select 1", partial(sqlite3.connect, ":memory:"))
@@ -77,13 +117,14 @@ def test_postgres_values_are_kept_or_refused(database):
     """
     with psycopg.connect(database.url) as judge:
         expected = judge.execute(statement, binary=True).fetchall()
-    rows = fetch(statement, connect_to_shop, schema={"price": "decimal(9, 2)"})
+    rows = fetch(statement, connect_to_shop, schema={"price": "decimal(9, 2)", "items": "bigint[]"})
     assert expected == list(rows.rows())
     for value, schema, message in (
         ("1.5", {}, "numeric values in the column 'x'.*schema="),
         ("12.34::money", {}, "decimal point"),
         ("date 'infinity'", {}, "infinite"),
-        ("array[timestamp 'infinity']", {}, "infinite"),
+        ("array[timestamp 'infinity']", {"x": "timestamp[]"}, "infinite"),
+        ("array[[1, 2], [3, 4]]", {}, "flattens"),
         ("1.555", {"x": "decimal(9, 2)"}, "1.555"),
         ("inet '127.0.0.1'", {"x": str}, "Cast the column in the statement"),
         ("interval '1 month'", {}, "'x'"),
