@@ -16,6 +16,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _OPERATORS = ("__getattr__", "__getitem__", "__len__", "__iter__", "__bool__")
+_MISTAKES = (TypeError, ValueError, AttributeError)
+_SHORTENED = "_peerdisco_shortened"
+"""Marks an expected error, whose shortened traceback no longer shows the `raise` statement."""
 
 
 def with_short_traceback(function: Callable[P, T]) -> Callable[P, T]:
@@ -33,6 +36,8 @@ def with_short_traceback(function: Callable[P, T]) -> Callable[P, T]:
             is_waiting = isinstance(error, KeyboardInterrupt) and hasattr(error, "__notes__")
             if is_waiting or (is_expected(error) and not has_foreign_frame(error)):
                 error.__traceback__ = None
+                if type(error) in _MISTAKES:
+                    vars(error)[_SHORTENED] = True
             raise
 
     return call
@@ -48,7 +53,7 @@ def with_short_tracebacks(cls: type[T]) -> type[T]:
 
 def is_expected(error: BaseException) -> bool:
     """Return True if the error was raised on purpose, to report a mistake or a failed job."""
-    if type(error) in (TypeError, ValueError, AttributeError) and _was_raised_on_purpose(error):
+    if type(error) in _MISTAKES and _was_raised_on_purpose(error):
         return True
     # A function's exception from a node has the JobError as its cause.
     return isinstance(error, PeerdiscoError) or isinstance(error.__cause__, PeerdiscoError)
@@ -56,6 +61,8 @@ def is_expected(error: BaseException) -> bool:
 
 def _was_raised_on_purpose(error: BaseException) -> bool:
     """Return True if the error comes from a `raise` statement, and not from a failed operation."""
+    if _SHORTENED in vars(error):
+        return True
     last = error.__traceback__
     while last is not None and last.tb_next is not None:
         last = last.tb_next
