@@ -61,7 +61,7 @@ DATASET_HINTS = {
     "batches iter_batches iter_slices": 'use collect().batches(1024, "numpy")',
     "to_csv write_csv sink_csv to_parquet write_parquet sink_parquet to_json save": "use "
     'write("tag://name"), or write("file.csv")',
-    "to_excel write_excel": "call it on the result of to_pandas() or to_polars()",
+    "to_excel write_excel": 'use write("report.xlsx")',
     "to_sql write_database jdbc": 'use write_sql("table", secret("NAME"))',
     "dtypes print_schema collect_schema": "use schema",
     "info": "use describe() or summary()",

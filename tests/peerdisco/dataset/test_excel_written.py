@@ -78,6 +78,12 @@ def test_a_column_that_cells_would_change_becomes_text(path, monkeypatch, values
         assert {"x": strings} == write(path, x=values)
 
 
+def test_an_empty_string_differs_from_null(path):
+    write(path, x=["", None, "a"])
+    cells = openpyxl.load_workbook(path).active["A"]
+    assert ["x", "", None, "a"] == [cell.value for cell in cells]
+
+
 def test_nan_and_infinity_become_errors(path):
     with pytest.warns(UserWarning, match="NaN or infinity"):
         write(path, x=[math.nan, -math.inf, 1.5])

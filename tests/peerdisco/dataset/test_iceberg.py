@@ -17,7 +17,7 @@ from pyiceberg import transforms, types  # noqa: E402
 from pyiceberg.manifest import DataFileContent, FileFormat  # noqa: E402
 from pyiceberg.typedef import Record  # noqa: E402
 
-from peerdisco import BadInput, BadJob, BadQuery, from_items, jobpack, read  # noqa: E402
+from peerdisco import BadInput, BadJob, BadQuery, from_items, jobpack, query, read  # noqa: E402
 from peerdisco.spec.wire_versions import Feature, supports  # noqa: E402
 from tests.iceberg import commit_file, delete_positions, open_catalog  # noqa: E402
 
@@ -225,6 +225,12 @@ def test_files_that_cannot_be_applied_are_refused(numbers, facts, message):
         read(numbers.scan("half > 5"))
 
 
+def test_format_version_3_is_refused(numbers):
+    numbers.metadata = numbers.metadata.model_copy(update={"format_version": 3})
+    with pytest.raises(BadInput, match="format version 3"):
+        read(numbers)
+
+
 def test_mistakes_are_explained(catalog, numbers, monkeypatch):
     for source, options, message in (
         (numbers.scan(limit=3), {}, r"read\(scan\).limit\(3\)"),
@@ -238,6 +244,8 @@ def test_mistakes_are_explained(catalog, numbers, monkeypatch):
         read(catalog)
     with pytest.raises(TypeError, match=r"call read\(table\)"):
         from_items(numbers)
+    with pytest.raises(TypeError, match=r"call read\(table\)"):
+        query("select * from t", t=numbers)
     delete_positions(numbers, [-1])
     with pytest.raises(BadInput, match="names a row that"):
         read(numbers)

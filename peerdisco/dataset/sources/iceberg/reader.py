@@ -35,9 +35,6 @@ from peerdisco.dataset.tables.schemas import FILLER, conformed, unify_schemas
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import BATCH_ROWS
 
-NANOSECONDS_SINCE = 3
-"""The first version of the table format whose timestamps can have nanoseconds."""
-
 
 @dataclass(frozen=True)
 class Selection:
@@ -129,12 +126,16 @@ class _Converter:
         mapping = (
             parse_mapping_from_json(selection.name_mapping) if selection.name_mapping else None
         )
-        truncates = selection.format_version < NANOSECONDS_SINCE
-        self._in_file = pyarrow_to_schema(stored, mapping, truncates, selection.format_version)
+        self._in_file = pyarrow_to_schema(
+            stored,
+            mapping,
+            downcast_ns_timestamp_to_us=True,
+            format_version=selection.format_version,
+        )
         constants = {int(key): value for key, value in file.partition.items()}
         self._projection = _Projection(
             self._in_file,
-            truncates,
+            downcast_ns_timestamp_to_us=True,
             projected_missing_fields=constants,
             allow_timestamp_tz_mismatch=True,
         )

@@ -28,6 +28,8 @@ from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.local_paths import from_url_path, with_slashes
 from peerdisco_common.urls import has_scheme
 
+FORMAT_VERSION_MAX = 2
+
 _FILE_SCHEME = re.compile(r"file:(//)?")
 
 
@@ -97,6 +99,11 @@ def _describe_selection(scan: Any) -> Selection:
 
 
 def _check_scan(scan: Any, snapshot: Any) -> None:
+    if (version := scan.table_metadata.format_version) > FORMAT_VERSION_MAX:
+        raise ValueError(
+            f"it has format version {version}, but peerdisco reads only versions up to "
+            f"{FORMAT_VERSION_MAX}. If the rows fit into memory, use from_items(scan.to_arrow())"
+        )
     if scan.limit is not None:
         raise ValueError(
             "the scan has a limit, which parallel tasks cannot apply. Leave it out, and use "
