@@ -334,16 +334,19 @@ def query_durability(request: web.Request) -> Durability | None:
     return None if text is None else Durability(text)
 
 
-def query_flag(request: web.Request, name: str, *, if_empty: bool = False) -> bool:
-    """Return a Boolean query parameter, or False if it is missing. Raises BadRequest if invalid."""
+def query_flag(request: web.Request, name: str, *, if_unclear: bool | None = False) -> bool:
+    """Return a Boolean query parameter, or False if it is missing.
+
+    Any unknown value means `if_unclear`, or raises BadRequest if that argument is None.
+    """
     text = request.query.get(name, "0")
-    if not text:
-        return if_empty
     if text.lower() in ("1", "true", "yes", "on"):
         return True
     if text.lower() in ("0", "false", "no", "off"):
         return False
-    raise BadRequest(f"invalid {name} {text[:40]!r}: use 1 or 0")
+    if if_unclear is None:
+        raise BadRequest(f"invalid {name} {text[:40]!r}: use 1 or 0")
+    return if_unclear
 
 
 def query_destructive_flag(request: web.Request, name: str) -> bool:

@@ -70,7 +70,7 @@ class ItemsApi:
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         wants_output = "said_after" in request.query
         said_after = query_int(request, "said_after", 0, most=NUMBER_MAX) if wants_output else -1
-        with_lines = query_flag(request, "lines")
+        with_lines = query_flag(request, "lines", if_unclear=True)
         done_request = DoneRequest(
             request.match_info["name"], after, wait_s, said_after, with_lines
         )

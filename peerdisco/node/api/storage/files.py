@@ -115,7 +115,7 @@ class FilesApi:
             urls = (await self._read_tag_or_empty(tag, caller)).urls
             if len(await _exclude_file(urls, name)) < len(urls):
                 raise Conflict(f"tag {tag!r} already has a file named {printable_name(name)}")
-        if query_flag(request, "dry_run", if_empty=True):
+        if query_flag(request, "dry_run", if_unclear=None):
             return web.Response(status=204)
         entries: Entries = ()
         if query_flag(request, "chunk"):

@@ -77,7 +77,7 @@ class SpaceApi:
             first=query_int(request, "first", 0, most=1 << 53),
             limit=query_int(request, "limit", 100, least=1, most=ROWS_MAX),
             wait_s=query_seconds(request, "wait_s", PAGE_WAIT_S, most=WAIT_S_MAX),
-            refresh=query_flag(request, "refresh"),
+            refresh=query_flag(request, "refresh", if_unclear=True),
         )
         return json_response(page)
 

@@ -108,7 +108,7 @@ def test_only_a_clearly_false_dry_run_replaces_a_file(whole_node, ddfs):
         return status, [file.read() for file in ddfs.pull("dry")]
 
     post(whole_node, "dry", b"old", name="a")
-    for value in (1, "true", True, "YES", ""):
+    for value in (1, "true", True, "YES"):
         assert (204, [b"old"]) == replace(value)
-    assert (400, [b"old"]) == replace("maybe")
+    assert (400, [b"old"]) == replace("maybe") == replace("")
     assert (201, [b"new"]) == replace(False)
