@@ -334,26 +334,18 @@ def query_durability(request: web.Request) -> Durability | None:
     return None if text is None else Durability(text)
 
 
-def query_flag(request: web.Request, name: str, *, if_unclear: bool | None = False) -> bool:
-    """Return a Boolean query parameter, or False if it is missing.
-
-    Any unknown value means `if_unclear`, or raises BadRequest if that argument is None.
-    """
+def query_safety_flag(request: web.Request, name: str) -> bool:
+    """Return a flag that must never be misread, such as `dry_run`. Raises BadRequest if unclear."""
     text = request.query.get(name, "0")
     if text.lower() in ("1", "true", "yes", "on"):
         return True
     if text.lower() in ("0", "false", "no", "off"):
         return False
-    if if_unclear is None:
-        raise BadRequest(f"invalid {name} {text[:40]!r}: use 1 or 0")
-    return if_unclear
+    raise BadRequest(f"invalid {name} {text[:40]!r}: use 1 or 0")
 
 
-def query_destructive_flag(request: web.Request, name: str) -> bool:
-    """Return True if a query parameter that deletes more data is exactly `1` or `true`.
-
-    Existing programs may send `True`, and must not start to delete more after an upgrade.
-    """
+def query_flag(request: web.Request, name: str) -> bool:
+    """Return True if the query parameter `name` is `1` or `true`."""
     return request.query.get(name, "") in ("1", "true")
 
 

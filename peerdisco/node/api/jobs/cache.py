@@ -24,7 +24,7 @@ from peerdisco_dht import Unavailable
 from peerdisco_webui.http.parameters import Count, Query, flag
 from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
-from peerdisco_webui.http.wire import json_response, query_destructive_flag, query_int
+from peerdisco_webui.http.wire import json_response, query_flag, query_int
 
 _FILTERS = (
     Query("job", "The job's full name, or its name without the unique suffix."),
@@ -197,7 +197,7 @@ def _check_drop_query(request: web.Request) -> None:
             raise errors.BadRequest(f"unknown parameter {name[:40]!r}: use {', '.join(known)}")
         if not value:
             raise errors.BadRequest(f"{name} must not be empty")
-    if ("job" in query) == query_destructive_flag(request, "all"):
+    if ("job" in query) == query_flag(request, "all"):
         raise errors.BadRequest("specify what to drop: either job=NAME or all=1")
     if "task" in query and "input" in query:
         raise errors.BadRequest("select either a task or an input")

@@ -17,7 +17,7 @@ from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, NewItems, Said
 from peerdisco_webui.http.parameters import Count, Query, flag, long_poll
 from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
-from peerdisco_webui.http.wire import json_response, query_flag, query_int, query_seconds, read_json
+from peerdisco_webui.http.wire import json_response, query_int, query_seconds, read_json
 
 NUMBER_MAX = 1 << 53
 
@@ -70,7 +70,7 @@ class ItemsApi:
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         wants_output = "said_after" in request.query
         said_after = query_int(request, "said_after", 0, most=NUMBER_MAX) if wants_output else -1
-        with_lines = query_flag(request, "lines", if_unclear=True)
+        with_lines = bool(query_int(request, "lines", 0, most=1))
         done_request = DoneRequest(
             request.match_info["name"], after, wait_s, said_after, with_lines
         )

@@ -31,7 +31,7 @@ from peerdisco_webui.http.conditions import byte_range
 from peerdisco_webui.http.parameters import RANGE, Query, flag
 from peerdisco_webui.http.routes import BYTES, Operation
 from peerdisco_webui.http.security import Access
-from peerdisco_webui.http.wire import json_response, query_flag, slices
+from peerdisco_webui.http.wire import json_response, slices
 
 ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
 """Reads the segment at a URL from an offset. Yields the size as 8 bytes, and then the data."""
@@ -73,7 +73,7 @@ class OutputsApi:
             raise errors.NotFound(str(error.args[0])) from error
         except JobUnreachable as error:
             raise errors.Unavailable(str(error)) from error
-        if not found.complete and not query_flag(request, "partial"):
+        if not found.complete and request.query.get("partial") != "1":
             reason = "is not finished" if found.is_unfinished or not found.ended_by else "is lost"
             raise errors.NotFound(f"this stage of job {job} {reason}")
         urls = tuple(kept.output.url for kept in found.outputs)
@@ -100,7 +100,7 @@ class OutputsApi:
         output no longer exists.
         """
         segment = await self.locate(request.query.get("url", ""))
-        if segment is None and not query_flag(request, "pending"):
+        if segment is None and request.query.get("pending") != "1":
             raise errors.Unavailable(RECOMPUTING)
         path = f"/api/v1/segments?url={quote(segment, safe='')}" if segment else ""
         return json_response(OutputView(path=path))

@@ -43,9 +43,6 @@ RULES = """\
   that would reveal a job's code.
 - To prevent cross-site request forgery, every write requires a JSON content type or the header
   `X-Peerdisco: 1`.
-- Set a flag in the query string to `1` or `0`. Flags also accept `true`, `false`, `yes`, `no`, `on`
-  and `off` in any letter case. However, only `1` and `true` turn on the
-  flags that delete data, `now` and `all`.
 - Errors use the content type `application/problem+json`, and contain a readable message.
 - Blobs are stored exactly as sent, regardless of `Content-Encoding`. JSON bodies may use the gzip
   or deflate encoding.

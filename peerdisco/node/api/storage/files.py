@@ -37,6 +37,7 @@ from peerdisco_webui.http.wire import (
     json_response,
     offload,
     query_flag,
+    query_safety_flag,
     tag_name,
 )
 
@@ -115,7 +116,7 @@ class FilesApi:
             urls = (await self._read_tag_or_empty(tag, caller)).urls
             if len(await _exclude_file(urls, name)) < len(urls):
                 raise Conflict(f"tag {tag!r} already has a file named {printable_name(name)}")
-        if query_flag(request, "dry_run", if_unclear=None):
+        if query_safety_flag(request, "dry_run"):
             return web.Response(status=204)
         entries: Entries = ()
         if query_flag(request, "chunk"):

@@ -27,7 +27,7 @@ from peerdisco_dht import TagTree
 from peerdisco_webui.http.parameters import FIRST, TAG_PREFIX, Query, flag, long_poll, page_limit
 from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
-from peerdisco_webui.http.wire import json_response, query_flag, query_int, query_seconds, read_json
+from peerdisco_webui.http.wire import json_response, query_int, query_seconds, read_json
 
 ROWS_MAX = 1000
 JOBS_MAX = 1 << 53
@@ -77,7 +77,7 @@ class SpaceApi:
             first=query_int(request, "first", 0, most=1 << 53),
             limit=query_int(request, "limit", 100, least=1, most=ROWS_MAX),
             wait_s=query_seconds(request, "wait_s", PAGE_WAIT_S, most=WAIT_S_MAX),
-            refresh=query_flag(request, "refresh", if_unclear=True),
+            refresh=bool(query_int(request, "refresh", 0, most=1)),
         )
         return json_response(page)
 

@@ -74,7 +74,6 @@ from peerdisco_webui.http.wire import (
     caller_of,
     json_response,
     offload,
-    query_destructive_flag,
     query_durability,
     query_flag,
     query_int,
@@ -299,16 +298,13 @@ class TagsApi:
         "delete_tag",
         "DELETE /api/v1/tags/{name}",
         Access.WRITE,
-        parameters=(
-            flag("now", "Delete the tag permanently. Any value except `1` and `true` is ignored."),
-            *CONDITIONAL_CHANGE,
-        ),
+        parameters=(flag("now", "Delete the tag permanently."), *CONDITIONAL_CHANGE),
         errors=(412,),
     )
     async def _handle_delete(self, request: web.Request) -> web.Response:
         """Delete a tag."""
         expected = expected_version(request.headers)
-        now = query_destructive_flag(request, "now")
+        now = query_flag(request, "now")
         with _translate_failed_precondition(expected):
             await self.delete(
                 tag_name(request), now=now, if_version=expected, caller=caller_of(request)
