@@ -54,6 +54,7 @@ from peerdisco.node.api.openapi.document import DocumentApi
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.files import FilesApi
 from peerdisco.node.api.storage.space import SpaceApi
+from peerdisco.node.api.storage.tag_routes import TagRoutes
 from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco.node.api.storage.upkeep import StorageApi
 from peerdisco.node.coordination import Coordination
@@ -187,7 +188,8 @@ class Api:
         self, machine: Machine, storage: Storage, peers: Peers, name_of: Callable[[str], str]
     ) -> None:
         self.blobs: BlobsApi = self._add(BlobsApi(storage, peers.movers, name_of))
-        self.tags: TagsApi = self._add(TagsApi(storage, self.blobs))
+        self.tags: TagsApi = TagsApi(storage)
+        self._add(TagRoutes(self.tags, self.blobs))
         self.files = self._add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
 
     def _add_job_details(

@@ -30,7 +30,7 @@ from peerdisco.node.api.jobs.tasks import TasksApi
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.files import FilesApi
 from peerdisco.node.api.storage.space import SpaceApi
-from peerdisco.node.api.storage.tags import TagsApi
+from peerdisco.node.api.storage.tag_routes import TagRoutes
 from peerdisco.node.api.storage.upkeep import StorageApi
 from peerdisco_common.rest.messages import TagTokenKind
 from peerdisco_webui.http.parameters import Count
@@ -99,7 +99,7 @@ SECTIONS = (
     ),
     Section("Outputs", (OutputsApi, CacheApi)),
     Section("Files", (FilesApi, ExportsApi), _FILES),
-    Section("Tags", (TagsApi,), _TAGS),
+    Section("Tags", (TagRoutes,), _TAGS),
     Section("Blobs", (BlobsApi,)),
     Section("Schedules", (SchedulesApi,)),
     Section("Monitoring", (ClusterApi, MetricsApi, ActivityApi, SettingsApi, WebhookApi)),

@@ -22,7 +22,8 @@ from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, START_BYTES_MAX, LinesWriter
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.storage.blobs import BlobsApi
-from peerdisco.node.api.storage.tags import CHUNK_BYTES, TagsApi
+from peerdisco.node.api.storage.chunks import CHUNK_BYTES
+from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco_common.rest.errors import ApiError, BadRequest, Conflict, NotFound, TooSlow
 from peerdisco_common.rest.file_names import Part, chunk_url, file_name, file_url, printable_name
 from peerdisco_common.rest.messages import Append, BlobView, Replace, TagView

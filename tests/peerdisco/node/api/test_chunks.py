@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.node.api.storage.tags import LineTooLong, split_into_chunks
+from peerdisco.node.api.storage.chunks import LineTooLong, split_into_chunks
 
 pytestmark = pytest.mark.ci
 

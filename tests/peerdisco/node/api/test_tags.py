@@ -36,7 +36,7 @@ class Tags:
 
 
 def tags_of(storage):
-    return TagsApi(storage, BlobsApi(storage))
+    return TagsApi(storage)
 
 
 def answered_by(*, minority):
