@@ -159,6 +159,26 @@ def test_the_filter_of_a_scan_follows_pyiceberg(catalog, row_filter):
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize(
+    "condition", ["score > 0.1", "score <= 0.1", "point.x > 0.1", f"n < {2**40}", "point is null"]
+)
+def test_the_filter_of_a_scan_compares_promoted_values(catalog, condition):
+    scores = pa.array([0.1, 0.05, None, 0.5], "float32")
+    points = pa.StructArray.from_arrays([scores], ["x"], mask=scores.is_null())
+    counts = pa.array([1, None, 3, 4], "int32")
+    rows = pa.table({"id": range(4), "score": scores, "point": points, "n": counts})
+    table = catalog.create_table("shop.scores", rows.schema)
+    table.append(rows)
+    with table.update_schema() as update:
+        update.update_column("score", types.DoubleType())
+        update.update_column(("point", "x"), types.DoubleType())
+        update.update_column("n", types.LongType())
+    check_filter(table.scan(), condition)
+    expected = rows_of(read(table).filter(condition).select("id"))
+    assert expected == rows_of(read(table.scan(condition, ("id",))))
+
+
+@pytest.mark.ci
 def test_nested_values_survive_renames(catalog):
     def build(name):
         item = {name: 1}

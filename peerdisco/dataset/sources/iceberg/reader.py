@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, BinaryIO
 
+import numpy as np
 import pyarrow as pa
 from pyiceberg.exceptions import ResolveError
 from pyiceberg.expressions.visitors import bind, extract_field_ids, translate_column_names
@@ -21,7 +22,7 @@ from pyiceberg.io.pyarrow import (
     expression_to_pyarrow,
     pyarrow_to_schema,
 )
-from pyiceberg.schema import Schema, visit_with_partner
+from pyiceberg.schema import Schema, prune_columns, visit_with_partner
 from pyiceberg.table.name_mapping import parse_mapping_from_json
 
 from peerdisco.dataflow.columns.footers import metadata_of
@@ -34,6 +35,8 @@ from peerdisco.dataset.sources.delta.reader import DataFile, count_rows_before, 
 from peerdisco.dataset.tables.schemas import FILLER, conformed, unify_schemas
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import BATCH_ROWS
+
+_POSITION = "peerdisco row position"
 
 
 @dataclass(frozen=True)
@@ -144,9 +147,14 @@ class _Converter:
         if selection.row_filter is not None:
             schema = parse_schema(selection.filter_schema)
             bound = bind(schema, selection.row_filter, selection.is_case_sensitive)
-            needed |= extract_field_ids(bound)
-            renamed = translate_column_names(bound, self._in_file, True, constants)
-            self._filter = expression_to_pyarrow(bind(self._in_file, renamed, True), self._in_file)
+            compared = extract_field_ids(bound) & self._in_file.field_ids
+            needed |= compared
+            # The filter uses the current types. With the file's narrower types, pyiceberg would
+            # round the filter's constants.
+            self._compared = prune_columns(schema, compared)
+            remaining = translate_column_names(bound, self._compared, True, constants)
+            bound = bind(self._compared, remaining, True)
+            self._filter = expression_to_pyarrow(bound, self._compared)
         self.names = [one.name for one in self._in_file.fields if needed & Schema(one).field_ids]
 
     def rename(self, bounds: Sequence[Bound]) -> Iterator[Bound]:
@@ -161,12 +169,17 @@ class _Converter:
 
     def convert(self, batch: pa.RecordBatch) -> pa.Table:
         if self._filter is not None:
-            batch = batch.filter(self._filter)
-        if not self._wanted.fields:
-            return pa.table({FILLER: pa.nulls(len(batch))})
-        rows = visit_with_partner(self._wanted, batch, self._projection, _Accessor(self._in_file))
-        table = pa.Table.from_batches([pa.RecordBatch.from_struct_array(rows)])
+            compared = self._project(self._compared, batch)
+            numbered = compared.append_column(_POSITION, pa.array(np.arange(len(batch))))
+            batch = batch.take(numbered.filter(self._filter)[_POSITION].combine_chunks())
+        table = self._project(self._wanted, batch)
         return conformed(table, unify_schemas([table.schema]))
+
+    def _project(self, schema: Any, batch: pa.RecordBatch) -> pa.Table:
+        if not schema.fields:
+            return pa.table({FILLER: pa.nulls(len(batch))})
+        rows = visit_with_partner(schema, batch, self._projection, _Accessor(self._in_file))
+        return pa.Table.from_batches([pa.RecordBatch.from_struct_array(rows)])
 
 
 class _Accessor(ArrowAccessor):  # type: ignore[misc]  # pyiceberg is optional
