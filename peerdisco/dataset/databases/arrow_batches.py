@@ -15,7 +15,13 @@ import pyarrow as pa
 
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.databases import driver_checks
-from peerdisco.dataset.databases.dbapi import execute, is_duckdb, open_connection, open_cursor
+from peerdisco.dataset.databases.dbapi import (
+    DUCKDB_READ_ONLY,
+    execute,
+    is_duckdb,
+    open_connection,
+    open_cursor,
+)
 from peerdisco.dataset.databases.statement import BATCH_BYTES, Statement
 from peerdisco.dataset.tables.schemas import conformed, unify_schemas
 from peerdisco.errors import BadQuery
@@ -45,6 +51,7 @@ class ArrowDriver:
             for table in _read_tables(reader):
                 for field, column in zip(table.schema, table.columns, strict=True):
                     driver_checks.check_postgres_values(field, column)
+                    driver_checks.check_decimal_digits(field.name, column)
                     if is_sqlite:
                         driver_checks.check_sqlite_values(field.name, column, rows_before)
                 store(conformed(table, schema))
@@ -60,7 +67,7 @@ def _open_reader(cursor: Any, statement: Statement) -> pa.RecordBatchReader:
             "or leave out arrow=True"
         )
     if is_duckdb(cursor):
-        cursor.execute("BEGIN TRANSACTION READ ONLY")  # DuckDB would commit automatically.
+        cursor.execute(DUCKDB_READ_ONLY)
         execute(cursor, statement)
         driver_checks.check_duckdb_types(cursor.description or ())
     else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from typing import Any
@@ -17,6 +18,11 @@ from peerdisco.errors import BadQuery
 FIRST_BATCH_ROWS = 512
 BATCH_ROWS_MAX = 16_384
 
+DUCKDB_READ_ONLY = "BEGIN TRANSACTION READ ONLY"
+"""DuckDB commits automatically, so a retried task would lose the rows of `DELETE ... RETURNING`."""
+_DUCKDB_ROW_CHANGES = frozenset({"INSERT", "UPDATE", "DELETE", "TRUNCATE"})
+_WORD = re.compile(rb"\w+")
+
 
 def read_rows(
     connect: Callable[[], Any], statement: Statement, store: Callable[[pa.Table], None]
@@ -29,6 +35,8 @@ def read_rows(
         cursor = open_cursor(connection)
         if type(connection).__module__ == "sqlite3":
             cursor.execute("PRAGMA query_only = ON")
+        elif is_duckdb(connection) and _may_change_stored_rows(connection, statement):
+            cursor.execute(DUCKDB_READ_ONLY)
         execute(cursor, statement)
         names = [column[0] for column in cursor.description or ()]
         statement.check_columns(names)
@@ -72,6 +80,26 @@ def execute(cursor: Any, statement: Statement) -> None:
         cursor.execute(statement.text)
     else:
         cursor.execute(statement.text, statement.parameters)
+
+
+def _may_change_stored_rows(connection: Any, statement: Statement) -> bool:
+    """Return True if a DuckDB statement changes rows, and a database outlives the connection.
+
+    Other statements may create views or fill tables in memory, so they need to write.
+    """
+    import duckdb
+
+    # The type of a statement is not enough, because a SELECT can contain a DELETE.
+    text = statement.text.encode().upper()
+    keywords = {
+        word[0].decode()
+        for offset, kind in duckdb.tokenize(statement.text)
+        if kind == duckdb.token_type.keyword and (word := _WORD.match(text, offset))
+    }
+    if keywords.isdisjoint(_DUCKDB_ROW_CHANGES):
+        return False
+    files = connection.execute("FROM duckdb_databases() WHERE path IS NOT NULL AND NOT readonly")
+    return bool(files.fetchall()) or "ATTACH" in keywords
 
 
 def _build_table(

@@ -35,6 +35,19 @@ def check_duckdb_types(description: Sequence[Any]) -> None:
             )
 
 
+def check_decimal_digits(name: str, column: pa.ChunkedArray) -> None:
+    """Raise BadQuery for a decimal that exceeds its type, as DuckDB's largest `hugeint`s do."""
+    if not any(map(pa.types.is_decimal, types_within(column.type))):
+        return
+    try:
+        column.validate(full=True)
+    except pa.ArrowInvalid:
+        raise BadQuery(
+            f"the column {name!r} has a number with too many digits for {column.type}. Cast the "
+            "column to varchar in the statement"
+        ) from None
+
+
 def is_adbc_sqlite(connection: Any) -> bool:
     """Return True for an ADBC connection to SQLite, however its driver was loaded."""
     if not hasattr(connection, "adbc_get_info"):

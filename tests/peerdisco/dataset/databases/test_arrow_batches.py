@@ -58,13 +58,46 @@ def test_nothing_is_committed(tmp_path):
         assert [(1,)] == judge.execute("select * from t").fetchall()
 
 
-def test_duckdb_cannot_modify_a_table(tmp_path):
+@pytest.mark.ci
+@pytest.mark.parametrize("arrow", [True, False])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "delete from t returning n",
+        "update t set n = 2; from t",
+        "insert into t values (2)",
+        "select 'Zoë 東京'; Truncate t",
+        "merge into t using (select 1 n) s using (n) when matched then delete",
+        "with gone as materialized (delete from t returning n) from gone",
+    ],
+)
+def test_duckdb_cannot_modify_a_table(tmp_path, statement, arrow):
     path = str(tmp_path / "shop.db")
     with duckdb.connect(path) as judge:
         judge.execute("create table t as select 1 as n")
         with pytest.raises(Exception, match="read-only"):
-            fetch("delete from t returning n", lambda: duckdb.connect(path))
+            read_sql(statement, lambda: duckdb.connect(path), arrow=arrow, runner="inline")
         assert [(1,)] == judge.execute("from t").fetchall()
+
+
+@pytest.mark.parametrize(
+    ("database", "preparation"),
+    [
+        (":memory:", "create table t (n int); insert into t values (1)"),
+        ("shop.db", "create temp table t (n int); insert into t values (1)"),
+        ("shop.db", "create or replace view t as select 1 n where 'delete' > ''"),
+    ],
+)
+def test_duckdb_can_still_prepare_its_rows(tmp_path, database, preparation):
+    path = database if database == ":memory:" else str(tmp_path / database)
+    rows = read_sql(f"{preparation}; from t", lambda: duckdb.connect(path), runner="inline")
+    assert [{"n": 1}] == rows.take(2, runner="inline")
+
+
+@pytest.mark.parametrize("value", [f"{10**38}::hugeint", f"[{{a: -{10**38}::hugeint}}]"])
+def test_a_hugeint_with_39_digits_is_refused(value):
+    with pytest.raises(BadQuery, match="'x' has a number with too many digits"):
+        fetch(f"select {10**38 - 1}::hugeint as fits, {value} as x", lambda: duckdb.connect())
 
 
 @pytest.mark.parametrize("arrow", [True, False])
