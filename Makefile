@@ -27,7 +27,8 @@ CLIENTS_STAMP = $(VENV)/.api-clients
 DOCS_STAMP = $(VENV)/.mkdocs
 FUZZ_STAMP = $(VENV)/.fuzzer
 OPENAPI_STAMP = $(VENV)/.openapi-tools
-ALL_STAMPS = $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP) $(CLIENTS_STAMP)
+TOOL_STAMPS = $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP)
+ALL_STAMPS = $(DATA_STAMP) $(TOOL_STAMPS) $(CLIENTS_STAMP)
 
 # The tests start hundreds of interpreters, and each would otherwise compile the source again.
 export PYTHONDONTWRITEBYTECODE =
@@ -68,6 +69,8 @@ release-check: ## Run every check, as root on Debian. PARTS=--list lists the par
 
 test-ci: $(ALL_STAMPS) ## Run the tests that CI runs after the quick tests.
 	$(PYTEST) --tier ci $(ARGS)
+
+test-tools: $(TOOL_STAMPS) ## Install MinIO, Azurite and axe-core for the longer tests.
 
 test-all: $(ALL_STAMPS) ## Run the tests of all tiers. Without ARGS, also run the simulations.
 	$(PYTEST) $(ARGS)

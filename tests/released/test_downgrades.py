@@ -30,7 +30,7 @@ def year(number):
     return datetime(number, 1, 1, tzinfo=UTC)
 
 
-@pytest.mark.ci
+@pytest.mark.ci("0.6.0")
 @pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.6.0", list(RELEASES)[-1]])
 def test_no_interval_is_loaded_twice_after_a_downgrade(source_of, tmp_path, release):

@@ -122,7 +122,6 @@ def test_no_checker_complains_about_a_healthy_cluster(kind):
     assert outcome.operations > 0
 
 
-@pytest.mark.ci("blind0-J10 more than the node has")
 @pytest.mark.parametrize(
     ("blind", "rule"),
     [

@@ -35,7 +35,6 @@ def test_files_are_named_by_their_places_in_the_installation():
     )
 
 
-@pytest.mark.ci
 @pytest.mark.slow
 def test_a_run_has_the_same_digest_under_other_paths(tmp_path, monkeypatch):
     before = digest_elsewhere(WITH_TRACEBACKS)  # this process has the modules of other tests

@@ -128,7 +128,7 @@ QUERIES = {
 }
 
 
-@pytest.mark.ci
+@pytest.mark.ci("smaller `split_size`", "as `partitions`", "needs all rows in one task")
 @pytest.mark.parametrize("advice", QUERIES)
 def test_following_the_advice_for_a_query_shrinks_its_largest_task(examine, advice):
     step, original, improved = QUERIES[advice]

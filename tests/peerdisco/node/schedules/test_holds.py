@@ -167,7 +167,7 @@ def test_undo_is_refused_without_the_earlier_versions(cluster, add, mail):
     assert entries(cluster) == ["a", "b", "a", "b", "first"]
 
 
-@pytest.mark.quick
+@pytest.mark.ci
 def test_appends_that_cannot_duplicate_rows_do_not_hold_the_schedule(cluster, add, mail):
     write(cluster, 1)
     program = """
