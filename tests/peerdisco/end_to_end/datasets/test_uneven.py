@@ -74,7 +74,8 @@ def list_of_one_user(cluster, count):
 
 
 def test_a_task_without_a_limit_runs_again_with_more_memory(cluster):
-    rows = list_of_one_user(cluster, 1_200_000).collect(retries=0)
+    # A speculative copy of the task would fail too.
+    rows = list_of_one_user(cluster, 1_200_000).collect(retries=0, backups=False)
     assert (rows[0]["n"], count_failures(rows)) == (1_200_000, 1)
 
 
