@@ -21,7 +21,7 @@ from peerdisco_election.driver.ports import Rpc
 from peerdisco_election.errors import Dropped, NotLeader, RaftError
 from peerdisco_election.messages import Configuration, Recovery
 from peerdisco_election.recovery import plan
-from peerdisco_election.status import CoreStatus, Role
+from peerdisco_election.status import Role
 
 logger = logging.getLogger(__name__)
 
@@ -219,8 +219,8 @@ class Inspector:
         """Find the Raft groups that are closest to losing their majority.
 
         Returns how many more voters they can lose, and their names. This considers only the groups
-        that this node leads, and its groups that are stuck without a leader. The number is -1 for a
-        stuck group, and `SPARE_MAX` if there is no group.
+        that this node leads, and its leaderless groups that are stuck or lack a voter. The number
+        is -1 for a stuck group, and `SPARE_MAX` if there is no group.
         """
         alive = tuple(self.alive())
         now = asyncio.get_running_loop().time()
@@ -233,14 +233,18 @@ class Inspector:
             if status.removed or status.superseded or core.leader not in (None, core.me):
                 continue
             if core.leader is not None:
-                spare[status.name] = _count_spare_voters(core, alive)
+                # A voter that has never acknowledged an entry may never have joined.
+                healthy = [node for node in alive if node == core.me or core.match.get(node)]
+                spare[status.name] = _count_spare_voters(core.configuration, healthy)
                 continue
             # A group whose majority is alive is probably just electing a leader, so give it time.
             since = leaderless_since.get(status.name, now)
             self._leaderless[status.name] = since
-            _, lacks_majority = _find_missing_voters(core.configuration, alive)
+            missing, lacks_majority = _find_missing_voters(core.configuration, alive)
             if lacks_majority or now - since >= LEADERLESS_S_MAX:
                 spare[status.name] = -1
+            elif missing:
+                spare[status.name] = _count_spare_voters(core.configuration, alive)
         least = min(spare.values(), default=SPARE_MAX)
         return least, [name for name, number in spare.items() if number == least]
 
@@ -392,15 +396,9 @@ def _recover_response(recovery: Recovery) -> RecoverResponse:
     )
 
 
-def _count_spare_voters(core: CoreStatus, alive: Sequence[str]) -> int:
-    """Return how many more voters a Raft group can lose and still have a majority.
-
-    This node must be the group's leader.
-
-    A voter that has never acknowledged an entry is not counted, because it may never have joined.
-    """
-    healthy = [node for node in alive if node == core.me or core.match.get(node)]
-    voter_sets = filter(None, (core.configuration.voters, core.configuration.outgoing))
+def _count_spare_voters(configuration: Configuration, healthy: Sequence[str]) -> int:
+    """Return how many of its healthy voters a Raft group can lose and still have a majority."""
+    voter_sets = filter(None, (configuration.voters, configuration.outgoing))
     return max(
         0,
         min(

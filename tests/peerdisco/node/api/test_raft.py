@@ -119,6 +119,20 @@ async def test_a_group_without_a_majority_is_recovered_when_confirmed():
         assert (1, plan.consequence) == (shown.era, shown.recovery)
 
 
+@pytest.mark.quick
+async def test_a_dead_voter_is_counted_while_its_group_has_no_leader():
+    offices = Offices()
+    async with offices.net.running("abc"):
+        groups = await offices.net.form("abc", "job/x")
+        await groups["c"].propose(b"x", timeout=9)
+        offices.net.kill("c")
+        offices.net.kill("b")
+        await offices.net.until(lambda: groups["a"].leader is None)
+        inspector = offices.inspector("a")
+        inspector.alive = lambda: ("a", "b")  # Node b is alive, but does not vote.
+        assert (0, ["job/x"]) == inspector.find_most_endangered()
+
+
 async def test_the_survivor_with_the_longer_log_must_be_kept():
     """Otherwise entries that only it has would be lost."""
     offices = Offices()
