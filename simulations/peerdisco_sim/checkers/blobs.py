@@ -189,6 +189,8 @@ class BlobChecker:
         taps.before(putter, "_send", lambda node, blob, *_: asked.setdefault((blob, node)))
         taps.before(storage.blobs, "delete", release)
         taps.before(storage.blobs, "release_owners", lambda owners, *_: self.rules.ended(owners))
+        # An interrupted purge can delete a job's tags without reaching `release_owners`.
+        taps.before(node.coordination.jobs, "_delete", lambda job, **_: self.rules.ended([job]))
         taps.before(blob_store, "keep_inline", lambda blob, *_: self.rules.begun(blob))
         taps.before(blob_store, "keep_file", lambda _, chunks, *__: self._keeps_file(chunks.id))
         taps.before(blob_store, "set_aside", lambda *_: self._mark("blob.set_aside"))
