@@ -62,9 +62,10 @@ def test_all_nodes_report_a_stuck_job_that_only_one_node_knows():
         for name in ("n4", "n5"):
             spread.cluster.kill(name)
         world.run_for(10.0)
-        assert [("job/x",)] * 3 == [
-            spread.node(name).api.cluster.status().stuck for name in NAMES[:3]
-        ]
+        for name in NAMES[:3]:
+            stuck = spread.node(name).api.cluster.status().stuck
+            # The two lost nodes may also be voters of the layout's group.
+            assert {"job/x"} == set(stuck) - {"layout"}
 
 
 def done(spread, name, work):

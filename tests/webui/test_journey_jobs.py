@@ -89,7 +89,10 @@ def test_people_watch_a_job_survive_the_death_of_its_coordinator(three, browser,
         yield f"survivor {line}", 1
 
     cluster = client(three[2])
-    job = Job("tough", cluster).run(input=[f"raw://{n}" for n in range(12)], map=wait)
+    # Speculative attempts could finish the job before the killed node's attempts count as lost.
+    job = Job("tough", cluster).run(
+        input=[f"raw://{n}" for n in range(12)], map=wait, backups=False
+    )
     cluster.session.close()
     browser.visit(f"http://{three[0].http}/jobs/{job.name}")
     browser.wait_for("6 running")

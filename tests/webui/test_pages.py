@@ -151,10 +151,7 @@ async def test_commands_in_the_verdict_are_formatted_as_code(members, web):
     members[0] = msgspec.structs.replace(members[0], state=MemberState.DEAD)
     async with web.get("/") as response:
         text = await response.text()
-    assert (
-        "permanently lost, remove it: <code>peerdisco layout remove NODE --force</code>.</p>"
-        in text
-    )
+    assert "permanently lost, remove it: <code>peerdisco recover node-a</code>.</p>" in text
 
 
 async def test_the_first_page_shows_full_disks_and_rebuilding(members, web):
