@@ -31,6 +31,12 @@ class OutdatedDirectory(MustRejoin):
     """The node's data directory lacks writes that the node has acknowledged."""
 
 
+class DamagedDirectory(MustRejoin):
+    """A database in the node's data directory is missing or corrupt."""
+
+    exit_code = 1  # Earlier releases exit with this code if a database is corrupt.
+
+
 class StoreFailed(PeerdiscoError):
     """The node stopped because a write to its disk failed. Acknowledged data is safe."""
 

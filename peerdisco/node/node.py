@@ -24,7 +24,7 @@ from functools import partial
 
 from peerdisco import __version__
 from peerdisco.config import ALL_INTERFACES, VIA, DiscoClients, NodeConfig, UdpLibrary
-from peerdisco.errors import MustRejoin, PeerdiscoError, StoreFailed
+from peerdisco.errors import DamagedDirectory, PeerdiscoError, StoreFailed
 from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.machine import C, CorruptStore, Machine, MetadataStore, with_overrides
 from peerdisco.node.access.client_access import ClientAccess, is_left_open
@@ -843,7 +843,7 @@ def _find_store_failure(node: str, stores: Iterable[MetadataStore]) -> Peerdisco
     """Return an error if any of this node's metadata databases has failed."""
     for failure in filter(None, (store.failure for store in stores)):
         if isinstance(failure, CorruptStore):
-            return MustRejoin(str(failure))
+            return DamagedDirectory(str(failure))
         return StoreFailed(
             f"node {node} stopped because its disk failed a write ({failure}). Acknowledged data "
             "is safe. Free space or replace the disk, then restart the node."

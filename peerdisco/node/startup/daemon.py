@@ -36,7 +36,7 @@ from peerdisco.config import (
     NodeConfig,
     UdpLibrary,
 )
-from peerdisco.errors import ConfigurationError, MustRejoin, PeerdiscoError
+from peerdisco.errors import ConfigurationError, DamagedDirectory, MustRejoin, PeerdiscoError
 from peerdisco.host.data_directory import data_directory
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware.client_port import choose_host_beside
@@ -197,7 +197,8 @@ def run(options: Options) -> int:
                 return asyncio.run(_serve(full_machine, root, options, manager))
     except (MustRejoin, CorruptStore) as error:
         name = predict_node_name(root, options.name)
-        raise MustRejoin(advise_rejoining(error, root, name)) from None
+        error_type = DamagedDirectory if isinstance(error, CorruptStore) else type(error)
+        raise error_type(advise_rejoining(error, root, name)) from None
     except OSError as error:
         raise PeerdiscoError(
             f"cannot start the node with data directory {root}: {error.strerror or error}."

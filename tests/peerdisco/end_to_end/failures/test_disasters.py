@@ -42,10 +42,10 @@ def read_orders(cluster):
     return sorted(file.read() for file in DDFS(cluster).pull("orders"))
 
 
-def start_refused(node):
+def start_refused(node, code=78):
     """Start a node that must refuse to run, and return its last words."""
     node.start()
-    assert node.process.wait(30) == 78
+    assert node.process.wait(30) == code
     return node.tail()
 
 
@@ -82,7 +82,8 @@ def test_a_node_that_has_lost_writes_rejoins_as_a_new_node(machines, damage, pee
     absent.start()
     absent.wait_ready()
 
-    follow_advice(start_refused(victim), victim, first, peerdisco)
+    code = 78 if damage in ("snapshot", "deleted") else 1
+    follow_advice(start_refused(victim, code), victim, first, peerdisco)
     wait_until_safe(cluster)
     peerdisco("status", "--check", peer=first.http)
     first.kill()
