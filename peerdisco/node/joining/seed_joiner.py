@@ -82,10 +82,9 @@ class SeedJoiner:
         while True:
             await asyncio.sleep(RETRY_ALONE_S)
             interval_s = MISSING_INTERVAL_S if has_layout() else NO_LAYOUT_INTERVAL_S
-            if any(is_name(host) for host, _ in self._seeds):
-                # If all nodes restart at new addresses, DNS learns of them one by one. The interval
-                # therefore starts short, and grows with the time since this node's start.
-                interval_s = min(interval_s, retried_at - started_at)
+            # If all nodes restart, they return one by one, and the saved member lists may lack
+            # their addresses. The interval therefore starts short, and grows with the uptime.
+            interval_s = min(interval_s, retried_at - started_at)
             if len(self._membership.alive()) == 1:
                 await self._try_contact(list(self._seeds))
             elif loop.time() - retried_at >= interval_s:
