@@ -83,6 +83,7 @@ def test_a_node_that_has_lost_writes_rejoins_as_a_new_node(machines, damage, pee
     absent.wait_ready()
 
     code = 78 if damage in ("snapshot", "deleted") else 1
+    start_refused(victim, code)  # A service manager may restart the node, which must refuse again.
     follow_advice(start_refused(victim, code), victim, first, peerdisco)
     wait_until_safe(cluster)
     peerdisco("status", "--check", peer=first.http)
