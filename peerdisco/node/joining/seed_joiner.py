@@ -31,7 +31,7 @@ RETRY_S = 0.5
 RETRY_ALONE_S = 2.0
 """How often a node without any live peer contacts its seeds again."""
 MISSING_INTERVAL_S = 300.0
-"""How often a connected node contacts the seeds at which it knows no live member.
+"""The longest interval between attempts to contact the seeds at which no live member is known.
 
 After a long partition, the two sides have forgotten each other, and only a seed can reunite them.
 """
