@@ -243,7 +243,7 @@ class Inspector:
             missing, lacks_majority = _find_missing_voters(core.configuration, alive)
             if lacks_majority or now - since >= LEADERLESS_S_MAX:
                 spare[status.name] = -1
-            elif missing:
+            elif missing or any(voter not in alive for voter in core.configuration.outgoing):
                 spare[status.name] = _count_spare_voters(core.configuration, alive)
         least = min(spare.values(), default=SPARE_MAX)
         return least, [name for name, number in spare.items() if number == least]

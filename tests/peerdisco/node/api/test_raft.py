@@ -13,6 +13,7 @@ from peerdisco.node.api.cluster.raft import RaftApi
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.raft import GroupState
 from peerdisco_election import Group, Inspector, is_damaged
+from peerdisco_election.messages import Configuration
 from tests.election.nodes import BRISK, Net
 
 pytestmark = pytest.mark.ci
@@ -131,6 +132,17 @@ async def test_a_dead_voter_is_counted_while_its_group_has_no_leader():
         inspector = offices.inspector("a")
         inspector.alive = lambda: ("a", "b")  # Node b is alive, but does not vote.
         assert (0, ["job/x"]) == inspector.find_most_endangered()
+
+
+async def test_a_dead_outgoing_voter_is_counted_too(monkeypatch):
+    offices = Offices()
+    async with offices.net.running("abc"):
+        group = (await offices.net.form("abc", "job/x"))["a"]
+        status = group.status()
+        joint = Configuration(voters=("a", "b", "c"), outgoing=("a", "b", "dead"))
+        core = dataclasses.replace(status.core, leader=None, configuration=joint)
+        monkeypatch.setattr(group, "status", lambda: dataclasses.replace(status, core=core))
+        assert (0, ["job/x"]) == offices.inspector("a").find_most_endangered()
 
 
 async def test_the_survivor_with_the_longer_log_must_be_kept():
