@@ -131,11 +131,7 @@ class BlobService:
 
     async def _hold_one(self, peer: NodeId, item: Hold) -> Stored:
         try:
-            if item.read_within_s:
-                good = await self._verifier.may_replace(item.id, within_s=item.read_within_s)
-            else:
-                good = await self._verifier.may_count(item.id)
-            if not good:
+            if not await self._may_rely_on_copy(item):
                 return await self._refuse_if_full() or self._report_missing(item.id)
             replicas = (
                 item.replicas
@@ -150,6 +146,15 @@ class BlobService:
             return stored
         except OSError as error:
             return Stored(Copy.FAILED, reason=str(error))
+
+    async def _may_rely_on_copy(self, item: Hold) -> bool:
+        """Verify the local copy of a blob as far as a peer's request requires."""
+        if item.read_within_s:
+            return await self._verifier.may_replace(item.id, within_s=item.read_within_s)
+        if item.is_upload and self._blob_store.holds(item.id):
+            timeout_s = self._context.config.call_timeout_s / 2
+            return await self._verifier.may_skip_upload(item.id, timeout_s=timeout_s)
+        return await self._verifier.may_count(item.id)
 
     async def _refuse_if_full(self, *, vital: bool = False) -> Stored | None:
         """Return a refusal if this node has no space for another blob, and None if it has."""

@@ -1,8 +1,8 @@
 """`Verifier`: checks a whole copy of a blob for corruption before anything relies on it.
 
-Others rely on a copy when a process opens the file directly, when a tag references the blob, or
-when another node deletes its own copy because this one exists. A copy may have become corrupt
-unnoticed, especially in the trash or as a cache.
+Others rely on a copy when a process opens the file directly, when a tag references the blob, when
+the blob is uploaded again, or when another node deletes its own copy because this one exists. A
+copy may have become corrupt unnoticed, especially in the trash or as a cache.
 
 A verified copy is trusted for a day. This is remembered only in memory, so a restart causes one
 extra read. Scrubbing verifies every copy too, but takes two weeks.
@@ -30,7 +30,10 @@ find none remembered, and read everything twice.
 """
 
 PROMOTIONS_MAX = 4
-"""Maximum concurrent verifications of copies that become replicas. A drain requests hundreds."""
+"""Maximum concurrent verifications of copies that are to count as replicas.
+
+A drain requests hundreds.
+"""
 
 DEPARTURES_MAX = 4
 """Maximum concurrent verifications for peers that want to delete their own copies."""
@@ -92,6 +95,18 @@ class Verifier:
             return True
         async with self._promotions:
             return await self.is_good(blob, within_s=within_s or TRUSTED_S)
+
+    async def may_skip_upload(self, blob: str, *, timeout_s: float) -> bool:
+        """Return True if the local copy of a blob that is being uploaded again is intact.
+
+        The copy is always read, because the client may delete its data after the upload. If that
+        takes more than `timeout_s` seconds, the result is False, and the upload replaces the copy.
+        """
+        try:
+            async with asyncio.timeout(timeout_s), self._promotions:
+                return await self.is_good(blob, within_s=0.0)
+        except TimeoutError:
+            return False
 
     async def may_replace(self, blob: str, *, within_s: float) -> bool:
         """Verify the local copy of a blob before a peer deletes its own copy.
