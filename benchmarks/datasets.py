@@ -24,8 +24,10 @@ part with its figures. "A / B" is the cost of A divided by the cost of B.
                                         scale 1.
                tpcds_sql_equal          The same count for the 99 queries of TPC-DS.
     all22      tpch22_x_sail            peerdisco / Sail for all 22 queries, from the same SQL.
+               tpch22_x_sail_wall       The same ratio in wall time.
     tpcds      tpcds_x_sail             peerdisco / Sail for the TPC-DS queries that Sail can run.
-               tpcds_worst_x_sail       The largest ratio among those queries.
+               tpcds_x_sail_wall        The same ratio in wall time.
+               tpcds_worst_x_sail       The largest CPU ratio among those queries.
                tpcds_compared           The number of those queries.
     growth     tpch_growth              Scale 50 / scale 5, per row, for queries 3, 9 and 18 with
                                         memory="2G". This part needs 40 GB of disk.
@@ -116,7 +118,7 @@ KEYS += ("upsert_x_rewrite", "upsert_random_x_rewrite", "pruned_join_x_filter")
 KEYS += ("tpch_sql_equal", "tpcds_sql_equal", "tpcds_x_sail", "tpcds_worst_x_sail")
 KEYS += ("tpcds_compared", "tpch_growth", "cold_query_x_before")
 KEYS += ("small_files_x_few", "small_files_x_few_wall")
-KEYS += ("slow_rows_x_map",)
+KEYS += ("slow_rows_x_map", "tpch22_x_sail_wall", "tpcds_x_sail_wall")
 RELEASE_BEFORE = "c203593d"
 Figures = dict[str, Any]
 

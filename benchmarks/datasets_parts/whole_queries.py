@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from statistics import geometric_mean, median
-from typing import Any
+from typing import Any, NamedTuple
 
 from common_parts import peers
 from common_parts.comparison import OURS, are_equal, run_and_check
@@ -25,6 +25,16 @@ WARM_UP = {"tpch": ("tpch6", "tpch12"), "tpcds": ("tpcds3", "tpcds7")}
 """Each system first runs these queries unmeasured, so that all its processes have started."""
 
 Figures = dict[str, Any]
+
+
+class Times(NamedTuple):
+    """The CPU time and the wall time of a query, in seconds or as ratios."""
+
+    cpu: float
+    wall: float
+
+    def __str__(self) -> str:
+        return f"{self.cpu:.2f} ({self.wall:.2f})"
 
 
 def count_sql_equal(options: Any) -> Figures:
@@ -54,7 +64,7 @@ def count_sql_equal(options: Any) -> Figures:
 def measure_all_tpch(options: Any) -> Figures:
     """Time all 22 TPC-H queries in SQL, against Sail."""
     ratios = list(_compare_with_sail(options, "tpch"))
-    return {"tpch22_x_sail": round(geometric_mean(ratios), 2)} if ratios else {}
+    return _average_ratios("tpch22_x_sail", ratios) if ratios else {}
 
 
 def measure_tpcds(options: Any) -> Figures:
@@ -63,8 +73,8 @@ def measure_tpcds(options: Any) -> Figures:
     if not ratios:
         return {}
     return {
-        "tpcds_x_sail": round(geometric_mean(ratios), 2),
-        "tpcds_worst_x_sail": round(max(ratios), 2),
+        **_average_ratios("tpcds_x_sail", ratios),
+        "tpcds_worst_x_sail": round(max(ratio.cpu for ratio in ratios), 2),
         "tpcds_compared": len(ratios),
     }
 
@@ -86,8 +96,22 @@ def measure_growth(options: Any) -> Figures:
     return {"tpch_growth": round(costs[1] / costs[0], 2)}
 
 
-def _compare_with_sail(options: Any, suite: str) -> Iterator[float]:
-    """Yield the ratio of peerdisco's CPU time to Sail's, for each selected query.
+def _average_ratios(name: str, ratios: Sequence[Times]) -> Figures:
+    return {
+        name: round(geometric_mean(ratio.cpu for ratio in ratios), 2),
+        f"{name}_wall": round(geometric_mean(ratio.wall for ratio in ratios), 2),
+    }
+
+
+def _compute_medians(answers: Sequence[Figures]) -> Times:
+    return Times(
+        cpu=median(answer["cpu_s"] for answer in answers),
+        wall=median(answer["seconds"] for answer in answers),
+    )
+
+
+def _compare_with_sail(options: Any, suite: str) -> Iterator[Times]:
+    """Yield the ratios of peerdisco's times to Sail's, for each selected query.
 
     Queries that Sail cannot run are skipped.
     """
@@ -103,21 +127,22 @@ def _compare_with_sail(options: Any, suite: str) -> Iterator[float]:
         for query in _list_chosen_queries(options, suite):
             answer = reference.do(query)
             rounds = range(options.rounds)
-            our_s = median(_check(ours, reference, query, answer["summary"]) for _ in rounds)
-            line = f"{query:12}CPU s: duckdb {answer['cpu_s']:.2f}, {OURS} {our_s:.2f}"
+            our_answers = [_check(ours, reference, query, answer["summary"]) for _ in rounds]
+            our_s = _compute_medians(our_answers)
+            line = f"{query:12}CPU s (wall s): duckdb {_compute_medians([answer])}, {OURS} {our_s}"
             try:
                 # Sail's values are not compared: it rounds decimals and orders nulls differently.
-                sail_s = median(sail.do(query)["cpu_s"] for _ in rounds)
+                sail_s = _compute_medians([sail.do(query) for _ in rounds])
             except SystemFailed as error:
                 print(f"{line}, skipping sail: {str(error).splitlines()[-1]}", flush=True)
                 _warm_up([sail], suite)
                 continue
-            print(f"{line}, sail {sail_s:.2f}", flush=True)
-            yield our_s / sail_s
+            print(f"{line}, sail {sail_s}", flush=True)
+            yield Times(our_s.cpu / sail_s.cpu, our_s.wall / sail_s.wall)
 
 
-def _check(ours: System, reference: System, work: str, expected: Sequence[Any]) -> float:
-    """Run a query on peerdisco, check its result, and return its CPU seconds.
+def _check(ours: System, reference: System, work: str, expected: Sequence[Any]) -> Figures:
+    """Run a query on peerdisco, check its result, and return the answer with its times.
 
     Raises SystemFailed if the result differs from that of the reference system.
     """
@@ -130,7 +155,7 @@ def _check(ours: System, reference: System, work: str, expected: Sequence[Any]) 
         repeated = run_and_check(ours, f"{query}_untied", untied)["summary"]
         if _count_rows(*repeated) != _count_rows(*answer["summary"]):
             raise SystemFailed(f"{OURS}: wrong result for {query}")
-    return float(answer["cpu_s"])
+    return answer
 
 
 def _count_rows(count: int, *values: Any) -> Counter[tuple[Any, ...]]:
