@@ -68,7 +68,7 @@ def _run_transaction(work: Callable[[sqlite3.Connection], None]) -> None:
     path = cache / "peerdisco" / "hashes" / "1.sqlite"
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with closing(sqlite3.connect(path, BUSY_WAIT_S)) as database, database:
+        with closing(sqlite3.connect(path, timeout=BUSY_WAIT_S)) as database, database:
             database.execute("PRAGMA synchronous = OFF")
             database.execute("CREATE TABLE IF NOT EXISTS entries (key UNIQUE, value, checksum)")
             database.execute("BEGIN")
