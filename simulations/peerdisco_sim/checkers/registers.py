@@ -44,9 +44,11 @@ class RegisterChecker:
         # Go by node id: a machine that lost its disk returns as another acceptor.
         me = node.identity.node_id
         layouts = node.storage._layouts
+        wipes = 0
 
         def asked(asks: Sequence[AcceptorRequest]) -> taps.Observer:
             epoch = layouts.epoch
+            wipes_before = wipes
             self.rules.asked(me, epoch)
             self.marks["register.joint"] += bool(layouts.layout.previous)
 
@@ -57,6 +59,9 @@ class RegisterChecker:
                         self._granted(me, ask)
                     else:
                         self.marks["register.outdone"] += 1
+                if wipes > wipes_before:
+                    # A wipe that began during the sync also deletes these promises.
+                    self.rules.forget_all(me)
 
             return responded
 
@@ -66,7 +71,9 @@ class RegisterChecker:
                 self.rules.forget(me, name)
 
         def wiping() -> None:
+            nonlocal wipes
             if rows.is_outdated:
+                wipes += 1
                 self.rules.forget_all(me)
 
         rows = node.storage._rows
