@@ -26,5 +26,8 @@ trap : TERM
 # hours equal to --time.
 now=$(date +%s)
 left=$((${SLURM_JOB_END_TIME:-now + 4 * 3600} - now))
-peerdisco --ephemeral --exit-when-idle 10m --exit-after "$((left * 23 / 24))s" \
+# A fraction of a short time limit would not suffice to start and stop the node.
+margin=$((left / 24 + 20))
+lifetime=$((left > margin ? left - margin : 1))
+peerdisco --ephemeral --exit-when-idle 10m --exit-after "${lifetime}s" \
     --data "$data" --join-file "$join_file" "$@"
