@@ -122,7 +122,12 @@ def test_one_command_continues_a_job_and_repeats_no_forgotten_run(
     assert f"may repeat work, even appends: {job.name}" in declined
     assert "All schedules will be paused" in declined
     assert job.name in peerdisco.json(*command, "--yes", peer=survivor.http)["continued_jobs"]
-    assert "majority" not in peerdisco("status", "--check", peer=survivor.http).stdout
+    # A node refreshes the condition of its Raft groups only every few seconds.
+    wait_until(
+        lambda: peerdisco("status", "--check", peer=survivor.http, code=None).returncode == 0,
+        "the status reports no problem",
+    )
+    assert "majority" not in peerdisco("status", peer=survivor.http).stdout
     gate.touch()
     assert sorted(result_iterator(job.wait(timeout=60))) == [(str(n), 1) for n in range(TASKS)]
 
