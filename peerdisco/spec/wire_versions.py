@@ -105,6 +105,8 @@ class Feature(enum.Enum):
     WEBHOOK_FORMATS = 8, "Notifications can have the format of a chat program or a watchdog."
     STANDBYS = 8, "Idle slots recompute the outputs of a node while it is only suspected."
 
+    SPLIT_CLUSTERS = 9, "Nodes report that the sides of an outage have given each other up."
+
     def __init__(self, since: int, _description: str) -> None:
         self.since = since
 

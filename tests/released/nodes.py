@@ -31,6 +31,7 @@ RELEASES = {
     "0.5.0": Release("c203593d", 5),
     "0.6.0": Release("7150c525", 6),
     "0.7.0": Release("8a60ee84", 7),
+    "0.8.0": Release("8faf9927", 8),
 }
 RELEASE = RELEASES["0.1.0"].commit
 """The first one: whose clusters, data and programs every later commit must go on with."""
