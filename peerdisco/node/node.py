@@ -83,6 +83,7 @@ from peerdisco.node.status.pauses import Pauses
 from peerdisco.node.status.report_fetcher import ReportFetcher
 from peerdisco.node.status.reports import MembershipView, Reports
 from peerdisco.node.status.retention_warning import RetentionWarning
+from peerdisco.node.status.safety import omit_ended_jobs
 from peerdisco.node.status.slots import Slots
 from peerdisco.node.status.usage import UsageReader
 from peerdisco.spec.shuffle.moves import MoversConfig
@@ -509,8 +510,9 @@ class Node:
         spare, groups = self._raft.find_most_endangered()
         voterless = self.coordination.groups.voterless.groups()
         if voterless:
-            return -1, sorted({*voterless, *(groups if spare < 0 else ())})
-        return spare, groups
+            groups = sorted({*voterless, *(groups if spare < 0 else ())})
+            spare = -1
+        return spare, omit_ended_jobs(groups, self.coordination.groups.list_ended_groups(), spare)
 
     def _depends_on_one_zone(self) -> bool:
         """Return True if losing one failure zone would break a Raft group that this node leads.

@@ -146,6 +146,14 @@ class JobGroups:
             if hosted.coordinator and not hosted.has_ended
         ]
 
+    def list_ended_groups(self) -> list[str]:
+        """Return the Raft groups of jobs that have ended for users, but still keep outputs."""
+        return [
+            PREFIX + job
+            for job, hosted in self._hosted.items()
+            if hosted.has_ended or hosted.replica.state.keeps_results
+        ]
+
     def count_waiting_tasks(self) -> int:
         """Return how many tasks wait for a slot, in all jobs that this node coordinates."""
         coordinators = filter(None, (hosted.coordinator for hosted in self._hosted.values()))

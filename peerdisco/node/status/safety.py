@@ -38,6 +38,7 @@ SETTLE_S = 4.0
 REUNION_S = 15.0
 """For this time after the last dead node has returned, reports of lost majorities are outdated."""
 ZONES_MIN = 3
+KEPT_OUTPUTS = "the outputs that earlier jobs keep"
 AFTER_REPLACEMENT = (
     "more copies follow when unresponsive nodes return or are replaced (`layout.dead_after_s`)"
 )
@@ -183,6 +184,20 @@ def _list_draining(layout: Layout, living: Sequence[Member], *, is_done: bool) -
     return [name_of(member) for member in draining if is_drained(member) is is_done]
 
 
+def omit_ended_jobs(groups: Sequence[str], ended: Sequence[str], spare: int) -> Sequence[str]:
+    """Return the names to report for Raft groups that can each lose `spare` more voters.
+
+    An ended job has a group while it keeps outputs, so it still limits the fault tolerance. It is
+    named only if the group has lost its majority and no other group has, since the operator must
+    then deal with that job.
+    """
+    omitted = frozenset(ended)
+    others = [group for group in groups if group not in omitted]
+    if others or not groups:
+        return others
+    return groups if spare < 0 else [KEPT_OUTPUTS]
+
+
 def list_stuck_groups(living: Sequence[Member]) -> tuple[str, ...]:
     """Return the Raft groups that have lost their majority, according to any live node."""
     loads = [load for load in _collect_loads(living).values() if load.spare < 0]
@@ -252,7 +267,8 @@ def _list_pending_repairs(
         if (len(layout.voters) - 1) // 2 == spare and LAYOUT_GROUP not in weak:
             weak = (*weak, LAYOUT_GROUP)  # No node reports it during an election.
         if weak:
-            yield Lack(what=f"too few Raft voters for {few(weak)}", can_lose=spare)
+            named = [group for group in weak if group != KEPT_OUTPUTS] or weak
+            yield Lack(what=f"too few Raft voters for {few(named)}", can_lose=spare)
 
 
 def _collect_groups(loads: Iterable[NodeLoad]) -> tuple[str, ...]:

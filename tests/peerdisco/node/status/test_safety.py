@@ -12,6 +12,7 @@ from peerdisco.node.status.safety import (
     find_lost_zones,
     list_stuck_groups,
     list_weaknesses,
+    omit_ended_jobs,
 )
 from peerdisco_common.codec import encode
 from peerdisco_dht import Condition, Layout, RepairProgress, StorageNode
@@ -62,6 +63,21 @@ def test_a_problem_of_one_node_is_reported_by_all(load, what, seconds):
     (lack,) = list_weaknesses(LAYOUT, cluster(bob=load), LONG_AGO)
     assert what in lack.what
     assert (0, seconds) == (lack.can_lose, lack.seconds)
+
+
+def test_ended_jobs_are_not_named_but_still_limit_the_tolerance():
+    def report(*groups):
+        return NodeLoad(since=SINCE, groups=tuple(omit_ended_jobs(groups, ["job/old"], 0)))
+
+    nodes = cluster(ada=report("job/new", "job/old"), bob=report("job/old"))
+    assert [lack.what for lack in list_weaknesses(LAYOUT, nodes, LONG_AGO)] == [
+        "too few Raft voters for job/new"
+    ]
+    (lack,) = list_weaknesses(LAYOUT, cluster(bob=report("job/old")), LONG_AGO)
+    assert lack.can_lose == 0
+    assert "job/old" not in lack.what
+    assert omit_ended_jobs(["job/old", "layout"], ["job/old"], -1) == ["layout"]
+    assert omit_ended_jobs(["job/old"], ["job/old"], -1) == ["job/old"]
 
 
 def test_moving_registers_are_reported_as_a_weakness_with_the_longest_estimate():
