@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import re
 import socket
 import ssl
 from collections.abc import Callable
@@ -24,6 +25,20 @@ from peerdisco_common.retry_after import parse_retry_after
 
 INVALID_URL = "the webhook's URL is invalid: it must look like https://host/path, without spaces"
 _TRANSIENT = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+BODY_BYTES_MAX = 64
+BODY_TIMEOUT_S = 2.0
+"""Only the start of a response is read, and a slow body does not undo a delivery."""
+_IGNORED_PINGS = {
+    re.compile(rb"\s*OK \(not found\)"): (
+        "Healthchecks has no check with this URL, and ignored the message: copy the check's ping "
+        "URL, and set the webhook again"
+    ),
+    re.compile(rb"\s*OK \(rate[ -]limited\)"): (
+        "Healthchecks ignored the message, because the check exceeded its rate limit: wait a "
+        "minute, and use the check for this cluster only"
+    ),
+}
+"""The responses with which Healthchecks.io discards a ping, although their status is 200."""
 
 
 class NotDelivered(Exception):
@@ -68,6 +83,7 @@ async def post(
             ) as response,
         ):
             status = response.status
+            answer = await _read_start(response)
     except TimeoutError:
         raise NotDelivered(f"the webhook did not respond within {timeout_s:g} seconds") from None
     except (aiohttp.ClientError, OSError, ValueError) as error:
@@ -84,6 +100,19 @@ async def post(
             f"the webhook responded with a redirect (HTTP {status}), which is never followed: "
             "set the final URL"
         )
+    for pattern, reason in _IGNORED_PINGS.items():
+        if pattern.match(answer):
+            raise NotDelivered(reason)
+
+
+async def _read_start(response: aiohttp.ClientResponse) -> bytes:
+    """Return as much of the start of a response's body as arrives in time."""
+    start = b""
+    with suppress(TimeoutError, aiohttp.ClientError):
+        async with asyncio.timeout(BODY_TIMEOUT_S):
+            while piece := await response.content.read(BODY_BYTES_MAX - len(start)):
+                start += piece
+    return start
 
 
 def _describe(error: Exception) -> str:

@@ -32,7 +32,7 @@ class Handler(BaseHTTPRequestHandler):
         if status == 429:
             self.send_header("Retry-After", "600")
         self.end_headers()
-        self.wfile.write(self.path.encode())
+        self.wfile.write(self.server.body or self.path.encode())
 
     def log_message(self, *_):
         pass
@@ -42,6 +42,7 @@ class Handler(BaseHTTPRequestHandler):
 def receiver():
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.requests, server.respond = [], lambda _: 200
+        server.body = b""
         server.url = f"http://127.0.0.1:{server.server_port}/{KEY}?a=%2F"
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
@@ -156,6 +157,21 @@ def test_a_format_is_stored_and_used(cluster, receiver, run):
     assert receiver.requests[0][1].startswith(f"/{KEY}/log?a=")
     with pytest.raises(PeerdiscoError, match="use one of json, teams"):
         cluster.webhook.set(receiver.url, format="msteams")
+
+
+@pytest.mark.ci
+def test_a_ping_that_healthchecks_ignores_is_no_delivery(cluster, receiver):
+    cluster.webhook.set(receiver.url, format="healthchecks")
+    for body, reason in [
+        (b"OK (not found)", "no check with this URL"),
+        (b"OK (rate limited)", "rate limit"),
+        (b"OK (rate-limited)\n", "rate limit"),
+    ]:
+        receiver.body = body
+        with pytest.raises(PeerdiscoError, match=reason):
+            cluster.webhook.test()
+    for receiver.body in (b"OK", b"Created", b"x" * 100_000):
+        cluster.webhook.test()
 
 
 @pytest.mark.ci
