@@ -53,6 +53,7 @@ def host_machine(
     durable: bool = True,
     worker_user: WorkerUser | None = None,
     has_environments: bool = True,
+    niceness: int = 0,
 ) -> Iterator[Machine]:
     """Open the `Machine` of a node whose data directory is `root`, for the duration of the block.
 
@@ -62,6 +63,7 @@ def host_machine(
         durable: False if the data is temporary, so that no disk space is reserved for metadata.
         worker_user: The user that runs non-Python workers, or None for the node's own user.
         has_environments: False to refuse jobs that bring their own Python environment.
+        niceness: The niceness of the processes that run the code of jobs, or 0 for the node's own.
     """
     raise_open_file_limit()
     _make_subdirectories_private(root)
@@ -73,13 +75,13 @@ def host_machine(
     disk = HostDisk(root, reserve)
     owners = SocketOwners()
     limits = with_overrides(setting, "environments", EnvironmentsConfig())
-    environments = HostEnvironments(root, limits, worker_user)
+    environments = HostEnvironments(root, limits, worker_user, niceness=niceness)
     mover_pids: set[int] = set()
     try:
         yield Machine(
             disk=disk,
             open_store=lambda name: SqliteStore(metadata / f"{name}.sqlite", reserve),
-            processes=HostProcesses(root, worker_user),
+            processes=HostProcesses(root, worker_user, niceness=niceness),
             rng=lambda name: random.Random(os.urandom(16) + name.encode()),
             entropy=os.urandom,
             wall_time=time.time,

@@ -1,9 +1,10 @@
 """The worker's own process: `python -m peerdisco.worker`, started by the node.
 
-    python -m peerdisco.worker CONTROL                           the parent of all task processes
+    python -m peerdisco.worker CONTROL NICENESS                  the parent of all task processes
     python -m peerdisco.worker task FRAMES OUTPUT STACKS REASON  a task process that is not forked
 
-The numbers are descriptors. The working directory is the node's data directory.
+NICENESS applies to all descendants of the parent, and the other numbers are descriptors. The
+working directory is the node's data directory.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ def main(arguments: list[str]) -> None:
         slower = f"tasks start in new interpreters, which is slower: {arguments[4]}"
         run_tasks(root, functions, frames, output, stacks, *([slower] if arguments[4] else []))
     with socket.socket(fileno=int(arguments[0])) as control:
-        Parent(root, control).run()
+        Parent(root, control, niceness=int(arguments[1])).run()
     os._exit(0)
 
 

@@ -8,7 +8,7 @@ import pytest
 from peerdisco import Job
 from peerdisco.demo.nodes import daemons
 from peerdisco.node.status import history
-from tests.peerdisco.end_to_end.conftest import client
+from tests.peerdisco.end_to_end.conftest import NORMAL_PRIORITY, client
 from tests.whole_node import WholeNode
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
 @pytest.fixture(scope="module")
 def three(tmp_path_factory):
     """The last test kills two of them."""
-    with daemons(tmp_path_factory.mktemp("three"), 3, ("--slots", "1")) as nodes:
+    with daemons(tmp_path_factory.mktemp("three"), 3, ("--slots", "1", *NORMAL_PRIORITY)) as nodes:
         yield nodes
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from peerdisco import Job
 from peerdisco.demo.nodes import daemons
-from tests.peerdisco.end_to_end.conftest import client, wait_until
+from tests.peerdisco.end_to_end.conftest import NORMAL_PRIORITY, client, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
 @pytest.fixture(scope="module")
 def three(tmp_path_factory):
     """The last test kills one of them."""
-    with daemons(tmp_path_factory.mktemp("three"), 3, ("--slots", "2")) as nodes:
+    with daemons(tmp_path_factory.mktemp("three"), 3, ("--slots", "2", *NORMAL_PRIORITY)) as nodes:
         yield nodes
 
 

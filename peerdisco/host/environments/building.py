@@ -95,7 +95,12 @@ class EnvironmentBuild:
     """Builds or reuses one Python environment. Its methods raise NoEnvironment and OSError."""
 
     def __init__(
-        self, environment: Environment, folders: Folders, read_blob: ReadBlob, report: OnProgress
+        self,
+        environment: Environment,
+        folders: Folders,
+        read_blob: ReadBlob,
+        report: OnProgress,
+        niceness: int,
     ) -> None:
         self.name = environment_name(environment)
         self.folder = folders.path_of(self.name)
@@ -107,6 +112,7 @@ class EnvironmentBuild:
         self._site = self.folder / f"lib/python{environment.python}/site-packages"
         self._downloads = folders.pythons / environment.python
         self._read_blob = read_blob
+        self._niceness = niceness
 
     async def reuse(self) -> EnvironmentFacts | None:
         """Check a previously built Python environment, and return its installed versions.
@@ -253,7 +259,9 @@ class EnvironmentBuild:
         """
         variables = worker_variables(self.folder) | process_marker(self._folders.root, "build")
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
-        result = await run_program([self._python, "-P", "-c", _CHECK], self.folder, variables)
+        result = await run_program(
+            [self._python, "-P", "-c", _CHECK], self.folder, variables, niceness=self._niceness
+        )
         advice = "Submit the job with the release of peerdisco that the node has"
         if self._environment.python != PYTHON and "msgspec==" not in self._environment.lock:
             advice = (
@@ -300,7 +308,9 @@ class EnvironmentBuild:
         if is_offline:
             options += ["--offline", "--no-config"]
         command = [uv.find_uv() or "uv", *options, *arguments]
-        return await run_program(command, self._folders.home, variables, on_line)
+        return await run_program(
+            command, self._folders.home, variables, on_line, niceness=self._niceness
+        )
 
 
 def _package_of_pin(pin: str) -> str:

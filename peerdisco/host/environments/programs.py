@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from peerdisco.host.uv import without_credentials
+from peerdisco.worker.process.priority import lower_priority
 
 LINES_MAX = 12
 LINE_BYTES_MAX = 1 << 20
@@ -21,6 +22,7 @@ SECRET_CHARACTERS_MIN = 6
 """Shorter secrets are not masked, since they would match parts of harmless words."""
 
 _GUARD = """
+read _ || exit 1
 exec 3<&0 </dev/null
 { read _ <&3; kill -s KILL 0; } >/dev/null 2>&1 &
 "$@" 3<&-
@@ -30,7 +32,8 @@ exit $status
 """
 """A shell script that runs a command, and kills its process group when standard input closes.
 
-The node holds the only writing end of that pipe, so the pipe closes when the node dies.
+The node holds the only writing end of that pipe, so the pipe closes when the node dies. The script
+first waits for a line, which the node sends once it has set the niceness that the command inherits.
 """
 
 _SECRET_NAME = re.compile(r"PASSWORD|TOKEN|SECRET", re.IGNORECASE)
@@ -54,6 +57,8 @@ async def run_program(
     folder: Path,
     variables: Mapping[str, str],
     on_line: Callable[[str], object] = lambda _: None,
+    *,
+    niceness: int = 0,
 ) -> ProgramResult:
     """Run a command in `folder`, calling `on_line` for each line that it prints.
 
@@ -73,6 +78,8 @@ async def run_program(
         )
         assert process.stdout is not None
         try:
+            lower_priority(niceness, process.pid)
+            os.write(write_end, b"\n")
             lines = await _read_last_lines(process.stdout, on_line)
             return ProgramResult(await process.wait(), lines)
         except BaseException:

@@ -91,11 +91,20 @@ class _Entry:
 
 
 class HostEnvironments:
-    """Builds and caches jobs' Python environments in the node's data directory `root`."""
+    """Builds and caches jobs' Python environments in the node's data directory `root`.
+
+    Builds and workers run at `niceness`, because both execute the code of a job's packages.
+    """
 
     def __init__(
-        self, root: Path, config: EnvironmentsConfig, worker_user: WorkerUser | None = None
+        self,
+        root: Path,
+        config: EnvironmentsConfig,
+        worker_user: WorkerUser | None = None,
+        *,
+        niceness: int = 0,
     ) -> None:
+        self._niceness = niceness
         self._root = root
         self._config = config
         self._worker_user = worker_user
@@ -171,7 +180,9 @@ class HostEnvironments:
         assert self._spawn is not None
         preparation = _Preparation(environment)
         entry.preparation = preparation
-        build = EnvironmentBuild(environment, self._folders, read_blob, entry.report)
+        build = EnvironmentBuild(
+            environment, self._folders, read_blob, entry.report, self._niceness
+        )
         preparation.task = self._spawn(self._prepare(entry, preparation, build))
         return preparation
 
@@ -182,7 +193,9 @@ class HostEnvironments:
             async with entry.lock:
                 await asyncio.to_thread(self._folders.set_up)
                 facts = await build.reuse() or await self._build(preparation, build)
-                processes = HostProcesses(self._root, self._worker_user, build.folder)
+                processes = HostProcesses(
+                    self._root, self._worker_user, build.folder, niceness=self._niceness
+                )
                 await processes.prepare()
                 entry.prepared = Prepared(processes, facts.python, facts.versions)
                 entry.idle_since = asyncio.get_running_loop().time()

@@ -65,11 +65,18 @@ class HostProcesses:
     Args:
         worker_user: The user that runs non-Python workers, or None for the node's own user.
         environment: The folder of the virtual environment to run in, or None for the node's own.
+        niceness: The niceness of the workers, or 0 for the node's own.
     """
 
     def __init__(
-        self, root: Path, worker_user: WorkerUser | None = None, environment: Path | None = None
+        self,
+        root: Path,
+        worker_user: WorkerUser | None = None,
+        environment: Path | None = None,
+        *,
+        niceness: int = 0,
     ) -> None:
+        self._niceness = niceness
         self._root = root
         self._environment = environment
         self._is_closed = False
@@ -211,6 +218,7 @@ class HostProcesses:
                 "-m",
                 WORKER,
                 str(theirs.fileno()),
+                str(self._niceness),
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+NICENESS_MAX = 19
+"""The lowest CPU priority that a process can have."""
+
 
 @dataclass(frozen=True, slots=True)
 class ExecutionConfig:
@@ -11,6 +14,9 @@ class ExecutionConfig:
 
     Attributes:
         slots: The number of tasks that run at the same time. The default is the node's `--slots`.
+        niceness: The niceness of tasks and of environment builds, from 0 to 19. The default keeps
+            busy tasks from starving their node. Lower it if other programs starve the tasks. With
+            0, as on an embedded node, tasks keep the node's own priority.
         workers_warm: The number of worker processes to start in advance for a job that is likely to
             need them.
         worker_idle_s: How long an idle worker process is kept.
@@ -50,6 +56,7 @@ class ExecutionConfig:
     """
 
     slots: int = 1
+    niceness: int = NICENESS_MAX
     workers_warm: int = 1
     worker_idle_s: float = 10.0
     worker_tasks_max: int = 64
@@ -73,6 +80,10 @@ class ExecutionConfig:
     log_lines_max: int = 500
     log_lines_told: int = 100
     log_line_characters_told: int = 200
+
+    def __post_init__(self) -> None:
+        if not 0 <= self.niceness <= NICENESS_MAX:
+            raise ValueError(f"execution.niceness must be from 0 to {NICENESS_MAX}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,6 +67,7 @@ from peerdisco.node.joining.adoption import finish_adoption
 from peerdisco.node.joining.seed_joiner import known_addresses
 from peerdisco.node.node import Node, run_node
 from peerdisco.node.recovery.advice import advise_rejoining
+from peerdisco.node.runner.config import NICENESS_MAX
 from peerdisco.node.startup.capacity import configure_capacity, read_embedded_options
 from peerdisco.node.startup.client_file import maintain_client_file
 from peerdisco.node.startup.invitation import Invitation, accept_invitation, read_invitation
@@ -100,6 +101,7 @@ STOP_CUT_SHORT = "stop_cut_short"
 
 EMBEDDED_START_TIMEOUT_S = 20.0
 EMBEDDED_STOP_TIMEOUT_S = 10.0
+NICENESS = "execution.niceness"
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +189,11 @@ def run(options: Options) -> int:
             user = worker_user(options.worker_user, root) if options.worker_user else None
             with (
                 host_machine(
-                    root, setting, worker_user=user, has_environments=options.has_environments
+                    root,
+                    setting,
+                    worker_user=user,
+                    has_environments=options.has_environments,
+                    niceness=setting(NICENESS, NICENESS_MAX),
                 ) as machine,
                 host_deployer(root, options.deploy_key, options.deploy_hosts) as deployer,
             ):
@@ -496,7 +502,9 @@ class Embedded:
 
     def _run(self) -> None:
         try:
-            with host_machine(self._directory, durable=False) as machine:
+            # The user is waiting for these tasks, and no peer can suspect this node.
+            setting = setting_lookup({NICENESS: 0})
+            with host_machine(self._directory, setting, durable=False) as machine:
                 embedded = dataclasses.replace(
                     machine,
                     memo_store=lambda name, _: FolderMemoStore(name),

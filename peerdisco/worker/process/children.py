@@ -19,6 +19,7 @@ import sys
 from collections.abc import Iterator
 
 from peerdisco.worker.process.handover import Descriptors, ProcessRequest, receive, report_status
+from peerdisco.worker.process.priority import lower_priority
 
 REAP_INTERVAL_S = 1.0
 """Children are also reaped at this interval, since a user's import may have taken over SIGCHLD."""
@@ -59,10 +60,11 @@ def children() -> list[int]:
 class Children:
     """Forks and reaps child processes on requests from `control`.
 
-    The process must have no threads.
+    The process must have no threads. With a `niceness`, the children get that lower CPU priority.
     """
 
-    def __init__(self, control: socket.socket) -> None:
+    def __init__(self, control: socket.socket, niceness: int = 0) -> None:
+        self._niceness = niceness
         adopt_orphans()
         self._control = control
         self._inherited = frozenset(children())  # started by an import, so not orphans
@@ -146,6 +148,7 @@ class Children:
         die_with_parent()
         if os.getppid() != parent:  # the parent ended before `die_with_parent`
             os._exit(0)
+        lower_priority(self._niceness)
 
     def _reap(self) -> None:
         has_ended = False

@@ -30,11 +30,15 @@ TASK_ROLE = "task"
 
 
 class Parent:
-    """Serves a node's requests for processes. `root` is the node's data directory."""
+    """Serves a node's requests for processes. `root` is the node's data directory.
 
-    def __init__(self, root: Path, control: socket.socket) -> None:
+    All descendants run at `niceness`. The parent keeps the node's priority, so that it can start
+    and kill processes promptly while tasks keep every core busy.
+    """
+
+    def __init__(self, root: Path, control: socket.socket, *, niceness: int) -> None:
         self._root = root
-        self._children = Children(control)
+        self._children = Children(control, niceness)
         self._templates = Templates(root, self._children, shares=True)
         self._started_jobs: dict[str, None] = {}
         """The packs of the jobs that have already had a process."""

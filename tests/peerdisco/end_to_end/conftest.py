@@ -18,6 +18,8 @@ from peerdisco.demo.nodes import DaemonProcess, daemons
 from tests.peerdisco.end_to_end import forks
 
 WAIT_S = 60.0
+NORMAL_PRIORITY = ("--set", "execution.niceness=0")
+"""In a container, other test processes would starve tasks that run at the default niceness."""
 
 
 class CommandLine:
@@ -51,7 +53,7 @@ class ForkedDaemon(DaemonProcess):
     """A daemon that starts without importing; see `forks.py`."""
 
     def _launch(self, arguments, environment, log):
-        return forks.start(arguments, environment, log, log)
+        return forks.start([*NORMAL_PRIORITY, *arguments], environment, log, log)
 
 
 def forked_daemons(root, count, options=()):
@@ -104,7 +106,7 @@ def wait_until(condition, what, timeout_s=WAIT_S):
 @pytest.fixture(scope="package")
 def three(tmp_path_factory):
     """A cluster of three nodes, which tests must not damage. Each has its own interpreter."""
-    with daemons(tmp_path_factory.mktemp("three"), 3, ("--slots", "2")) as nodes:
+    with daemons(tmp_path_factory.mktemp("three"), 3, ("--slots", "2", *NORMAL_PRIORITY)) as nodes:
         yield nodes
 
 
