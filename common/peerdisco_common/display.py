@@ -5,7 +5,16 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Iterable, Sequence
 
-from peerdisco_common.rest.jobs import CallsView, JobState, JobSummary, JobView, Outcome, StageView
+from peerdisco_common.plural import plural
+from peerdisco_common.rest.jobs import (
+    CallsView,
+    JobState,
+    JobSummary,
+    JobView,
+    LossView,
+    Outcome,
+    StageView,
+)
 from peerdisco_common.rest.messages import ClusterFacts, MemberView
 from peerdisco_common.rest.tasks import SlowTaskView, StageTimes
 from peerdisco_common.units import UNKNOWN, brief_span, size, span
@@ -142,6 +151,27 @@ def item_tally(job: JobSummary) -> str:
     words = f"{many(job.items_done)} of {many(job.items)} item{'s' * (job.items != 1)} done"
     failed = failed_items(job)
     return f"{words}, {many(failed)} of them failed" if failed else words
+
+
+def describe_loss(loss: LossView, job: JobSummary) -> str:
+    """Return the sentences that say which node a job has lost, and how much work that has cost."""
+    if loss.lost_at:
+        subject = f"Node {loss.node} was" if loss.node else "Further nodes were"
+        cause = f"{subject} lost at {moment(loss.lost_at)} UTC"
+    else:
+        cause = f"Outputs on {f'node {loss.node}' if loss.node else 'further nodes'} were lost"
+    if loss.interrupted:
+        cause += f", which interrupted {plural(loss.interrupted, 'running task')}"
+    tasks = f"{many(loss.tasks)} finished task{'s' * (loss.tasks != 1)}"
+    if not loss.tasks:
+        cost = "No finished task ran again"
+    elif loss.reruns == loss.tasks:
+        cost = f"{tasks} ran again"
+    elif job.state.is_final:
+        cost = f"Of {tasks} whose work was lost, {many(loss.reruns)} ran again"
+    else:
+        cost = f"{tasks} must run again ({many(loss.reruns)} started so far)"
+    return f"{cause}. {cost}."
 
 
 def rate(per_s: float) -> str:

@@ -126,10 +126,11 @@ def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
 
 
 def _sentences(view: JobView, timeline: JobTimeline) -> Iterator[str]:
-    from peerdisco_common.display import skew, standing_out
+    from peerdisco_common.display import describe_loss, skew, standing_out
 
     if (duration_s := _duration_s(view, timeline)) is not None:
         yield f"{'took' if view.state.is_final else 'running for'} {brief_span(duration_s)}"
+    yield from (describe_loss(loss, view) for loss in view.losses)
     for stage in view.stages:
         if (stage.description or stage.decided) and stage.done:
             yield f"{stage.name} made {plural(stage.records_out, 'record')}"

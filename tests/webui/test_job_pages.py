@@ -8,8 +8,8 @@ import pytest
 
 from peerdisco.node.api.jobs.jobs import JobsApi
 from peerdisco.node.api.jobs.tasks import TasksApi
-from peerdisco_common.display import skew
-from peerdisco_common.rest.jobs import EventView, JobState, JobView, StageView
+from peerdisco_common.display import describe_loss, skew
+from peerdisco_common.rest.jobs import EventView, JobState, JobView, LossView, StageView
 from peerdisco_common.rest.tasks import (
     AttemptRecord,
     AttemptState,
@@ -23,6 +23,7 @@ from peerdisco_common.rest.tasks import (
     TaskView,
 )
 from peerdisco_webui import Access, by_token
+from peerdisco_webui.stage_picture import build_picture
 from peerdisco_webui.task_timeline import build_timeline
 from peerdisco_webui.timeline import Bar, Look, Mark
 
@@ -128,6 +129,38 @@ def test_a_timeline_has_a_row_for_each_node_and_marks_what_went_wrong():
     assert {Look.FAILED, Look.ACTIVE} == set(found.legend)
     assert ((0, "map"),) == found.hues
     assert [Look.FAILED] == [mark.look for mark in ada.marks]
+
+
+@pytest.mark.ci
+async def test_the_page_shows_what_a_lost_node_has_cost(web, job):
+    loss = LossView(node=HOSTILE, lost_at=104.0, interrupted=1, tasks=2, reruns=2)
+    job.view = msgspec.structs.replace(JOB, name="lossy", losses=(loss,))
+    page = await read(web, "/jobs/lossy")
+    assert "which interrupted 1 running task. 2 finished tasks ran again." in page
+    assert HOSTILE not in page
+    rerun = msgspec.structs.replace(TIMES.spans[2], reruns=2)
+    timeline = build_timeline(msgspec.structs.replace(TIMES, spans=(rerun,)), job.view)
+    marks = {row.name: row.marks for row in timeline.rows}
+    assert marks[HOSTILE] == (Mark(4.0, Look.FAILED, "node lost"),)
+    assert [mark.look for mark in marks["bob"]] == [Look.REPEAT]
+
+
+@pytest.mark.ci
+def test_tasks_are_not_said_to_have_run_again_before_they_have():
+    loss = LossView(node="bob", tasks=3, reruns=1)
+    assert describe_loss(loss, JOB) == (
+        "Outputs on node bob were lost. 3 finished tasks must run again (1 started so far)."
+    )
+    ended = msgspec.structs.replace(JOB, state=JobState.DEAD)
+    assert describe_loss(loss, ended).endswith("whose work was lost, 1 ran again.")
+
+
+@pytest.mark.ci
+def test_only_the_picture_of_a_pipeline_has_arrows():
+    assert all(box.output for box in build_picture(JOB).boxes)
+    stages = tuple(msgspec.structs.replace(stage, description="read") for stage in JOB.stages)
+    picture = build_picture(msgspec.structs.replace(JOB, stages=stages))
+    assert [picture.input, *(box.output for box in picture.boxes)] == [None] * 3
 
 
 @pytest.mark.quick

@@ -34,14 +34,18 @@ class Box:
     stage: StageView
     number: int | None
     state: str
-    output: Flow
+    output: Flow | None
 
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """The diagram of a job: the arrow for its input, and a box for each stage."""
+    """The diagram of a job: the arrow for its input, and a box for each stage.
 
-    input: Flow
+    The diagram of a query has no arrows. Any of its stages may read sources or pass rows on to a
+    much later stage, so only the plan can show its flow.
+    """
+
+    input: Flow | None
     boxes: tuple[Box, ...]
 
 
@@ -52,21 +56,28 @@ def build_picture(job: JobView, plan: Sequence[TreeRow] = ()) -> Picture | None:
     """
     if not job.stages:
         return None
-    boxes = [
-        Box(sampling_stage, None, _describe_state(job, sampling_stage), Flow("", ()))
-        for sampling_stage in job.sampling
-    ]
-    for number, stage in enumerate(job.stages):
-        label = "Results" if number == len(job.stages) - 1 else ""
-        output = Flow(label, _format_amounts(job, stage.records_out, stage.bytes_out, "value"))
-        boxes.append(Box(stage, number, _describe_state(job, stage), output))
+    stages = [*((None, stage) for stage in job.sampling), *enumerate(job.stages)]
+    # Only queries describe their stages, which identifies a query before its plan has loaded.
+    if plan or any(stage.description for stage in job.stages):
+        boxes = (Box(stage, number, _describe_state(job, stage), None) for number, stage in stages)
+        # The stages of the strategies that were not chosen are empty.
+        return Picture(None, tuple(box for box in boxes if box.stage.total or box.state != "done"))
     first = job.stages[0]
-    input_amounts = _format_amounts(job, first.records_in, first.bytes_in, "item")
-    if plan:  # Any stage may read sources, and the stages of the strategies not chosen are empty.
-        sources = (row.step for row in plan if not (row.step.inputs or row.same_as))
-        input_amounts = _format_amounts(job, sum(step.rows or 0 for step in sources), 0, "item")
-        boxes = [box for box in boxes if box.stage.total or box.state != "done"]
-    return Picture(Flow("Input", input_amounts), tuple(boxes))
+    return Picture(
+        Flow("Input", _format_amounts(job, first.records_in, first.bytes_in, "item")),
+        tuple(
+            Box(stage, number, _describe_state(job, stage), _describe_output(job, number))
+            for number, stage in stages
+        ),
+    )
+
+
+def _describe_output(job: JobView, number: int | None) -> Flow:
+    if number is None:
+        return Flow("", ())
+    stage = job.stages[number]
+    label = "Results" if number == len(job.stages) - 1 else ""
+    return Flow(label, _format_amounts(job, stage.records_out, stage.bytes_out, "value"))
 
 
 def _format_amounts(job: JobView, records: int, size_bytes: int, item_unit: str) -> tuple[str, ...]:

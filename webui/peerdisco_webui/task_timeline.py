@@ -5,7 +5,8 @@ Pure: it does no I/O and reads no clock.
 
 from __future__ import annotations
 
-from peerdisco_common.rest.jobs import JobSummary
+from peerdisco_common.plural import plural
+from peerdisco_common.rest.jobs import JobView
 from peerdisco_common.rest.tasks import PHASES, AttemptState, JobTimeline, SpanView
 from peerdisco_common.units import brief_span, size
 from peerdisco_webui.present import hue
@@ -29,18 +30,20 @@ LEGEND = {
 SIGNS = {
     Look.FAILED: "failure",
     Look.WARNING: "retry",
+    Look.REPEAT: "finished task ran again",
     Look.QUIET: "backup",
     Look.CHANGE: "new coordinator",
 }
 
 
-def build_timeline(times: JobTimeline, job: JobSummary) -> Timeline:
-    """Build a job's timeline, with a row for each node that ran a task or took over the job."""
+def build_timeline(times: JobTimeline, job: JobView) -> Timeline:
+    """Build a job's timeline, with a row for each node that took part in the job."""
     start = job.submitted_at
     end = max((job.finished_at or times.at) - start, 0.0)
     takeovers = times.coordinators[1:]
     nodes = {span.node for span in times.spans} | {change.node for change in takeovers}
-    nodes |= {build.node for build in times.builds}
+    lost = [loss for loss in job.losses if loss.node and loss.lost_at]
+    nodes |= {build.node for build in times.builds} | {loss.node for loss in lost}
     bars: dict[str, list[Bar]] = {node: [] for node in sorted(nodes)}
     marks: dict[str, list[Mark]] = {node: [] for node in bars}
     for span in times.spans:
@@ -69,6 +72,10 @@ def build_timeline(times: JobTimeline, job: JobSummary) -> Timeline:
     for change in takeovers:
         at = _round_time(max(change.at - start, 0.0))
         marks[change.node].append(Mark(at, Look.CHANGE, "took over as coordinator"))
+    for loss in lost:
+        # A job with temporary results may lose a node after its timeline has ended.
+        if (at := max(loss.lost_at - start, 0.0)) <= end:
+            marks[loss.node].append(Mark(_round_time(at), Look.FAILED, "node lost"))
     shown = {bar.look for row in bars.values() for bar in row}
     signs = {mark.look for row in marks.values() for mark in row}
     return Timeline(
@@ -118,15 +125,20 @@ def _build_label(span: SpanView) -> str:
         return f"{text}, {span.failed} failed: {span.reason}" if span.failed else text
     if span.backup:
         text = f"backup of {text}"
+    elif span.reruns:
+        text = f"rerun of {text}"
     return f"{text} {span.state.value}: {span.reason}" if span.reason else text
 
 
 def _build_marks(span: SpanView, began: float, ended: float) -> list[Mark]:
-    """Return the timeline marks for an attempt that was a retry, was speculative, or failed."""
+    """Return the timeline marks for an attempt that repeated a task, was speculative, or failed."""
     name = f"{span.stage} {span.task}" if span.attempts == 1 else f"{span.attempts} attempts"
     marks = []
     if span.retry:
         marks.append(Mark(began, Look.WARNING, f"retry of {name}"))
+    if span.reruns:
+        repeated = name if span.attempts == 1 else plural(span.reruns, "task")
+        marks.append(Mark(began, Look.REPEAT, f"{repeated} ran again, because outputs were lost"))
     if span.backup:
         marks.append(Mark(began, Look.QUIET, f"backup of {name}"))
     if span.failed:

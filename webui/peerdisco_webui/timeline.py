@@ -25,6 +25,7 @@ class Look(enum.StrEnum):
     FAILED = "failed"
     ABSENT = "absent"
     CHANGE = "change"
+    REPEAT = "repeat"
 
 
 class Bar(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):

@@ -56,6 +56,8 @@ def is_owner(wanted: str, owner: str) -> bool:
 class StageView(View, frozen=True, kw_only=True):
     """The progress of one stage of a job, with the number of its tasks in each state.
 
+    A task whose outputs were lost stops counting as done, and so do its records and rows.
+
     Attributes:
         grouping: How the stage's inputs were grouped into tasks.
         waiting: Tasks that wait for a free slot.
@@ -257,6 +259,25 @@ class CallsView(View, frozen=True, kw_only=True):
     equal: int = 0
 
 
+class LossView(View, frozen=True, kw_only=True):
+    """What the loss of one node, or of intermediate outputs on that node, has cost a job.
+
+    Attributes:
+        node: The node's name. After 20 nodes, one entry without a name sums up all further nodes.
+        lost_at: When the job last lost the node; 0 if only outputs on the node were lost.
+        interrupted: How many tasks were running on the node when it was lost.
+        tasks: How many finished tasks had to run again. This includes tasks of later stages whose
+            inputs changed when they were recomputed.
+        reruns: How many of those tasks have started again.
+    """
+
+    node: str
+    lost_at: float = 0.0
+    interrupted: int = 0
+    tasks: int = 0
+    reruns: int = 0
+
+
 class JobView(JobSummary, frozen=True, kw_only=True):
     """The full status of a job.
 
@@ -297,6 +318,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         appends: Whether the job appends rows to a table, so that a rerun would add them again.
         task_warnings: The warnings that the tasks of an ended job have issued, such as those of
             readers. Nodes before 0.7.0 send null.
+        losses: What each lost node has cost the job. Nodes before 0.9.0 record no losses.
     """
 
     version: int = 0
@@ -326,6 +348,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     parent_run: str = ""
     appends: bool = False
     task_warnings: tuple[str, ...] | None = None
+    losses: tuple[LossView, ...] = ()
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

@@ -224,6 +224,7 @@ class SpanView(View, frozen=True, kw_only=True):
         backup: Whether one of the attempts is a second copy of a slow attempt.
         retry: Whether one of the attempts follows a failed or lost attempt of its task.
         stage_number: The index of the stage in `JobTimeline.stages`.
+        reruns: How many of the attempts repeat a finished task, because outputs were lost.
     """
 
     node: str
@@ -239,6 +240,7 @@ class SpanView(View, frozen=True, kw_only=True):
     retry: bool = False
     stage_number: int = 0
     timing: TimingView | None = None
+    reruns: int = 0
 
 
 class CoordinatorChange(View, frozen=True, kw_only=True):

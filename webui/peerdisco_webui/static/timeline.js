@@ -11,6 +11,7 @@ const SHAPES = {
   failed: "M-4 -4L4 4M-4 4L4 -4",
   warning: "M0 -5L5 4H-5Z",
   change: "M0 -5L5 0L0 5L-5 0Z",
+  repeat: "M-4 -4H4L0 4Z",
   "": "M-2.5 0a2.5 2.5 0 1 0 5 0a2.5 2.5 0 1 0 -5 0",
 };
 // The tile, 4 by 4, for each part of a bar. A part without one keeps the bar's own colour.
@@ -31,6 +32,7 @@ const STYLE = `
   .failed { fill: var(--danger-soft); stroke: var(--danger); stroke-width: 2; }
   .absent { fill: none; stroke: var(--waiting); stroke-dasharray: 3 2; }
   .change { fill: light-dark(#ebe3f7, #3a2c52); stroke: light-dark(#7c4fb5, #bd9bf0); }
+  .repeat { fill: var(--warning); stroke: var(--warning); }
   .hued { fill: color-mix(in srgb, var(--hue) 38%, var(--panel)); stroke: var(--hue); }
   .hued.active { fill: color-mix(in srgb, var(--hue) 10%, var(--panel)); stroke-dasharray: 4 2; }
   .mark.good, .mark.active, .mark.quiet, .mark.absent { fill: var(--quiet); stroke: none; }

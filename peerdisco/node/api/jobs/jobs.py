@@ -34,6 +34,7 @@ from peerdisco.node.coordination.state.history import (
     select_forecasts,
     select_urgent,
 )
+from peerdisco.node.coordination.state.status_messages import Loss
 from peerdisco.node.coordination.state.view import job_summary
 from peerdisco.spec.bad_records import bad_records_in
 from peerdisco.spec.earlier_queries import is_earlier_query
@@ -54,6 +55,7 @@ from peerdisco_common.rest.jobs import (
     JobState,
     JobSummary,
     JobView,
+    LossView,
     Outcome,
     ResumableStages,
     StageView,
@@ -558,6 +560,16 @@ class JobsApi:
             parent_run=job.parent_run,
             appends=job.appends,
             task_warnings=tuple(map(mask, _list_task_warnings(job))),
+            losses=tuple(map(self._describe_loss, job.losses)),
+        )
+
+    def _describe_loss(self, loss: Loss) -> LossView:
+        return LossView(
+            node=self._find_node_name(loss.node),
+            lost_at=loss.at,
+            interrupted=loss.interrupted,
+            tasks=loss.tasks,
+            reruns=loss.reruns,
         )
 
 

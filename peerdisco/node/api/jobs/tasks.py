@@ -260,6 +260,7 @@ class TasksApi:
             reason=mask(span.reason),
             backup=span.backup,
             retry=span.retry,
+            reruns=span.reruns,
             stage_number=span.stage,
             timing=describe_timing(span.timing),
         )

@@ -26,7 +26,7 @@ from peerdisco.node.coordination.details.messages import (
 from peerdisco.node.coordination.details.tasks import describe_running
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
-from peerdisco.node.coordination.state.tasks import JobTask
+from peerdisco.node.coordination.state.tasks import Attempt, JobTask
 from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.spec.messages.task_messages import WHOLE
 from peerdisco.spec.reports.timing import MICROSECONDS
@@ -34,7 +34,7 @@ from peerdisco.spec.reports.timing import MICROSECONDS
 STEP_TASKS = 500
 """How many tasks are examined in one step, which takes a few milliseconds."""
 TASKS_MAX = 200_000
-"""In a job with more tasks, only failed, lost, retried and speculative attempts have spans."""
+"""In a job with more tasks, only failed, lost, repeated and speculative attempts have spans."""
 SLOWEST_MAX = 100
 FAILED_MAX = 10_000
 SLOW_SHOWN_MAX = 5
@@ -117,7 +117,7 @@ class StatisticsCollector:
                 self._unplaced_spans += (
                     span
                     for span in spans
-                    if keeps_all_spans or span.bad or span.retry or span.backup
+                    if keeps_all_spans or span.bad or span.retry or span.backup or span.reruns
                 )
                 yield
 
@@ -147,8 +147,8 @@ class _StageCollector:
         self._largest: list[_Success] = []
         self._failed: list[int] = []
         self._busy_s = 0.0
-        self._since = math.inf
-        self._until = 0.0
+        self._periods: dict[bool, tuple[float, float]] = {}
+        """When the first attempt began and the last one ended, by `is_rerun`."""
 
     def catch_up(self, tasks: Sequence[JobTask]) -> Iterator[list[Span]]:
         """Add the attempts that have ended since the last call to the stage's statistics.
@@ -214,8 +214,19 @@ class _StageCollector:
         self._busy_s += (
             min(took_s, attempt.timing.total / MICROSECONDS) if attempt.timing else took_s
         )
-        self._since = min(self._since, attempt.since)
-        self._until = max(self._until, attempt.until)
+        _extend_period(self._periods, attempt.is_rerun, attempt.since, attempt.until)
+
+    def _measure_elapsed(self, running: Sequence[Attempt], now: float) -> float:
+        """Return how long the stage has run, without the pause before its tasks ran again."""
+        periods = dict(self._periods)
+        for attempt in running:
+            _extend_period(periods, attempt.is_rerun, attempt.at, now)
+        elapsed_s = 0.0
+        counted_until = -math.inf
+        for since, until in sorted(periods.values()):
+            elapsed_s += max(0.0, until - max(since, counted_until))
+            counted_until = until
+        return elapsed_s
 
     def _measure(self, number: int, task: JobTask, attempt: TaskAttempt) -> _Success:
         """Add a successful attempt to the stage's statistics, and return its measurements."""
@@ -235,9 +246,7 @@ class _StageCollector:
         # A map's batches differ in size on purpose.
         can_compare_sizes = has_enough_samples and state.items is None
         heavy_key, heavy_records, heavy_share = _find_heavy_key(state, self._number)
-        starts = [
-            attempt.at for attempt in state.attempts.values() if attempt.stage == self._number
-        ]
+        running = [attempt for attempt in state.attempts.values() if attempt.stage == self._number]
         return StageStatistics(
             name=self.name,
             opened_at=self.opened_at,
@@ -253,8 +262,8 @@ class _StageCollector:
             heavy_key=heavy_key,
             heavy_records=heavy_records,
             heavy_share=heavy_share,
-            busy_s=self._busy_s + sum(max(0.0, now - start) for start in starts),
-            elapsed_s=max(0.0, (now if starts else self._until) - min([self._since, *starts])),
+            busy_s=self._busy_s + sum(max(0.0, now - attempt.at) for attempt in running),
+            elapsed_s=self._measure_elapsed(running, now),
         )
 
     def _find_slow_tasks(
@@ -282,6 +291,13 @@ class _StageCollector:
             took_s=success.took_s,
             bytes_in=success.bytes_in,
         )
+
+
+def _extend_period(
+    periods: dict[bool, tuple[float, float]], is_rerun: bool, since: float, until: float
+) -> None:
+    first, last = periods.get(is_rerun, (since, until))
+    periods[is_rerun] = min(first, since), max(last, until)
 
 
 def _find_heavy_key(state: JobState, stage: int) -> tuple[str, int, float]:
@@ -349,4 +365,5 @@ def _make_span(
         retry=is_retry and not attempt.backup,
         timing=attempt.timing,
         records=records if attempt.state is AttemptState.DONE else 0,
+        reruns=int(attempt.is_rerun),
     )

@@ -128,4 +128,5 @@ def _merge_pair(first: Span, second: Span) -> Span:
         retry=first.retry or second.retry,
         timing=first.timing.plus(second.timing) if first.timing else second.timing,
         records=first.records + second.records,
+        reruns=first.reruns + second.reruns,
     )

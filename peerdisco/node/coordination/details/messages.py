@@ -148,7 +148,8 @@ class StageStatistics(Message, frozen=True, array_like=True):
         is_of_query: Whether the job is a dataset's query.
         is_spread: Unused. Version 0.7.0 sends it, so its position stays reserved.
         busy_s: The total duration of all attempts, including those that failed or are running.
-        elapsed_s: The time from the start of the first attempt to the end of the last.
+        elapsed_s: The time from the start of the first attempt to the end of the last, without the
+            pause before finished tasks ran again.
         task_slots: The number of slots that each task occupies.
         advice: For a query, how the stage's longest task could be made smaller (`advice.py`).
     """
@@ -189,6 +190,7 @@ class Span(Message, frozen=True, array_like=True, gc=False):
         backup: Whether any of the attempts is a speculative copy of a slow one.
         retry: Whether any of the attempts follows one that failed or was lost.
         records: How many records the successful attempts read.
+        reruns: How many of the attempts repeat a task that had already succeeded.
     """
 
     node: str
@@ -204,6 +206,7 @@ class Span(Message, frozen=True, array_like=True, gc=False):
     retry: bool = False
     timing: Timing | None = None
     records: int = 0
+    reruns: int = 0
 
 
 class JobStatistics(Message, frozen=True, array_like=True):

@@ -93,7 +93,8 @@ class LiveProgress:
         counters_by_stage: dict[int, list[tuple[str, int]]] = {}
         for attempt, live in self._iterate_running(state):
             task = state.task(attempt.task_key)
-            if live.counters and task.running[0] == live.attempt and not task.is_reopened:
+            is_counted = task.is_reopened and state.has_final_totals
+            if live.counters and task.running[0] == live.attempt and not is_counted:
                 counters_by_stage.setdefault(attempt.stage, []).extend(live.counters)
         stages = list(status.stages)
         for number, counters in counters_by_stage.items():

@@ -109,6 +109,7 @@ def describe_running(number: int, attempt: Attempt) -> TaskAttempt:
         until=0.0,
         state=AttemptState.RUNNING,
         backup=attempt.backup,
+        is_rerun=attempt.is_rerun,
     )
 
 

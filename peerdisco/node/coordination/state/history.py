@@ -1,8 +1,9 @@
 """`JobHistory`: the most recent events of a job, as users see them. This module is pure.
 
 Job events, printed lines and warnings have separate size limits, so that a task that prints in a
-loop cannot push out the reason why a task failed. All three share one sequence of numbers, in which
-a gap marks omitted events.
+loop cannot push out the reason why a task failed. Failures and incidents are events that are also
+kept in lists of their own, so that routine events cannot push them out either. All share one
+sequence of numbers, in which a gap marks omitted events.
 """
 
 from __future__ import annotations
@@ -14,8 +15,10 @@ from dataclasses import dataclass, field
 from heapq import merge
 from operator import attrgetter
 
+from msgspec.structs import replace
+
 from peerdisco.node.coordination.state.log_events import NodeChecked
-from peerdisco.node.coordination.state.status_messages import Event, JobStatus
+from peerdisco.node.coordination.state.status_messages import Event, JobStatus, Loss
 from peerdisco.spec.calls.call_limits import SERVER_WARNING
 from peerdisco.spec.calls.call_warnings import CALL_WARNING
 from peerdisco.spec.reports.counters import Counters
@@ -25,6 +28,10 @@ from peerdisco.spec.reports.warning_texts import ALWAYS_SHOWN, FILES_LEFT, NO_SL
 from peerdisco.spec.writing.column_orders import Order, order_warnings
 
 EVENTS_MAX = 200
+FAILURES_MAX = 100
+INCIDENTS_MAX = 100
+LOSSES_SHOWN_MAX = 20
+"""The number of lost nodes whose costs are listed separately."""
 PRINTED_MAX = 200
 WARNINGS_MAX = 100
 """Maximum number of distinct warnings; repetitions do not count."""
@@ -45,8 +52,12 @@ class JobHistory:
     """The bounded lists of a job's events, printed lines, warnings and errors.
 
     Attributes:
-        is_muted: True if nothing is recorded. The coordinator's uncommitted copy of the state is
+        is_muted: True if no events are recorded. The coordinator's uncommitted copy of the state is
             muted, because users never see it.
+        failures: The latest events about failed or lost attempts, and about lost outputs.
+        incidents: The latest events about lost nodes, failovers and other troubles of the whole
+            job. One incident may cause hundreds of failures, so the two have separate limits.
+        losses: What each lost node has cost, with the latest loss last.
         warnings: The warnings for the user, without duplicates.
         events_total: The number of events so far, including omitted ones.
         column_orders: For each table, the first column order that a task reported.
@@ -57,6 +68,9 @@ class JobHistory:
     """
 
     events: list[Event] = field(default_factory=list)
+    failures: list[Event] = field(default_factory=list)
+    incidents: list[Event] = field(default_factory=list)
+    losses: list[Loss] = field(default_factory=list)
     printed: list[Event] = field(default_factory=list)
     warnings: list[Event] = field(default_factory=list)
     events_total: int = 0
@@ -70,6 +84,9 @@ class JobHistory:
         """Return a copy that ignores new events."""
         return JobHistory(
             events=list(self.events),
+            failures=list(self.failures),
+            incidents=list(self.incidents),
+            losses=list(self.losses),
             printed=list(self.printed),
             warnings=list(self.warnings),
             events_total=self.events_total,
@@ -82,13 +99,56 @@ class JobHistory:
 
     def list_all(self) -> tuple[Event, ...]:
         """Return the events, printed lines and warnings together, in the order of their numbers."""
-        return tuple(merge(self.events, self.printed, self.warnings, key=attrgetter("number")))
+        oldest = self.events[0].number if self.events else 0
+        older = (
+            [event for event in kept if event.number < oldest]
+            for kept in (self.failures, self.incidents)
+        )
+        lists = (*older, self.events, self.printed, self.warnings)
+        return tuple(merge(*lists, key=attrgetter("number")))
 
     def add_event(self, at: float, node: str, message: str, *values: object) -> None:
         """Record an event. If `values` are given, `message` is a %-format string for them."""
         if not self.is_muted:
             text = message % values if values else message
             self._append(self.events, at, node, text, EVENTS_MAX)
+
+    def add_failure(self, at: float, node: str, message: str, *values: object) -> None:
+        """Record an event that only later failures can push out."""
+        self.add_event(at, node, message, *values)
+        self._keep_last_event(self.failures, FAILURES_MAX)
+
+    def add_incident(self, at: float, node: str, message: str, *values: object) -> None:
+        """Record an event that only later incidents can push out."""
+        self.add_event(at, node, message, *values)
+        self._keep_last_event(self.incidents, INCIDENTS_MAX)
+
+    def _keep_last_event(self, kept: list[Event], limit: int) -> None:
+        if not self.is_muted:
+            kept.append(self.events[-1])
+            del kept[:-limit]
+
+    def add_loss(self, node: str, *, at: float = 0.0, interrupted: int = 0, tasks: int = 0) -> str:
+        """Add to the cost of a node's loss, and return the `Loss.node` under which it is listed."""
+        by_node = {loss.node: loss for loss in self.losses}
+        if node not in by_node and len(by_node) >= LOSSES_SHOWN_MAX:
+            node = ""
+        earlier = by_node.pop(node, None) or Loss(node)
+        loss = replace(
+            earlier,
+            at=at or earlier.at,
+            interrupted=earlier.interrupted + interrupted,
+            tasks=earlier.tasks + tasks,
+        )
+        self.losses = [*by_node.values(), loss]
+        return node
+
+    def count_rerun(self, node: str) -> None:
+        """Count a finished task that has started again. `node` is the result of `add_loss`."""
+        self.losses = [
+            replace(loss, reruns=loss.reruns + 1) if loss.node == node else loss
+            for loss in self.losses
+        ]
 
     def add_printed(self, at: float, task: str, lines: Iterable[str], node: str) -> None:
         """Record lines that a task has printed, formatted as in Disco."""

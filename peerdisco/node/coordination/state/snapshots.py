@@ -13,7 +13,7 @@ from peerdisco.node.coordination.state.input_list import InputList
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.parts.items import Items
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.coordination.state.status_messages import Event
+from peerdisco.node.coordination.state.status_messages import Event, Loss
 from peerdisco.node.coordination.state.tasks import Attempt, IdleTasks, StageState, has_segments
 from peerdisco.spec.calls.call_limits import CallCounts
 from peerdisco.spec.messages.task_messages import TaskError
@@ -72,11 +72,17 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     builds: dict[str, tuple[float, float]] = {}
     heavy_keys: dict[int, Counters] = {}
     calls: dict[int, CallCounts] = {}
+    failures: list[Event] = []
+    incidents: list[Event] = []
+    losses: list[Loss] = []
 
 
 NESTED_FIELDS = {
     "events": "history.events",
     "events_total": "history.events_total",
+    "failures": "history.failures",
+    "incidents": "history.incidents",
+    "losses": "history.losses",
     "printed": "history.printed",
     "warnings": "history.warnings",
     "column_orders": "history.column_orders",

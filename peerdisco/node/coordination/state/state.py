@@ -198,6 +198,11 @@ class JobState:
         return bool(self.temporary.ready_at) and not self.ended
 
     @property
+    def has_final_totals(self) -> bool:
+        """True if the results are complete or were ready, so that no loss takes progress back."""
+        return self.keeps_results or self.complete
+
+    @property
     def placed_spec(self) -> JobSpec:
         """The job's specification with automatic memory reservations added, for choosing nodes."""
         assert self.spec is not None

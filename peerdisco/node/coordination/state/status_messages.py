@@ -118,6 +118,7 @@ class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
             another attempt finished first, its inputs changed, or the job ended.
         reason: One line that explains why the attempt failed, was lost or was stopped.
         backup: True if this was a speculative duplicate of a slow attempt.
+        is_rerun: True if the task had already succeeded when this attempt was assigned.
     """
 
     number: int
@@ -128,6 +129,25 @@ class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
     reason: str = ""
     backup: bool = False
     timing: Timing | None = None
+    is_rerun: bool = False
+
+
+class Loss(Message, frozen=True, array_like=True):
+    """What the loss of one node, or of outputs on that node, has cost a job.
+
+    Attributes:
+        node: The node, or empty for the sum of all nodes beyond `history.LOSSES_SHOWN_MAX`.
+        at: The wall time at which the node was last lost, or 0 if only outputs were lost.
+        interrupted: The number of attempts that were running on the node when it was lost.
+        tasks: The number of finished tasks that had to run again.
+        reruns: How many of those tasks have started again.
+    """
+
+    node: str
+    at: float = 0.0
+    interrupted: int = 0
+    tasks: int = 0
+    reruns: int = 0
 
 
 class ResultSource(Message, frozen=True, array_like=True):
@@ -181,6 +201,7 @@ class JobStatus(Message, frozen=True, array_like=True):
         run_need: The resources that the job reserves, if it is a run (a job that executes a whole
             program).
         appends: True if the job appends rows to a table.
+        losses: What each lost node has cost the job.
     """
 
     name: str
@@ -222,6 +243,7 @@ class JobStatus(Message, frozen=True, array_like=True):
     run_need: Resources | None = None
     appends: bool = False
     query: str = ""
+    losses: tuple[Loss, ...] = ()
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain
 
 import msgspec
@@ -64,6 +64,7 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
         version: The job's version at the assignment. It shows which inputs the attempt received.
         backup: True if this is a speculative duplicate of a slow attempt.
         printed: The number of the attempt's printed lines that were recorded or omitted so far.
+        is_rerun: True if the task had already succeeded at the assignment.
     """
 
     stage: int
@@ -73,6 +74,7 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     version: int
     backup: bool
     printed: int = 0
+    is_rerun: bool = False
 
     @property
     def task_key(self) -> TaskKey:
@@ -98,6 +100,7 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
             reason=reason[:REASON_CHARACTERS_MAX],
             backup=self.backup,
             timing=timing,
+            is_rerun=self.is_rerun,
         )
 
 
@@ -150,6 +153,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         share: The task's index and the number of tasks, if several tasks divide the same oversized
             partitions.
         is_skipped: True if the task failed permanently, and the job continues without its input.
+        lost_with: While a finished task waits to run again, the `Loss.node` that counts the rerun.
     """
 
     label: int
@@ -190,6 +194,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     share: tuple[int, int] = WHOLE
     is_skipped: bool = False
     scanned_count: int = 1
+    lost_with: str | None = None
 
     @property
     def is_scan(self) -> bool:
@@ -318,7 +323,8 @@ class StageState(msgspec.Struct, array_like=True):
 class Totals:
     """Statistics that are summed over the tasks of a stage that have succeeded.
 
-    This includes tasks that are running again to replace lost outputs.
+    This includes tasks that are running again to replace lost outputs, because the job's decisions
+    must not change when a node fails. Progress is reported from `finished`, which excludes them.
 
     Attributes:
         reopened: The tasks that are running again, by number. Each is stored as it was when it was
@@ -333,6 +339,7 @@ class Totals:
         scanned: The part of `records_in` that tasks have read directly from the job's inputs in
             scans.
         tally: The counts of bad records by input, or None until they are first needed.
+        without_reopened: The totals of the tasks that are done, or None until a task is reopened.
     """
 
     tasks: int = 0
@@ -352,17 +359,34 @@ class Totals:
     contributed: dict[str, int] = field(default_factory=dict)
     scanned: int = 0
     tally: Tally | None = field(default=None, compare=False)
+    without_reopened: Totals | None = field(default=None, compare=False)
+
+    @property
+    def finished(self) -> Totals:
+        """The totals of the tasks that are done, without those whose outputs were lost."""
+        return self.without_reopened or self
 
     def count(self, number: int, task: JobTask) -> None:
         """Add a successful task to the totals, replacing any earlier success of the same task."""
         earlier_run = self.reopened.pop(number, None)
         if earlier_run is not None:
-            self._add(earlier_run, sign=-1)
-        self._add(task, sign=1)
+            self.add(earlier_run, sign=-1)
+        self.add(task, sign=1)
+        if self.without_reopened is not None:
+            self.without_reopened.add(task, sign=1)
         if not task.done:
-            self.reopened[number] = task
+            self.reopen(number, task)
 
-    def _add(self, task: JobTask, sign: int) -> None:
+    def reopen(self, number: int, task: JobTask) -> None:
+        """Record that a counted task must run again."""
+        if self.without_reopened is None:
+            self.without_reopened = replace(
+                self, reopened={}, counts=dict(self.counts), contributed=dict(self.contributed)
+            )
+        self.without_reopened.add(task, sign=-1)
+        self.reopened[number] = task
+
+    def add(self, task: JobTask, sign: int) -> None:
         """Add a task's numbers to the totals, or subtract them if `sign` is -1."""
         self.tally = None
         self.tasks += sign

@@ -28,7 +28,7 @@ from peerdisco.node.coordination.state.status_messages import (
     RunningAttempt,
     StageStatus,
 )
-from peerdisco.node.coordination.state.tasks import TaskKey
+from peerdisco.node.coordination.state.tasks import StageState, TaskKey, Totals
 from peerdisco.spec.calls.call_limits import CallCounts
 from peerdisco.spec.messages.task_messages import TaskError
 from peerdisco.spec.reports.counters import INTERNAL, ROWS_DIVIDED, ROWS_TAKEN, STEP, name_counters
@@ -49,7 +49,7 @@ def job_status(
     spec = state.spec
     stages = _describe_stages(state)
     is_ready = state.keeps_results
-    scanned = sum(state.totals(number).scanned for number in range(1, len(state.stages)))
+    scanned = sum(_select_totals(state, number).scanned for number in range(1, len(state.stages)))
     status = JobStatus(
         name=name,
         owner=spec.owner if spec else "",
@@ -89,6 +89,7 @@ def job_status(
         parent_run=spec.parent_run if spec else "",
         run_need=state.resources(0) if spec and spec.run else None,
         appends=_is_append(state),
+        losses=tuple(state.history.losses),
         calls=tuple(
             (limits, state.calls.get(step) or CallCounts(step, spent=limits.spent))
             for step, limits in (spec.calls.items() if spec else ())
@@ -213,10 +214,13 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
     assert state.spec is not None
     stage = state.stages[number]
     idle = state.idle[number]
-    totals = state.totals(number)
+    totals = _select_totals(state, number)
+    every_success = state.totals(number)
     waiting = count_waiting(state, number)
     tried = (*idle.retries, *idle.delayed) if state.ended else ()
-    rows_done = _read_counter(state, number, ROWS_TAKEN)
+    rows = 0
+    if number:
+        rows = _read_counter(state.stages[number - 1], state.totals(number - 1), ROWS_DIVIDED)
     return StageStatus(
         name=state.stage_name(number),
         pending=len(idle) - waiting,
@@ -228,7 +232,7 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
         records_out=totals.records_out,
         cpu_s=totals.cpu_s,
         opened=True,
-        reused=totals.reused,
+        reused=every_success.finished.reused,
         bytes_in=totals.bytes_in,
         bytes_out=totals.bytes_out,
         failed_tasks=sum(has_task_failed(state, (number, task)) for task in tried),
@@ -241,15 +245,24 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
         description=state.spec.stages[number].description,
         decided=describe_decisions(state, number),
         is_repeated=bool(stage.findings),
-        rows=_read_counter(state, number - 1, ROWS_DIVIDED) if number else 0,
-        rows_done=rows_done,
-        rows_per_s=estimate_rate(totals, rows_done),
+        rows=rows,
+        rows_done=_read_counter(stage, every_success.finished, ROWS_TAKEN),
+        rows_per_s=estimate_rate(every_success, _read_counter(stage, every_success, ROWS_TAKEN)),
     )
 
 
-def _read_counter(state: JobState, stage: int, name: str) -> int:
-    names = state.stages[stage].counter_names
-    return state.totals(stage).counts.get(names.index(name), 0) if name in names else 0
+def _select_totals(state: JobState, stage: int) -> Totals:
+    """Return the totals that users see, which leave out the tasks that must run again.
+
+    Once the results exist, the totals describe the results, and no longer shrink.
+    """
+    totals = state.totals(stage)
+    return totals if state.has_final_totals else totals.finished
+
+
+def _read_counter(stage: StageState, totals: Totals, name: str) -> int:
+    names = stage.counter_names
+    return totals.counts.get(names.index(name), 0) if name in names else 0
 
 
 def count_waiting(state: JobState, stage: int) -> int:

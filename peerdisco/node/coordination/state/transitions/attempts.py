@@ -104,6 +104,7 @@ def _create_attempt(
         at=event.at,
         version=state.version,
         backup=backup,
+        is_rerun=bool(state.task((event.stage, event.task)).finished_version),
     )
 
 
@@ -112,7 +113,11 @@ def _add_running(state: JobState, number: int, attempt: Attempt) -> None:
     state.attempts[number] = attempt
     state.attempts_on.setdefault(attempt.node, {})[number] = None
     running = (*task.running, number)
-    change_task(state, attempt.stage, attempt.task, running=running, attempts=task.attempts + 1)
+    if task.lost_with is not None:
+        state.history.count_rerun(task.lost_with)
+    change_task(
+        state, *attempt.task_key, running=running, attempts=task.attempts + 1, lost_with=None
+    )
     state.idle[attempt.stage].remove(attempt.task)
 
 
@@ -286,6 +291,7 @@ def _complete_task(
         side_results=side_results,
         is_outdated=False,
         lost_bytes=0,
+        lost_with=None,
         **changes,
     )
     if digest != earlier.digest:
@@ -318,7 +324,7 @@ def _on_failure(state: JobState, attempt: Attempt, error: TaskError, at: float) 
     if supports(state.wire, Feature.EVICTIONS) and not state.spec.options.is_nested:
         stage_name = state.stage_name(attempt.stage)
         if warning := state.reservations.grow(attempt.stage, stage_name, error.reserve_bytes):
-            state.history.add_event(at, "", warning)
+            state.history.add_incident(at, "", warning)
     elif supports(state.wire, Feature.GROWING_MEMORY) and state.spec.stages[0].plan:
         state.reservations.grow(attempt.stage, "", error.reserve_bytes)  # DuckDB's limit grows.
     may_blame_item = state.items is not None and can_item_cause(error)
@@ -353,7 +359,9 @@ def _add_failure_to_history(state: JobState, attempt: Attempt, error: TaskError,
     elif error.origin not in error.message:
         location = f" (in {error.origin})"
     level = "FATAL" if state.spec.worker and error.kind is ErrorKind.USER else "WARNING"
-    state.history.add_event(at, attempt.node, "%s: [%s] %s%s", level, name, error.message, location)
+    state.history.add_failure(
+        at, attempt.node, "%s: [%s] %s%s", level, name, error.message, location
+    )
     url = "" if error.input.startswith(SEGMENT) else error.input
     example = Example(
         attempt.task,
@@ -455,7 +463,7 @@ def _on_inputs_lost(state: JobState, attempt: Attempt, outcome: InputsLost, at: 
         state.history.add_event(at, attempt.node, "[%s] waits until all its inputs are there", name)
         _count_loss(state, attempt, "others needed its slot", at, lacked_inputs=True)
         return
-    state.history.add_event(at, attempt.node, "WARNING: [%s] inputs lost", name)
+    state.history.add_failure(at, attempt.node, "WARNING: [%s] inputs lost", name)
     _count_loss(state, attempt, "its inputs were lost", at, lacked_inputs=True)
     if not outcome.producers:  # Nothing is known to be lost, but this node cannot reach it.
         _avoid_node(state, attempt)
@@ -477,15 +485,17 @@ def on_lost(state: JobState, event: AttemptLost) -> None:
         return
     _add_lost(state, event.attempt, attempt)
     name = state.task_name(attempt.stage, attempt.task)
-    state.history.add_event(event.at, attempt.node, "WARNING: [%s] lost: %s", name, event.why)
+    state.history.add_failure(event.at, attempt.node, "WARNING: [%s] lost: %s", name, event.why)
     group = create_group(Failing.LOST, Example(attempt.task, event.why))
     state.history.add_errors(event.at, attempt.node, state.stage_name(attempt.stage), [group])
     _count_loss(state, attempt, event.why, event.at)
 
 
 def on_node_lost(state: JobState, event: NodeLost) -> None:
-    state.history.add_event(event.at, event.node, "WARNING: node lost")
-    for number in list(state.attempts_on.get(event.node, ())):
+    running = list(state.attempts_on.get(event.node, ()))
+    state.history.add_incident(event.at, event.node, "WARNING: node lost")
+    state.history.add_loss(event.node, at=event.at, interrupted=len(running))
+    for number in running:
         on_lost(state, AttemptLost(attempt=number, why="node lost", at=event.at))
     lose_outputs_on_node(state, event.node, event.at)
 

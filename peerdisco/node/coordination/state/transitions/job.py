@@ -57,7 +57,7 @@ def on_elected(state: JobState, event: CoordinatorElected) -> None:
     if state.coordinator == event.node:
         return
     if state.coordinator:
-        state.history.add_event(event.at, event.node, "Took over from %s", state.coordinator)
+        state.history.add_incident(event.at, event.node, "Took over from %s", state.coordinator)
     state.coordinators = [*state.coordinators, (event.at, event.node)][-COORDINATORS_MAX:]
     state.coordinator = event.node
 
@@ -84,7 +84,7 @@ def on_restarted(state: JobState, event: JobRestarted) -> None:
         state.logged_results = ()
         state.results = ()
         state.temporary.start_over()
-        state.history.add_event(event.at, "", RESTARTED)
+        state.history.add_incident(event.at, "", RESTARTED)
 
 
 def check_bad_records(state: JobState) -> None:

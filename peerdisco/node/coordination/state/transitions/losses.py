@@ -42,7 +42,7 @@ def on_released(state: JobState, event: OutputsReleased) -> None:
     if event.stop >= len(stage.tasks):
         stage.released = event.attempts
         message = "Disk space is short: the outputs of %s are deleted, and recomputed if needed"
-        state.history.add_event(event.at, "", message, state.stage_name(event.stage))
+        state.history.add_incident(event.at, "", message, state.stage_name(event.stage))
 
 
 def lose_outputs_on_node(state: JobState, node: str, at: float) -> None:
@@ -88,7 +88,7 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
                 reopened += 1
         if reopened:
             message = "WARNING: outputs lost, %d tasks of %s run again"
-            state.history.add_event(at, "", message, reopened, state.stage_name(stage))
+            state.history.add_failure(at, "", message, reopened, state.stage_name(stage))
 
 
 def close_reopened(state: JobState) -> None:

@@ -97,8 +97,17 @@ def reopen_task(state: JobState, stage: int, number: int) -> None:
     """Make a finished task idle again, so that its lost outputs are recomputed."""
     task = state.task((stage, number))
     if stage in state.cached.totals:
-        state.cached.totals[stage].reopened[number] = task
-    change_task(state, stage, number, done=False, outputs=(), holder="", lost_bytes=task.bytes_out)
+        state.cached.totals[stage].reopen(number, task)
+    change_task(
+        state,
+        stage,
+        number,
+        done=False,
+        outputs=(),
+        holder="",
+        lost_bytes=task.bytes_out,
+        lost_with=state.history.add_loss(task.holder, tasks=1),
+    )
     state.stages[stage].done -= 1
     state.idle[stage].put_back(number)
 

@@ -87,6 +87,7 @@ def revise_stage(state: JobState, number: int, at: float) -> None:
     if any(stored.keys for stored in side_results):
         _stop_later_attempts(state, number, at)
     for task, input_group in revision.outdated.items():
+        _charge_to_latest_loss(state, (number, task))
         _undo_task(state, (number, task), at)
         change_task(
             state,
@@ -120,6 +121,14 @@ def _stop_later_attempts(state: JobState, stage: int, at: float) -> None:
             if attempt.stage > stage:
                 retire_attempt(state, number, at, AttemptState.STOPPED, INPUTS_CHANGED)
                 state.lost_attempts.pop(number, None)
+
+
+def _charge_to_latest_loss(state: JobState, key: TaskKey) -> None:
+    """Count a finished task that must run again because its recomputed inputs differ."""
+    task = state.task(key)
+    if task.done and not task.is_void and state.history.losses:
+        node = state.history.add_loss(state.history.losses[-1].node, tasks=1)
+        change_task(state, *key, lost_with=node)
 
 
 def _undo_task(state: JobState, key: TaskKey, at: float) -> None:

@@ -298,6 +298,8 @@ def storm(job, rng, steps, *, scans=False):
                 job.tell(AttemptEnded(number, lost, 5.0))
         for number, known in enumerate(state.stages):
             assert known.done == sum(task.done for task in known.tasks)
+            read = sum(task.records_in for task in known.tasks if task.done)
+            assert read == state.totals(number).finished.records_in
             idle = {n for n, task in enumerate(known.tasks) if not task.done and not task.running}
             assert idle == set(state.idle[number])
             has_all = job.is_whole(number) and not (scans and number < len(state.stage_specs) - 1)
