@@ -38,8 +38,10 @@ def main(arguments: list[str]) -> None:
         functions = ProgramCache(root)
         slower = f"tasks start in new interpreters, which is slower: {arguments[4]}"
         run_tasks(root, functions, frames, output, stacks, *([slower] if arguments[4] else []))
+    # A node of 0.8.0 passes no niceness, and may still be running after its files were upgraded.
+    niceness = int(arguments[1]) if len(arguments) > 1 else 0
     with socket.socket(fileno=int(arguments[0])) as control:
-        Parent(root, control, niceness=int(arguments[1])).run()
+        Parent(root, control, niceness=niceness).run()
     os._exit(0)
 
 
