@@ -36,8 +36,10 @@ class Node:
         self.lines = []
 
     @contextlib.asynccontextmanager
-    async def running(self, **limits):
-        self.environments = HostEnvironments(self.root, EnvironmentsConfig(**limits))
+    async def running(self, niceness=0, **limits):
+        self.environments = HostEnvironments(
+            self.root, EnvironmentsConfig(**limits), niceness=niceness
+        )
         service = asyncio.ensure_future(self.environments.run())
         try:
             yield
@@ -166,6 +168,17 @@ async def test_another_python_has_the_compiled_module_too(node, wheels):
     code = "from peerdisco import native; print(native.loops is None)"
     command = [node.folder(environment) / "bin/python", "-P", "-c", code]
     assert (0, (str(native.loops is None),)) == await run_program(command, node.root, {})
+
+
+async def test_the_workers_of_an_environment_have_the_niceness_of_tasks(node, tiny):
+    def report(line, params):
+        import os
+
+        yield line, os.nice(0)
+
+    async with node.running(niceness=19):
+        _, values = await node.task(tiny, report)
+    assert values == [19]
 
 
 async def test_a_worker_outside_the_environment_refuses_the_job(tasks, tiny):
