@@ -74,6 +74,8 @@ def environment(source: Path) -> dict[str, str]:
 class Node(ForkedDaemon):
     """A daemon that can be started with other code than this."""
 
+    priority_options = ()  # Releases before 0.9.0 would refuse the setting.
+
     def run(self, source: Path, join: str | None = None) -> None:
         """Stop what runs, and start with that source."""
         self.stop()

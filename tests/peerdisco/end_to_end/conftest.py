@@ -52,8 +52,10 @@ class CommandLine:
 class ForkedDaemon(DaemonProcess):
     """A daemon that starts without importing; see `forks.py`."""
 
+    priority_options = NORMAL_PRIORITY
+
     def _launch(self, arguments, environment, log):
-        return forks.start([*NORMAL_PRIORITY, *arguments], environment, log, log)
+        return forks.start([*self.priority_options, *arguments], environment, log, log)
 
 
 def forked_daemons(root, count, options=()):
