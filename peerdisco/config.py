@@ -77,6 +77,7 @@ class NodeConfig:
         may_found: True if there may be no cluster yet, so that one of the seed nodes must create
             it; see `joining/bootstrap.py`.
         checks_address: True if a new node must prove that the seeds reach it at `advertise`.
+        watches_directory: True if the node stops when its data directory is deleted or replaced.
     """
 
     name: str
@@ -108,6 +109,7 @@ class NodeConfig:
     exit_after_s: float | None = None
     may_found: bool = False
     checks_address: bool = False
+    watches_directory: bool = False
 
     @property
     def udp_host(self) -> str:

@@ -31,6 +31,18 @@ class OutdatedDirectory(MustRejoin):
     """The node's data directory lacks writes that the node has acknowledged."""
 
 
+class LostDirectory(MustRejoin):
+    """The data directory was deleted or replaced while the node was running.
+
+    Attributes:
+        node: The name of the node, which the directory no longer contains.
+    """
+
+    def __init__(self, message: str, node: str = "") -> None:
+        super().__init__(message)
+        self.node = node
+
+
 class DamagedDirectory(MustRejoin):
     """A database in the node's data directory is missing or corrupt."""
 

@@ -113,6 +113,9 @@ class Disk(Protocol):
     async def size(self, path: str) -> int | None:
         """Return a file's size in bytes, or None if the file does not exist."""
 
+    async def sizes(self, paths: Sequence[str]) -> Sequence[int | None]:
+        """Return the size of each file in bytes, or None for a file that does not exist."""
+
     async def list(self, directory: str) -> list[str]:
         """Return the sorted names in a directory, or an empty list if it does not exist."""
 

@@ -42,12 +42,27 @@ def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     """Assess which failures the cluster can survive, according to one node's `facts`."""
     permanent = [member for member in members if not member.ephemeral]
     verdict = replace(_of_permanent(facts, permanent), caution=_caution(facts.name, permanent))
+    if facts.other_side:
+        return _report_split(verdict, facts, permanent)
     if verdict.level is Level.DANGER and facts.former_address:
         verdict = replace(verdict, detail=f"{advise_after_move(facts)} Otherwise: {verdict.detail}")
     if count := sum(member.ephemeral and member.state is MemberState.ALIVE for member in members):
         what = f"In addition, {plural(count, 'ephemeral node')} may be lost at any time."
         return replace(verdict, detail=f"{verdict.detail} {what}".lstrip())
     return verdict
+
+
+def _report_split(verdict: Verdict, facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
+    """Return the verdict for one side of a split cluster. A notice explains what to do."""
+    alive = [member for member in members if member.state is MemberState.ALIVE]
+    return Verdict(
+        level=Level.DANGER,
+        headline=f"the cluster has split: this side has {few(_list_names(alive))}, and the other "
+        f"side has {few(facts.other_side)}",
+        detail=f"Each side accepts writes that the other side never receives. This side by itself: "
+        f"{verdict.headline}.",
+        copies=verdict.copies,
+    )
 
 
 def advise_after_move(facts: ClusterFacts) -> str:
@@ -151,10 +166,12 @@ def _base_verdict(
         return _report_pending_copies(count, [Lack(what=what, seconds=facts.joining_s)])
     if margin < 1:
         return _report_pending_copies(count, facts.lacking)
-    detail = (
-        f"Every file has {min(facts.replicas, len(stores))} copies, and every job survives the "
-        "loss of its coordinator."
-    )
+    detail = "Every job survives the loss of its coordinator."
+    if facts.copies < 0 and not (facts.lacking_files or facts.is_counting or facts.is_searching):
+        detail = (
+            f"Every file has {min(facts.replicas, len(stores))} copies, and every job survives the "
+            "loss of its coordinator."
+        )
     if margin < usual:
         detail = f"Pending before it can lose {usual}: {_describe(facts.lacking)}."
     return Verdict(
@@ -220,21 +237,45 @@ def _with_lost_zones(verdict: Verdict, zones: Mapping[str, Sequence[str]]) -> Ve
 
 def _with_blobs(verdict: Verdict, facts: ClusterFacts, silent: Sequence[MemberView]) -> Verdict:
     """Add a note about blobs with too few copies, or none, to a fault tolerance verdict."""
-    if facts.scarce_blobs and not silent:  # else all blobs of the silent nodes lack a copy
-        verdict = _adding(verdict, f"Among the files that lack copies: {few(facts.scarce_blobs)}.")
+    if not silent:  # else all blobs of the silent nodes lack a copy
+        verdict = _with_lacking_files(verdict, facts)
+    if facts.is_searching and verdict.level is not Level.DANGER:
+        verdict = _adding(verdict, "The search for files without a copy is not finished yet.")
     if not facts.lost_blobs:
         return verdict
     verdict = replace(verdict, detail=verdict.detail.replace("Every file", "Every other file"))
     what = (
         f"Among the files without a copy: {few(facts.lost_blobs)}. If their nodes do not return, "
-        "store these files again, or revert, replace or delete their tags."
+        "store these files again, or revert, replace or delete their tags. "
+        "`peerdisco ddfs ls --lost` lists all these tags."
     )
+    files = "some files are"
+    if facts.lost_files:
+        verb = "is" if facts.lost_files == 1 else "are"
+        files = f"{plural(facts.lost_files, 'file')} in {plural(facts.lost_tags, 'tag')} {verb}"
     return replace(
         _adding(verdict, what),
         level=Level.WARNING if verdict.level is Level.GOOD else verdict.level,
-        headline=f"{verdict.headline}; however, some files are on no responding node",
+        headline=f"{verdict.headline}; however, {files} on no responding node",
         copies=0,
     )
+
+
+def _with_lacking_files(verdict: Verdict, facts: ClusterFacts) -> Verdict:
+    if facts.lacking_files:
+        count = ("At least " if facts.is_counting else "") + plural(facts.lacking_files, "file")
+        lack = (
+            "has fewer copies than it"
+            if facts.lacking_files == 1
+            else "have fewer copies than they"
+        )
+        rarest = f"; the rarest has {plural(facts.copies, 'copy')}" if facts.copies > 0 else ""
+        verdict = _adding(verdict, f"{count} {lack} should{rarest}.")
+    elif facts.is_counting:
+        verdict = _adding(verdict, "The nodes are checking whether any files lack copies.")
+    if facts.scarce_blobs:
+        verdict = _adding(verdict, f"Among the files that lack copies: {few(facts.scarce_blobs)}.")
+    return verdict
 
 
 def _adding(verdict: Verdict, sentence: str) -> Verdict:

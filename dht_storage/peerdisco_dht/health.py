@@ -22,6 +22,7 @@ from peerdisco_dht.pacing import Throttle, Traffic
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.census import Copies, count_copies
+from peerdisco_dht.repair.missing import SCAN
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.scrub import Scrub, ScrubState
 
@@ -36,7 +37,6 @@ class Condition(Message, frozen=True, array_like=True):
 
 CONDITION = Method("dht/condition", Nothing, Condition)
 SCRUB = Method("dht/scrub/now", Nothing, Nothing)
-REPAIR = Method("dht/repair/now", Nothing, Nothing)
 
 
 class Health:
@@ -76,7 +76,7 @@ class Health:
         self.news = repair.missing.news
         context.serve(CONDITION, self._serve)
         context.serve(SCRUB, self._begin_scrub)
-        context.serve(REPAIR, self._begin_repair)
+        context.serve(SCAN, self._begin_repair)
 
     def _is_storage_node(self) -> bool:
         candidates = self._context.layouts.layout.placement.candidates()
@@ -151,7 +151,7 @@ class Health:
 
         Returns the nodes for which the request failed.
         """
-        return await self._call_all(REPAIR)
+        return await self._call_all(SCAN)
 
     async def _call_all(self, method: Method[Nothing, Nothing]) -> tuple[NodeId, ...]:
         nodes = [node.id for node in self._context.layouts.layout.nodes]

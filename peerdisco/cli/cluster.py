@@ -26,8 +26,9 @@ STATUS_RETRY_S = 2.0
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with status 1 if a node is dead, data is unavailable or cannot be stored, a "
-    "schedule has a problem, a secret cannot be decrypted, or a notification was not delivered.",
+    help="Exit with status 1 if a node is dead, the cluster has split, data is unavailable or "
+    "cannot be stored, a schedule has a problem, a secret cannot be decrypted, or a notification "
+    "was not delivered.",
 )
 @client_command
 def status(check: bool, cluster: Cluster, output: Printer) -> None:

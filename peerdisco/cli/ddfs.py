@@ -59,13 +59,24 @@ def ddfs() -> None:
 @click.argument("prefixes", nargs=-1, metavar="[PREFIX]...")
 @click.option("-r", "--recursive", is_flag=True, help="Also print the entries of each tag.")
 @click.option("--deleted", is_flag=True, help="List deleted tags that `undelete` can restore.")
+@click.option("--lost", is_flag=True, help="List the tags with files that no responding node has.")
 @tag_command
 def ls(
-    prefixes: tuple[str, ...], recursive: bool, deleted: bool, files: DDFS, output: Printer
+    prefixes: tuple[str, ...],
+    recursive: bool,
+    deleted: bool,
+    lost: bool,
+    files: DDFS,
+    output: Printer,
 ) -> None:
     """List tags by prefix. The exit code is 1 if names may be missing."""
     from peerdisco.client.errors import Unavailable
 
+    if lost:
+        if recursive or deleted:
+            raise click.UsageError("--lost cannot be combined with --recursive or --deleted")
+        _list_lost(prefixes or ("",), files, output)
+        return
     if recursive and deleted:
         raise click.UsageError(
             "cannot read the entries of a deleted tag; restore it first with `undelete`"
@@ -96,6 +107,27 @@ def ls(
         raise incomplete
     if denied:
         sys.exit(1)
+
+
+def _list_lost(prefixes: tuple[str, ...], files: DDFS, output: Printer) -> None:
+    from peerdisco.client.errors import Unavailable
+
+    pages = []
+    for prefix in prefixes:
+        pages.append(files.cluster.lost_files(prefix=prefix))
+        while after := pages[-1].next:
+            pages.append(files.cluster.lost_files(prefix=prefix, after=after))
+    losses = [loss for page in pages for loss in page.tags]
+    is_complete = all(page.is_complete for page in pages)
+    if losses or output.json:
+        rows = [(loss.tag, loss.lost, loss.blobs) for loss in losses]
+        output.table(("Tag", "Lost files", "All files"), rows, losses)
+    elif is_complete:
+        click.echo("No tag has lost a file.", err=True)
+    if not is_complete:
+        raise Unavailable(
+            "some tags could not be checked, so the list may be incomplete. See `peerdisco status`"
+        )
 
 
 def _read_all(files: DDFS, names: list[str]) -> tuple[dict[str, list[list[str]]], list[str]]:

@@ -10,17 +10,21 @@ import click
 
 from peerdisco.cli.output import peer_command
 from peerdisco.client.errors import BadInput, NotFound, Unavailable
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.plural import plural
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
+    from peerdisco_common.rest.messages import ClusterFacts
     from peerdisco_common.rest.recovery import RecoveryPlan
 
 POLL_S = 0.25
 STEP_S_MAX = 120.0
 """The command ends with an error if the recovery reaches no new step for this long."""
+SEARCH_S_MAX = 20.0
 
 
 @click.command()
@@ -67,10 +71,15 @@ def recover(
     _tell(description)
     if not yes:
         _tell("A network split looks the same as lost machines, so check the machines themselves.")
+        _tell(
+            "Do not continue if those machines have already been recovered without this one: the "
+            "cluster would split for good. Join this machine to them as a new node instead."
+        )
         click.confirm("Are the lost nodes switched off for good?", abort=True, err=True)
     result = _perform(cluster, plan)
     paused = [view.name for view in cluster.schedules.list() if view.paused == PAUSE_REASON]
-    output.value(result, "\n".join(_describe_result(result, paused)))
+    facts = _await_search(cluster)
+    output.value(result, "\n".join(_describe_result(result, paused, facts)))
 
 
 def _perform(cluster: Cluster, plan: RecoveryPlan) -> RecoveryPlan:
@@ -104,6 +113,17 @@ def _perform(cluster: Cluster, plan: RecoveryPlan) -> RecoveryPlan:
         killed_jobs=(*plan.killed_jobs, *forgotten),
         done=True,
     )
+
+
+def _await_search(cluster: Cluster) -> ClusterFacts:
+    """Wait a limited time for the search for lost files, and return the cluster's status."""
+    deadline = time.monotonic() + SEARCH_S_MAX
+    if (facts := cluster.status().facts).is_searching:
+        _tell("... searching for files that have no copy left")
+    while facts.is_searching and time.monotonic() < deadline:
+        time.sleep(POLL_S)  # noqa: TID251 - the command has no event loop
+        facts = cluster.status().facts
+    return facts
 
 
 def _exists(cluster: Cluster, job: str) -> bool:
@@ -141,7 +161,7 @@ def _describe_jobs(plan: RecoveryPlan) -> Iterator[str]:
         yield f"These jobs end, because their state is lost: {', '.join(plan.killed_jobs)}"
 
 
-def _describe_result(result: RecoveryPlan, paused: list[str]) -> Iterator[str]:
+def _describe_result(result: RecoveryPlan, paused: list[str], facts: ClusterFacts) -> Iterator[str]:
     yield f"The cluster now works without {', '.join(result.lost_nodes.values())}."
     yield from _describe_jobs(result)
     yield "Next steps:"
@@ -149,7 +169,13 @@ def _describe_result(result: RecoveryPlan, paused: list[str]) -> Iterator[str]:
         yield "  - Load the lost tags from a backup with `peerdisco restore`."
     yield "  - Make sure that the lost nodes never start again with their old data directories."
     yield "  - Add new nodes with `peerdisco token join`."
-    yield "  - Run `peerdisco status` in a minute. It names any files that have no copy left."
+    if facts.lost_files:
+        yield (
+            f"  - No copy is left of {plural(facts.lost_files, 'file')}. "
+            "`peerdisco ddfs ls --lost` lists the affected tags."
+        )
+    elif facts.is_searching or not supports(facts.wire, Feature.LOSS_COUNTS):
+        yield "  - Run `peerdisco status` later. It reports any files that have no copy left."
     for name in paused:
         yield (
             f"  - Compare the last run in `peerdisco schedule show {name}` with the rows in its "

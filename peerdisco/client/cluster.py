@@ -97,6 +97,7 @@ from peerdisco_common.rest.upkeep import (
     LayoutPlan,
     LayoutRequest,
     LayoutView,
+    LostFilesPage,
     QuotaList,
     QuotaView,
     ScrubView,
@@ -648,6 +649,15 @@ class Cluster:
     def scrub(self) -> ScrubView:
         """Start a scrub, in which every node verifies the checksums of all its stored data."""
         return self.session.call("POST", "/api/v1/scrub", ScrubView)
+
+    def lost_files(self, *, prefix: str = "", after: str = "") -> LostFilesPage:
+        """Check one page of tags for files that no responding node has.
+
+        Pass the previous page's `next` as `after` to continue.
+        """
+        query = {"prefix": prefix, "after": after}
+        path = "/api/v1/lost-files"
+        return self.session.call("GET", path, LostFilesPage, query=query, timeout_s=COUNT_TIMEOUT_S)
 
     def usage(self, prefix: str = "", owner: str = "") -> UsageView:
         """Return the storage space used by the tags with the given name prefix or owner."""

@@ -59,6 +59,7 @@ from peerdisco.node.output_cache.entries import EntryTags
 from peerdisco.node.output_cache.sweeper import ReuseConfig, Sweeper
 from peerdisco.node.peers import Peers
 from peerdisco.node.recovery import rollback
+from peerdisco.node.recovery.directory_watch import DirectoryWatch
 from peerdisco.node.recovery.recovery import ClusterRecovery
 from peerdisco.node.recovery.survivors import Survivors
 from peerdisco.node.runner import ExecutionConfig, JobServices, Runner
@@ -172,6 +173,8 @@ async def run_node(
             observe(node)
             await node.run(on_ready)
         except ExceptionGroup as group:
+            if config.watches_directory:  # Any other error would make systemd start the node empty.
+                await node.directory_watch.check()
             cause = _find_own_error(group) or _find_store_failure(config.name, (log, index))
             if cause is None:
                 raise
@@ -285,13 +288,15 @@ class Node:
         self.rollback_guard = rollback.RollbackGuard(
             machine, log, index, self.peers, self.membership, lambda: self.storage.layout
         )
+        self.directory_watch = DirectoryWatch(machine.disk, self.identity, self.config.name)
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         damaged = partial(is_damaged, log)
-        self._raft = Inspector(self.groups, self.peers, self.membership.alive, damaged, rebuilders)
+        self._raft = Inspector(self.groups, self.peers, self._members.alive, damaged, rebuilders)
         list_voterless = self.coordination.groups.voterless.groups
         self._survivors = Survivors(machine.disk, log, self.peers, self.groups, list_voterless)
         self.recovery = ClusterRecovery(
             membership=self.membership,
+            members=self._members,
             storage=self.storage,
             layout_group=self.layout_group,
             raft=self._raft,
@@ -373,7 +378,7 @@ class Node:
             index=index,
             disk=self._machine.disk,
             rpc=self.peers,
-            members=PermanentMembers(self.membership),
+            members=PermanentMembers(self.membership, lambda: self.storage.layout),
             rng=self._machine.rng("storage"),
             entropy=self._machine.entropy,
             config=self._with_overrides("storage", StorageConfig()),
@@ -590,6 +595,8 @@ class Node:
             ]
             if not self.config.is_ephemeral:
                 services.append(tasks.create_task(self.rollback_guard.run()))
+            if self.config.watches_directory:
+                services.append(tasks.create_task(self.directory_watch.run()))
             cluster_services: list[asyncio.Task[None]] = []
             try:
                 async with lifetime.limit():

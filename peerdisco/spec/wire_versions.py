@@ -105,7 +105,7 @@ class Feature(enum.Enum):
     WEBHOOK_FORMATS = 8, "Notifications can have the format of a chat program or a watchdog."
     STANDBYS = 8, "Idle slots recompute the outputs of a node while it is only suspected."
 
-    SPLIT_CLUSTERS = 9, "Nodes report that the sides of an outage have given each other up."
+    LOSS_COUNTS = 9, "The search for lost blobs announces its progress, and counts the blobs."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -194,6 +194,9 @@ class MemoryDisk:
     async def size(self, path):
         return len(self.files[path]) if path in self.files else None
 
+    async def sizes(self, paths):
+        return [await self.size(path) for path in paths]
+
 
 class _MemoryWriter:
     def __init__(self, disk, path):

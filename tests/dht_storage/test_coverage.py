@@ -22,9 +22,9 @@ def test_the_rarest_blob_counts_until_it_has_a_majority_of_its_copies():
     coverage.note(B, 2, 5)
     coverage.note(C, 2, 3)
     assert told(coverage).fewest == 1
-    coverage.note_sent(A, 3)
+    coverage.note(A, 2, 3)
     assert told(coverage).fewest == 2
-    coverage.note_sent(B, 5)
+    coverage.note(B, 3, 5)
     assert told(coverage).fewest == 0
 
 

@@ -11,6 +11,7 @@ import pytest
 from peerdisco_dht import TAG_OWNER, Denied, NoSuchBlob, StorageError, Unavailable
 from peerdisco_dht.blobs.messages import Verdict
 from peerdisco_dht.blobs.pinning import Pinner
+from peerdisco_dht.blobs.pins import LIVE_MAX
 from peerdisco_dht.collection.marker import Marker
 from peerdisco_dht.collection.participant import BEGIN
 from peerdisco_dht.tags.tags import Tags
@@ -310,3 +311,22 @@ async def report_no_use(*_):
 def test_a_planted_bug_is_found(world, monkeypatch, owner, name, bug):
     monkeypatch.setattr(owner, name, bug)
     assert any(storm(world, monkeypatch, seed)[0] for seed in range(SEEDS))
+
+
+@pytest.mark.ci
+@in_cluster(3, config=PATIENT)
+async def test_a_blob_of_very_many_jobs_is_freed_only_after_the_last_purge(cluster):
+    blobs = cluster[0].storage.blobs
+    jobs = [f"job{number}" for number in range(2 * LIVE_MAX + 5)]
+    blob = await put(cluster[0], owner=jobs[0])
+    await asyncio.sleep(1)
+    for job in jobs[1:]:
+        await blobs.pin([blob], owner=job)
+    await blobs.release_owners(jobs[1:])
+    await free(cluster)
+    assert len(cluster.replicas(blob)) == 3
+    await blobs.release_owners(jobs[:1])
+    await free(cluster)
+    assert not cluster.replicas(blob)
+    for member in cluster.nodes.values():
+        assert not [key for key, _ in member.index.scan(b"", b"\xff") if blob.encode() in key]

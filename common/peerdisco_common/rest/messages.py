@@ -222,9 +222,19 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         held_schedules: The number of schedules that wait for a person's decision.
         undelivered_notifications: How many webhook messages could not be delivered so far, or were
             dropped.
-        hazards: Which of `disk_low`, `secret_unreadable` and `program_unrunnable` apply.
+        hazards: Which of `cluster_split`, `disk_low`, `secret_unreadable` and `program_unrunnable`
+            apply.
         can_store: Whether enough disks have space for an upload.
         former_address: The node's old address, until it meets another node at its new address.
+        lacking_files: The number of blobs that are known to have fewer copies than they should.
+            While a node is down, the blobs that only lack that node's copy may not be included.
+        is_counting: Whether the nodes are still looking for further blobs that lack copies.
+        lost_files: The number of blobs that no responding node has. A blob counts once for each
+            tag that references it.
+        lost_tags: The number of tags that reference such blobs.
+        is_searching: Whether the search for such blobs is unfinished.
+        other_side: The names of the running nodes that continue as a separate cluster, because
+            each side of an outage has given the other side up.
     """
 
     cluster: str
@@ -262,6 +272,12 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     hazards: tuple[str, ...] = ()
     can_store: bool = True
     former_address: str = ""
+    lacking_files: int = 0
+    is_counting: bool = False
+    lost_files: int = 0
+    lost_tags: int = 0
+    is_searching: bool = False
+    other_side: tuple[str, ...] = ()
 
 
 class Level(enum.StrEnum):

@@ -400,6 +400,34 @@ class UsageView(View, frozen=True, kw_only=True):
     unknown: int = 0
 
 
+class LostFiles(View, frozen=True, kw_only=True):
+    """A tag that references blobs which no responding node has.
+
+    Attributes:
+        lost: The number of these blobs.
+        blobs: The number of all the tag's blobs.
+        first: The ID of the first lost blob.
+    """
+
+    tag: str
+    lost: int
+    blobs: int
+    first: str
+
+
+class LostFilesPage(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/lost-files`: the affected tags among one page of all tags.
+
+    Attributes:
+        next: The `after` value for the next page, or empty if this is the last page.
+        is_complete: False if some tags of the page could not be listed or checked.
+    """
+
+    tags: tuple[LostFiles, ...]
+    next: str = ""
+    is_complete: bool = True
+
+
 class QuotaKind(enum.StrEnum):
     """Whether a quota covers the tags of an owner or those with a prefix."""
 

@@ -24,6 +24,7 @@ class Event(enum.StrEnum):
     DISK_LOW = "disk_low"
     SECRET_UNREADABLE = "secret_unreadable"  # noqa: S105 - a name, not a value
     PROGRAM_UNRUNNABLE = "program_unrunnable"
+    CLUSTER_SPLIT = "cluster_split"
     TEST = "test"
 
 

@@ -3,7 +3,7 @@
 A blob of more than 64 KiB is a plain file, which can be recovered with `cp`. Smaller blobs are
 stored in the index, where many writes share one sync. A blob's row in the index is written last, so
 a blob that has a row is complete, synced and verified. A corrupt copy is moved aside and its row is
-removed, so that repair sends a good one.
+removed, so that repair sends a good one. The row of a file that has vanished is only marked.
 
 Nothing here contacts other nodes. For that, see `service.py`, `putting.py` and `reading.py`.
 """
@@ -34,8 +34,10 @@ from peerdisco_dht.blobs.messages import (
     Where,
 )
 from peerdisco_dht.blobs.moving import BlobFile, Steps
+from peerdisco_dht.blobs.owners import OwnerIndex, write_owners, write_sharers
 from peerdisco_dht.blobs.pins import (
     SEGMENT_OWNER,
+    SHARED,
     Pins,
     list_index_names,
     merge,
@@ -53,8 +55,6 @@ INLINE_BYTES_MAX = 64 << 10
 ROWS = b"dht/blob/"
 CHUNKS = b"dht/chunks/"
 INLINE = b"dht/inline/"
-OWNED = b"dht/owned/"
-"""The prefix of the index of blobs by owner, which is updated together with each blob's row."""
 SPOOL = "dht/spool"
 INLINE_FILES = "dht/inline"
 SET_ASIDE = "dht/set_aside"
@@ -79,8 +79,10 @@ class BlobStore:
         self._context = context
         self._leases = leases
         self._locks = KeyedLocks()
+        self._owners = OwnerIndex(context.index)
         self._inline_files: dict[str, str] = {}
         self._lost_listeners: list[Callable[[str], None]] = []
+        self._missing_listeners: list[Callable[[str], None]] = []
         self._stored_listeners: list[Callable[[str], None]] = []
         self._claim_listeners: list[Callable[[str], None]] = []
         self._suspects: dict[str, None] = {}
@@ -98,6 +100,10 @@ class BlobStore:
     def on_lost(self, listener: Callable[[str], None]) -> None:
         """Call `listener` with a blob's ID whenever its copy appears corrupt or unreadable."""
         self._lost_listeners.append(listener)
+
+    def on_missing(self, listener: Callable[[str], None]) -> None:
+        """Call `listener` with a blob's ID whenever its file is missing or has the wrong size."""
+        self._missing_listeners.append(listener)
 
     def on_stored(self, listener: Callable[[str], None]) -> None:
         """Call `listener` with a blob's ID whenever a copy of it has been written here."""
@@ -147,6 +153,10 @@ class BlobStore:
     def suspect(self, blob: str) -> None:
         """Mark a copy as possibly corrupt, so that nothing relies on it until it is replaced."""
         self._suspects[blob] = None
+        self.report_lost(blob)
+
+    def report_lost(self, blob: str) -> None:
+        """Tell the listeners that this node needs a new copy of a blob."""
         for listener in self._lost_listeners:
             listener(blob)
 
@@ -170,11 +180,7 @@ class BlobStore:
 
         The result contains up to `limit` IDs that sort after the ID `after`.
         """
-        first = _owned_key(owner, "")
-        rows = self._context.index.scan(
-            first + after.encode() + b"\0", first + b"\xff", limit=limit
-        )
-        return [key[len(first) :].decode(errors="replace") for key, _ in rows]
+        return self._owners.list_blobs(owner, after, limit)
 
     async def spool(self, *, cached: bool = True) -> Spool:
         """Create a temporary file for an incoming blob.
@@ -280,6 +286,7 @@ class BlobStore:
             if is_upload or lease > row.lease or has_new_owner:
                 new = self._leases.touch(new, max(lease, row.lease))
             await self._commit(blob, row, new)
+            await self._record_sharers(blob, merged, row.pins, pins)
             trashed = new.trashed is not None
             return Stored(Copy.HELD, merged, replicas=replicas, trashed=trashed)
 
@@ -296,6 +303,7 @@ class BlobStore:
             pins = merge(row.pins, Pins((pin,)))
             new = msgspec.structs.replace(row, pins=pins, role=Role.REPLICA)
             await self._commit(blob, row, self._leases.touch(new, self._leases.renew(row)))
+            await self._record_sharers(blob, pins, row.pins, Pins((pin,)))
             return Stored(Copy.HELD, pins, replicas=row.replicas)
 
     async def release(self, blob: str, owner: str) -> None:
@@ -309,6 +317,9 @@ class BlobStore:
                 new = msgspec.structs.replace(row, pins=pins)
                 # The last job is purged, and the pin of a tag remains even if that tag is gone.
                 is_last = owners_that_end(row.pins) == [owner]
+                if self._owners.is_sharer(blob, owner):
+                    await self._context.index.commit(write_sharers(blob, [owner], present=False))
+                    is_last = not self._owners.has_sharers(blob)
                 if is_last and not self._context.is_internal_tag(owner):
                     new = _add_waiver(new)
                 await self._commit(blob, row, new)
@@ -374,7 +385,8 @@ class BlobStore:
         """Delete a blob file if the index has no entry for it. Return True if it was deleted."""
         async with self._locks.hold(name):
             # A suspect's file may be good, with only its row corrupt.
-            if self.holds(name) or name in self._suspects:
+            row = self.row(name)
+            if self.holds(name) or name in self._suspects or (row and row.awaits_file):
                 return False
             return await self._delete(f"{directory}/{name}")
 
@@ -460,16 +472,46 @@ class BlobStore:
                 if not was_suspect:
                     self._suspects.pop(blob, None)
                 return False
+            if row.where is Where.FILE and await self._context.disk.size(file_path(blob)) is None:
+                await self._mark_missing(blob, row)
+                return True
             logger.error(f"event=corrupt_copy blob={blob}")
             # The data is moved before the row is removed, because a file without a row is garbage.
             path = f"{SET_ASIDE}/{blob}"
             if row.where is Where.INLINE:
                 await self._write(path, self._context.index.get(INLINE + blob.encode()) or b"")
-            elif await self._context.disk.size(file_path(blob)) is not None:
+            else:
                 await self._context.disk.rename(file_path(blob), path)
             await self._forget(blob)
             self._suspects.pop(blob, None)
         return True
+
+    async def check_file(self, blob: str) -> bool:
+        """Make a blob's row agree with the existence and the size of its file.
+
+        A file of the wrong size stays where it is, because it may still be being copied. Returns
+        True if a missing file has been put back.
+        """
+        async with self._locks.hold(blob):
+            row = self.row(blob)
+            if row is None:
+                return False
+            is_whole = await self._context.disk.size(file_path(blob)) == row.size
+            if row.where is Where.FILE and not is_whole:
+                self.suspect(blob)
+                await self._mark_missing(blob, row)
+            elif row.awaits_file and is_whole:
+                returned = msgspec.structs.replace(row, where=Where.FILE, is_missing=False)
+                await self._commit(blob, row, returned)
+                return True
+            return False
+
+    async def _mark_missing(self, blob: str, row: BlobRow) -> None:
+        missing = msgspec.structs.replace(row, where=Where.NOWHERE, is_missing=True)
+        await self._commit(blob, row, missing)
+        self._suspects.pop(blob, None)
+        for listener in self._missing_listeners:
+            listener(blob)
 
     async def _is_good(self, blob: str, index: int) -> bool:
         """Return True if chunk number `index` of the local copy is readable and intact."""
@@ -518,7 +560,7 @@ class BlobStore:
     async def _keep(self, blob: str, new: BlobRow, writes: list[Write]) -> Stored:
         """Commit the index entry of a newly written copy, merged with any existing entry."""
         row = self.row(blob)
-        pins = new.pins
+        pins = claimed = new.pins
         role = new.role
         lease = new.lease
         replicas = new.replicas
@@ -537,11 +579,22 @@ class BlobStore:
         new = msgspec.structs.replace(new, pins=pins, role=role, replicas=replicas)
         new = self._leases.touch(new, lease)
         await self._write_row(blob, row, new, writes)
+        await self._record_sharers(blob, pins, claimed, row.pins if row else Pins())
         self.stored_bytes += new.size
         self._suspects.pop(blob, None)
         for listener in self._stored_listeners:
             listener(blob)
         return Stored(Copy.HELD, pins)
+
+    async def _record_sharers(self, blob: str, merged: Pins, *parts: Pins) -> None:
+        """Record the owners whose names were dropped when `parts` became the pins `merged`."""
+        if SHARED not in merged.live:
+            return
+        live = tuple(name for pins in parts for name in pins.live if name not in merged.gone)
+        named = dict.fromkeys(owners_that_end(Pins(live)))
+        if added := [owner for owner in named if not self._owners.is_sharer(blob, owner)]:
+            await self._context.index.commit(write_sharers(blob, added, present=True))
+            self._announce_claims(added)
 
     async def _commit(self, blob: str, row: BlobRow, new: BlobRow) -> None:
         if new != row:
@@ -566,15 +619,22 @@ class BlobStore:
         before = list_index_names(old.pins) if old else []
         after = list_index_names(new.pins) if new else []
         added = [owner for owner in after if owner not in before]
+        removed = [owner for owner in before if owner not in after]
+        is_unshared = new is None and old is not None and SHARED in old.pins.live
+        sharers = [*self._owners.list_sharers(blob)] if is_unshared else []
         await self._context.index.commit(
             [
                 *others,
-                *((_owned_key(owner, blob), None) for owner in before if owner not in after),
-                *((_owned_key(owner, blob), b"") for owner in added),
+                *write_sharers(blob, sharers, present=False),
+                *write_owners(blob, removed, present=False),
+                *write_owners(blob, added, present=True),
                 (ROWS + blob.encode(), encode(new) if new else None),
             ]
         )
-        for owner in added:
+        self._announce_claims(added)
+
+    def _announce_claims(self, owners: Sequence[str]) -> None:
+        for owner in owners:
             for listener in self._claim_listeners:
                 listener(owner)
 
@@ -615,10 +675,6 @@ def _add_waiver(row: BlobRow) -> BlobRow:
     if row.where is Where.NOWHERE or SEGMENT_OWNER in map(owner_of, row.pins.live):
         return row
     return msgspec.structs.replace(row, is_waived=True)
-
-
-def _owned_key(owner: str, blob: str) -> bytes:
-    return OWNED + f"{owner}\0{blob}".encode()
 
 
 def _make_content_deletions(blob: str) -> list[Write]:

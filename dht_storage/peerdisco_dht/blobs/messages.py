@@ -26,7 +26,7 @@ class Where(enum.StrEnum):
     FILE = "file"
     INLINE = "inline"
     NOWHERE = "nowhere"
-    """The copy was released: only its pins are remembered."""
+    """The copy was released, or its file has vanished: only its pins are remembered."""
 
 
 class Verdict(enum.StrEnum):
@@ -66,6 +66,7 @@ class BlobRow(Message, frozen=True, array_like=True):
         replicas: The requested number of copies, or 0 for the cluster's default.
         is_waived: True if the blob belonged to a permanently deleted tag or a purged job, and was
             not stored or pinned since (`collection/waivers.py`). Earlier releases drop this field.
+        is_missing: True if the copy is NOWHERE because its file has vanished from the disk.
     """
 
     size: int
@@ -77,6 +78,12 @@ class BlobRow(Message, frozen=True, array_like=True):
     trashed: Trashed | None = None
     replicas: int = 0
     is_waived: bool = False
+    is_missing: bool = False
+
+    @property
+    def awaits_file(self) -> bool:
+        """Whether the copy would count again if its vanished file were put back."""
+        return self.is_missing and bool(self.pins.live)
 
 
 class Ids(Message, frozen=True, array_like=True):

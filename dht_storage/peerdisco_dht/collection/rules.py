@@ -122,6 +122,8 @@ def decide(
     """
     if row.where is Where.NOWHERE:
         # The data is gone already. The row only records that its owners have released the blob.
+        if row.awaits_file and (is_referenced or is_pinned):
+            return Decision(Verdict.KEEP, "the file is missing, and may be put back")
         is_expired = row.lease + generation.released_s < generation.began
         return Decision(Verdict.FORGET if is_expired else Verdict.KEEP, "released long ago")
     if not is_replica:

@@ -106,6 +106,10 @@ class LayoutCache:
         # Nodes that were given up may have continued by themselves, and reached a higher epoch.
         if any(node.id in self.layout.lost for node in layout.nodes):
             return False
+        # They may since have been replaced, but their history still differs from this node's.
+        ours = set(self.layout.lost)
+        if not (ours.issubset(layout.lost) or ours.issuperset(layout.lost)):
+            return False
         # An older release drops this field when it passes a layout on.
         if layout.forgetting.epoch < self.layout.forgetting.epoch:
             layout = msgspec.structs.replace(layout, forgetting=self.layout.forgetting)

@@ -60,6 +60,10 @@ class RepairProgress(Message, frozen=True, array_like=True):
         walk_s: The estimated seconds until the scan ends, or -1 if unknown.
         scarce: The IDs of a few blobs with the fewest copies.
         needs_zone: True if some blob has all its copies in one zone, although it should not.
+        lacking: This node's share of the number of blobs that lack any copy (`shortages.py`).
+        lacking_copies: The lowest number of copies of a blob here that lacks any, or 0 if none.
+        is_counting: True if further blobs may lack copies, which a scan will find.
+        missing_files: How many files the node has recently found missing from its disk.
     """
 
     walking: bool = False
@@ -74,6 +78,10 @@ class RepairProgress(Message, frozen=True, array_like=True):
     walk_s: float = 0.0
     scarce: tuple[str, ...] = ()
     needs_zone: bool = False
+    lacking: int = 0
+    lacking_copies: int = 0
+    is_counting: bool = False
+    missing_files: int = 0
 
     @property
     def left_s(self) -> float | None:

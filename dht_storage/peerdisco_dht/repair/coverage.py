@@ -1,7 +1,7 @@
 """Pure bookkeeping of how well this node's blobs are replicated.
 
-Repair records here how many nodes have each blob that it checks, and every copy that it sends. So
-the node knows how many further machines could fail before one of its blobs is lost.
+Repair records here how many nodes have each blob that it checks or sends. So the node knows how
+many further machines could fail before one of its blobs is lost.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class ScarceBlobs:
 
         Returns False if the blob should be tracked, but too many blobs are tracked already.
         """
-        self._forget(blob)
+        self.forget(blob)
         if copies >= wanted or copies > max(wanted // 2, tolerated):
             return True
         if len(self._scarce.get(copies, ())) >= SCARCE_MAX:
@@ -69,10 +69,10 @@ class ScarceBlobs:
                 if not unchecked or matters(blob):
                     return copies
                 unchecked -= 1
-                self._forget(blob)
+                self.forget(blob)
         return 0
 
-    def _forget(self, blob: str) -> None:
+    def forget(self, blob: str) -> None:
         copies = self._copies.pop(blob, None)
         if copies is not None:
             del self._scarce[copies][blob]
@@ -137,6 +137,11 @@ class Coverage:
         else:
             self._unlisted = min(copies, self._unlisted or copies)
 
+    def forget(self, blob: str) -> None:
+        """Stop tracking a blob, because this node no longer has a copy that needs repair."""
+        self._rarest.forget(blob)
+        self._in_one_zone.forget(blob)
+
     def note_zones(self, blob: str, zones: int, wanted: int) -> None:
         """Record how many zones have a blob, and how many should."""
         if not self._in_one_zone.note(blob, zones, min(wanted, 2)):
@@ -148,12 +153,6 @@ class Coverage:
     def list_at_risk(self) -> list[str]:
         """Return the blobs that are on too few nodes or in too few zones, most endangered first."""
         return list(dict.fromkeys(chain(self._rarest, self._in_one_zone)))
-
-    def note_sent(self, blob: str, wanted: int, tolerated: int = 0) -> None:
-        """Record that one more node has a copy of the blob."""
-        copies = self._rarest.copies(blob)
-        if copies is not None:
-            self.note(blob, copies + 1, wanted, tolerated)
 
     def complete(
         self, progress: RepairProgress, now: float, matters: Callable[[str], bool], lost: int = 0

@@ -1,51 +1,97 @@
 """`LostBlobs`: reports the blobs that tags reference, but that no responding node has.
 
-Repair starts from existing copies, so it cannot notice a blob whose only two copies were lost
-before the third was made. When several nodes are down at once, or one is given up, the first live
-node of the layout therefore reads all tags, and counts the copies of their blobs. A register stores
-the results, and whether a search is unfinished, so that another node can take over.
+Repair starts from existing copies, so it cannot notice a blob that has none. The first live node of
+the layout therefore reads all tags, and counts the copies of their blobs. It does so when several
+nodes are down at once, when a node is given up, and when a node finds no replacement for a copy. A
+register stores the results, and whether a search is unfinished, so that another node can take over.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from heapq import nsmallest
 
-from peerdisco_common.background import set_within
+from msgspec.structs import replace
+
+from peerdisco_common.background import each, set_within
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.blobs.messages import BATCH_MAX
+from peerdisco_dht.calls import NOTHING, Nothing
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.repair.census import count_copies
+from peerdisco_dht.repair.missing import SEARCH
 from peerdisco_dht.tags.tags import Tags
 
 logger = logging.getLogger(__name__)
 
 INTERVAL_S = 2.0
-RECHECK_S = 30.0
+RECHECK_S = 10.0
 """The pause before tags with lost blobs are read again: a copy may be back, or the tag changed."""
+RECHECK_PAUSE = 10
+"""The least pause after a long search, as a multiple of its duration."""
 TAGS_MAX = 100
-"""Maximum number of tags with lost blobs that are remembered. All of them are logged."""
-RETRY_S_MAX = 3600.0
-"""The longest pause between searches, while some tags cannot be read or nodes do not respond."""
+"""Maximum number of affected tags that are remembered. With more, all tags are read each time."""
+RETRY_S_MAX = 60.0
+"""The longest pause between short searches, while tags cannot be read or nodes do not respond."""
 TAGS_AT_A_TIME = 256
+CHECKS_AT_ONCE = 8
 REGISTER = "lost-blobs"
 
 
-class _Findings(Message, frozen=True, array_like=True):
+class Findings(Message, frozen=True, array_like=True):
+    """The result of the latest search for lost blobs.
+
+    Attributes:
+        found: The first few affected tags, each with the ID of its first lost blob.
+        is_searching: True until a search has checked every tag.
+        tags: The number of affected tags.
+        blobs: The number of lost blobs. A blob counts once for each tag that references it.
+        given_up: How many nodes had been given up when the search began.
+    """
+
     found: tuple[tuple[str, str], ...] = ()
     is_searching: bool = False
+    tags: int = 0
+    blobs: int = 0
+    given_up: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """The lost blobs of one tag: their number, the first ID, and the number of all its blobs."""
+
+    count: int
+    first: str
+    total: int
+
+
+@dataclass(slots=True)
+class CheckedTags:
+    """The result of checking some tags.
+
+    Attributes:
+        losses: The affected tags.
+        is_complete: False if a tag could not be listed or read, or if a node did not respond.
+        next: The name after which the next page begins, or None after the last page.
+    """
+
+    losses: dict[str, Loss] = field(default_factory=dict)
+    is_complete: bool = True
+    next: str | None = None
 
 
 class LostBlobs:
-    """Searches all tags for blobs that have no copy left, after several nodes have failed.
+    """Searches all tags for blobs that have no copy left.
 
     Attributes:
-        found: Maps each affected tag to the ID of its first lost blob.
+        findings: The latest result, or None unless this node is responsible for the search.
     """
 
     def __init__(
@@ -55,12 +101,21 @@ class LostBlobs:
         registers: Registers,
         is_first: Callable[[], bool],
     ) -> None:
-        self.found: dict[str, str] = {}
+        self.findings: Findings | None = None
         self._context = context
         self._tags = tags
         self._registers = registers
         self._is_first = is_first
         self._due = asyncio.Event()
+        context.serve(SEARCH, self._serve_search)
+
+    async def check_page(self, prefix: str, after: str, limit: int) -> CheckedTags:
+        """Check up to `limit` tags whose names start with `prefix` and sort after `after`."""
+        page = await self._tags.list(prefix, after=after, limit=limit)
+        checked = await self._check(page.names)
+        checked.is_complete &= not page.missing
+        checked.next = page.next
+        return checked
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -68,18 +123,21 @@ class LostBlobs:
             while True:
                 await asyncio.sleep(INTERVAL_S)
                 if not self._is_first():
-                    self.found = {}
+                    self.findings = None
                     continue
                 try:
                     await self._search_while_first()
                 except (StorageError, BadMessage) as error:
                     logger.debug(f"event=findings_unavailable {error=}")
 
+    async def _serve_search(self, _peer: NodeId, _request: Nothing) -> Nothing:
+        self._due.set()
+        return NOTHING
+
     async def _watch_members(self) -> None:
         layouts = self._context.layouts
         before: list[NodeId] = []
         while True:
-            given_up = layouts.layout.lost
             await asyncio.sleep(INTERVAL_S)
             down = (
                 layouts.list_down_nodes(self._context.members.alive()) if self._is_first() else []
@@ -87,69 +145,99 @@ class LostBlobs:
             is_news = len(down) > 1 and down != before
             if is_news and layouts.layout.placement.survives(down):  # else tags are unreadable
                 self._due.set()
-            if layouts.layout.lost != given_up and self._is_first():
+            if self.findings and self.findings.given_up != len(layouts.layout.lost):
                 self._due.set()
             before = down
 
     async def _search_while_first(self) -> None:
+        loop = asyncio.get_running_loop()
         stored = await self._registers.read(REGISTER)
-        saved = decode(stored.value, _Findings) if stored else _Findings()
-        self.found = dict(saved.found)
+        findings = self.findings = decode(stored.value, Findings) if stored else Findings()
         backoff = Backoff(INTERVAL_S, RETRY_S_MAX)
         while self._is_first():
-            is_searching = saved.is_searching or self._due.is_set()
-            if is_searching:
-                saved = await self._save(saved, is_searching=True)
+            began = loop.time()
+            given_up = len(self._context.layouts.layout.lost)
+            if self._due.is_set() or findings.given_up != given_up:
+                findings = await self._save(replace(findings, is_searching=True, given_up=given_up))
                 self._due.clear()
-                is_searching = not await self._search()
-            else:
+            findings = await self._save(await self._search(findings))
+            if not findings.is_searching:
                 backoff.reset()
-                await self._check(list(self.found))
-            saved = await self._save(saved, is_searching=is_searching)
-            await set_within(self._due, backoff.next() if is_searching else RECHECK_S)
+            pause_s = backoff.next() if findings.is_searching else RECHECK_S
+            await set_within(self._due, max(pause_s, RECHECK_PAUSE * (loop.time() - began)))
 
-    async def _save(self, saved: _Findings, *, is_searching: bool) -> _Findings:
-        findings = _Findings(tuple(sorted(self.found.items())), is_searching)
-        if findings != saved:
+    async def _save(self, findings: Findings) -> Findings:
+        if findings != self.findings:
             stored = await self._registers.read(REGISTER)
             version = stored.version if stored else 0
             if not await self._registers.compare_and_set(REGISTER, version, encode(findings)):
                 raise Unavailable("another node is already searching for lost blobs")
+            self.findings = findings
         return findings
 
-    async def _search(self) -> bool:
-        """Check every tag for lost blobs. Return False if some tags could not be checked."""
-        is_complete = True
+    async def _search(self, earlier: Findings) -> Findings:
+        """Check every tag, or only the affected tags if they are all known."""
+        known = dict(earlier.found)
+        is_full = earlier.is_searching or earlier.tags > len(known)
+        result = Findings(given_up=earlier.given_up)
         after: str | None = ""
         while after is not None:
-            try:
-                page = await self._tags.list(after=after, limit=TAGS_AT_A_TIME)
-            except StorageError:
-                return False
-            is_complete &= await self._check(list(page.names)) and not page.missing
-            after = page.next
-        return is_complete
+            checked = await (
+                self.check_page("", after, TAGS_AT_A_TIME) if is_full else self._check([*known])
+            )
+            for tag, loss in checked.losses.items():
+                if tag not in known and earlier.is_searching:
+                    logger.warning(f"event=blob_lost {tag=} blob={loss.first} blobs={loss.count}")
+            firsts = ((tag, loss.first) for tag, loss in checked.losses.items())
+            result = replace(
+                result,
+                found=tuple(nsmallest(TAGS_MAX, (*result.found, *firsts))),
+                is_searching=result.is_searching or not checked.is_complete,
+                tags=result.tags + len(checked.losses),
+                blobs=result.blobs + sum(loss.count for loss in checked.losses.values()),
+            )
+            after = checked.next
+        # An incomplete search must not withdraw a loss that it could not check.
+        if result.is_searching and result.blobs < earlier.blobs:
+            return replace(earlier, is_searching=True)
+        return result
 
-    async def _check(self, tags: list[str]) -> bool:
-        """Check `tags` for lost blobs and update `found`. Return False if any check failed."""
-        is_complete = True
-        for tag in tags:
+    async def _check(self, tags: Sequence[str]) -> CheckedTags:
+        checked = CheckedTags()
+
+        async def check(tag: str) -> None:
             try:
-                lost = await self._find_lost_blobs(tag)
+                loss = await self._find_loss(tag)
             except (StorageError, BadMessage, OSError) as error:
                 logger.info(f"event=tag_not_checked {tag=} {error=}")
-                is_complete = False
-                continue
-            is_known = self.found.pop(tag, None) is not None
-            for blob in () if is_known else lost:
-                logger.warning(f"event=blob_lost {tag=} {blob=}")
-            if lost and len(self.found) < TAGS_MAX:
-                self.found[tag] = lost[0]
-        return is_complete
+                checked.is_complete = False
+                return
+            if loss is not None:
+                checked.losses[tag] = loss
 
-    async def _find_lost_blobs(self, tag: str) -> list[str]:
+        await each(tags, check, CHECKS_AT_ONCE)
+        return checked
+
+    async def _find_loss(self, tag: str) -> Loss | None:
+        try:
+            blobs = await self._list_blobs(tag)
+        except Unavailable:
+            # The entries of a long tag are in blobs too, and may themselves be lost.
+            segments = await self._tags.list_segments(tag)
+            if lost := await self._select_lost(segments):
+                return Loss(len(lost), lost[0], len(segments))
+            raise
+        if lost := await self._select_lost(blobs):
+            # A purge may have deleted the tag and its blobs in the meantime.
+            current = set(await self._list_blobs(tag))
+            lost = [blob for blob in lost if blob in current]
+        return Loss(len(lost), lost[0], len(blobs)) if lost else None
+
+    async def _list_blobs(self, tag: str) -> list[str]:
         contents = await self._tags.contents(tag)
-        blobs = list(dict.fromkeys(contents[1])) if contents else []
+        return list(dict.fromkeys(contents[1])) if contents else []
+
+    async def _select_lost(self, blobs: Sequence[str]) -> list[str]:
         lost: list[str] = []
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]

@@ -1,12 +1,12 @@
-"""`MissingCopies`: asks other nodes to replace the copies that this node has found corrupt.
+"""`MissingCopies`: asks other nodes to replace the copies that this node has lost.
 
 The blob's other replicas are asked first, and one that has a copy sends it. If none has, all other
 nodes are asked, because a cache or a former replica may be the last copy. Whichever node has a copy
 then repairs the blob (see `repair.py`).
 
-A lost copy is tracked until enough other nodes are known to have the blob, or all have responded
-that they do not. Until then this node reports the blob as scarce, because the others still count
-the lost copy. The list is kept in memory only, and other nodes' scans find whatever it misses.
+A lost copy is tracked until another node has had time to report the shortage, or all nodes have
+responded that they lack the blob. Until then this node reports the blob as scarce, because the
+others still count the lost copy. If many copies are lost, all nodes are also asked to scan.
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Mapping, Sequence
+from itertools import takewhile
 
 from peerdisco_common.backoff import Backoff
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest, Held
-from peerdisco_dht.calls import Method
+from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
@@ -29,6 +30,11 @@ from peerdisco_dht.repair.coverage import ScarceBlobs
 logger = logging.getLogger(__name__)
 
 CHECK = Method("dht/blob/look", CheckRequest, Held)
+SCAN = Method("dht/repair/now", Nothing, Nothing)
+SEARCH = Method("dht/lost/search", Nothing, Nothing)
+HANDOVER_S = 5.0
+"""The time that a node with a copy needs to count the blob's copies, and to report the result."""
+RETRY_S_MAX = 15.0
 LOST_MAX = 10_000
 """Maximum number of lost copies that are tracked.
 
@@ -37,7 +43,7 @@ Only one batch is requested every `retry_s`, so that a broken disk does not floo
 
 
 class MissingCopies:
-    """Requests replacements for the blobs that have become corrupt or unreadable on this node.
+    """Requests replacements for the blobs that are corrupt, unreadable or missing on this node.
 
     Attributes:
         news: An event that is set after each search for other copies of the lost blobs.
@@ -48,6 +54,10 @@ class MissingCopies:
         self._blob_store = blob_store
         self._lost: dict[str, tuple[float, Backoff]] = {}
         """For each lost copy, when to ask for it next, and how long to wait after that."""
+        self._handed_over: dict[str, float] = {}
+        """For each lost copy that another node has been told of, when to stop reporting it."""
+        self._unasked: dict[NodeId, None] = {}
+        """The nodes that must still be asked to scan."""
         self._rarest = ScarceBlobs()
         self._due = asyncio.Event()
         self.news = asyncio.Event()
@@ -60,7 +70,8 @@ class MissingCopies:
             self._due.clear()
             now = loop.time()
             due = [blob for blob, (at, _) in self._lost.items() if at <= now][:BATCH_MAX]
-            if due:
+            if due or self._unasked:
+                await self._ask_for_scans()
                 await self._find_copies(due)
                 await asyncio.sleep(self._context.config.retry_s)
                 continue
@@ -74,9 +85,20 @@ class MissingCopies:
 
         The result is 0 if all of these blobs have enough copies.
         """
-        return self._rarest.fewest(
-            lambda blob: blob in self._lost and not self._blob_store.has_good(blob)
-        )
+        self._end_handovers()
+        return self._rarest.fewest(lambda blob: not self._blob_store.has_good(blob))
+
+    @property
+    def is_asking(self) -> bool:
+        """Whether the other nodes may still count a copy that this node has lost."""
+        self._end_handovers()
+        return bool(self._lost or self._handed_over or self._unasked)
+
+    def _end_handovers(self) -> None:
+        now = asyncio.get_running_loop().time()
+        for blob in [*takewhile(lambda blob: self._handed_over[blob] <= now, self._handed_over)]:
+            del self._handed_over[blob]
+            self._rarest.forget(blob)
 
     async def replicated_elsewhere(self, blobs: Sequence[str]) -> set[str]:
         """Return the subset of `blobs` that have a confirmed replica on another node.
@@ -97,15 +119,25 @@ class MissingCopies:
 
         This node is never asked, and blobs without any replica are omitted.
         """
-        held, _ = await self._ask(nodes_by_blob, report_only=True)
+        held, _ = await self.ask(nodes_by_blob, report_only=True)
         return held
 
     def _on_lost(self, blob: str) -> None:
+        if len(self._lost) >= BATCH_MAX:
+            self._unasked = dict.fromkeys(self._context.members.alive())
         if len(self._lost) < LOST_MAX:
-            config = self._context.config
-            self._lost[blob] = (0.0, Backoff(config.retry_s, config.repair_interval_s))
+            retry_s = self._context.config.retry_s
+            self._handed_over.pop(blob, None)
+            self._lost[blob] = (0.0, Backoff(retry_s, max(retry_s, RETRY_S_MAX)))
             self._record_copies(blob, 1)
             self._due.set()
+
+    async def _ask_for_scans(self) -> None:
+        """Ask the live nodes to scan. A node that is down scans when it starts."""
+        nodes = [node for node in self._context.members.alive() if node in self._unasked]
+        self._unasked = {}
+        responses = await ask_all(nodes, lambda node: self._context.call(node, SCAN, NOTHING))
+        self._unasked |= {node: None for node in nodes if isinstance(responses[node], Exception)}
 
     async def _find_copies(self, blobs: Sequence[str]) -> None:
         """Ask other nodes to send replacements for the blobs that this node has lost.
@@ -115,43 +147,43 @@ class MissingCopies:
         replica_sets = {
             blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
-        lost = [
-            blob
-            for blob in blobs
-            if self._context.me in replica_sets[blob] and not self._blob_store.has_good(blob)
-        ]
-        held, silent = await self._ask({blob: replica_sets[blob] for blob in lost})
+        lost = [blob for blob in blobs if not self._blob_store.has_good(blob)]
+        held, silent = await self.ask({blob: replica_sets[blob] for blob in lost})
         rest = [blob for blob in lost if blob not in held]
         layout = [node.id for node in self._context.layouts.layout.nodes]
         all_nodes = dict.fromkeys([*self._context.members.alive(), *layout])
         others = {
             blob: [node for node in all_nodes if node not in replica_sets[blob]] for blob in rest
         }
-        held_elsewhere, silent_elsewhere = await self._ask(others)
+        held_elsewhere, silent_elsewhere = await self.ask(others)
         nowhere = [blob for blob in rest if blob not in held_elsewhere]
         if nowhere and not (silent or silent_elsewhere):
             logger.warning(f"event=no_copy_found blobs={len(nowhere)} first={nowhere[0]}")
+            alive = self._context.members.alive()
+            await ask_all(alive, lambda node: self._context.call(node, SEARCH, NOTHING))
+        self._end_handovers()
         now = asyncio.get_running_loop().time()
         for blob in blobs:
             _, backoff = self._lost.pop(blob)
             holders = held.get(blob) or held_elsewhere.get(blob, [])
             is_unsure = blob in nowhere and (blob in silent or blob in silent_elsewhere)
-            if is_unsure or (holders and self._record_copies(blob, len(holders))):
+            if is_unsure:
                 self._lost[blob] = (now + backoff.next(), backoff)
+            elif holders:
+                self._record_copies(blob, len(holders))
+                self._handed_over[blob] = now + HANDOVER_S
+            else:
+                self._rarest.forget(blob)
         self.news.set()
 
-    def _record_copies(self, blob: str, copies: int) -> bool:
-        """Record how many other nodes have a blob that this node has lost.
-
-        Returns True if the blob has dangerously few copies.
-        """
+    def _record_copies(self, blob: str, copies: int) -> None:
+        """Record how many other nodes have a blob that this node has lost."""
         replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
         self._rarest.note(blob, copies, len(replica_set), self._context.layouts.failures_tolerated)
-        return self._rarest.copies(blob) is not None
 
-    async def _ask(
+    async def ask(
         self, nodes_by_blob: Mapping[str, Sequence[NodeId]], *, report_only: bool = False
-    ) -> tuple[dict[str, list[NodeId]], list[str]]:
+    ) -> tuple[dict[str, list[NodeId]], set[str]]:
         """Ask the nodes in `nodes_by_blob` whether they have their respective blobs.
 
         Returns the nodes that have each blob, and the blobs for which some node did not respond.
@@ -168,10 +200,10 @@ class MissingCopies:
             ),
         )
         held: dict[str, list[NodeId]] = {}
-        silent: list[str] = []
+        silent: set[str] = set()
         for node, response in responses.items():
             if isinstance(response, Exception):
-                silent += blobs_by_node[node]
+                silent.update(blobs_by_node[node])
             else:
                 for blob, has in zip(blobs_by_node[node], response.held, strict=False):
                     if has:

@@ -13,10 +13,14 @@ A few tasks send the queued transfers, most urgent first. They slow down while t
 except for a blob with only one copy left. Nothing is saved to disk, because a restarted node simply
 scans again. Caches are checked too, since one may be the only copy left (`missing.py`).
 
-A cluster that must survive several simultaneous failures needs more. An upload is acknowledged with
-two copies, and its writer may die before it sends the third, so each replica confirms a new blob
-with the others a moment later. And a blob with one copy left gets a second on a *stand-in*, a node
-outside its replica set, without waiting for the layout to drop the dead replicas.
+A blob that lacks a copy is checked again every few seconds until it has all copies, whatever the
+reason for the shortage was (`shortages.py`). So neither a missing copy nor a false alarm waits for
+the next scan. An upload is acknowledged with two copies, and its writer may die before it sends the
+third, so each replica also confirms a new blob with the others a moment later.
+
+In a cluster that must survive several simultaneous failures, a blob with one copy left gets a
+second on a *stand-in*, a node outside its replica set, without waiting for the layout to drop the
+dead replicas.
 
 A node outside the replica set gives up its copy once all replicas have theirs (`excess.py`). A
 copy whose pins were all released elsewhere is deleted, and so is a misplaced copy of a blob that
@@ -31,6 +35,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice
 
 from msgspec.structs import replace
 
@@ -63,7 +68,9 @@ from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import Backlog, RepairProgress, Transfer
 from peerdisco_dht.repair.coverage import Coverage
 from peerdisco_dht.repair.excess import ExcessCopies
+from peerdisco_dht.repair.file_check import FileCheck
 from peerdisco_dht.repair.missing import CHECK, MissingCopies
+from peerdisco_dht.repair.shortages import Shortage, Shortages
 
 logger = logging.getLogger(__name__)
 
@@ -73,6 +80,11 @@ SCAN_PAUSE = 4
 """The pause after a periodic scan, as a multiple of its duration: checking ten million copies keeps
 this node and its peers busy for a quarter of an hour."""
 SCAN_PAUSE_S_MAX = 6 * 3600.0
+RECOUNT_S = 3.0
+"""The shortest pause between two checks of the blobs that lack copies."""
+RECOUNT_PAUSE = 10
+"""That pause as a multiple of a check's duration, because a shortage may last for days."""
+RECOUNT_S_MAX = 30.0
 TAKEN_OVER = 4
 """How many blobs an idle node takes over from other senders at a time."""
 
@@ -109,12 +121,19 @@ class Repair:
         self._unsettled = asyncio.Event()
         self._scan_due = asyncio.Event()
         self._coverage = Coverage()
+        self._shortages = Shortages()
         self._overflowed = False
+        """Whether a blob that needs a check has found no room since the last scan began."""
+        self._is_counting = False
+        """Whether a scan must end before the number of shortages is known."""
+        self._is_scanning = False
         self._since = context.layouts.layout.since
+        self._files = FileCheck(context, blob_store, self.check_soon)
         self.missing = MissingCopies(context, blob_store)
         self._excess = ExcessCopies(context, blob_store, sender, replica_sets, self._try_again)
         self._new: list[str] = []
         """Copies that were written here, and are not yet confirmed with the other replicas."""
+        self._has_new = asyncio.Event()
         self._survives_several = asyncio.Event()
         """Set while the layout promises to survive more than the loss of one node."""
         self._on_layout(context.layouts.layout)
@@ -128,13 +147,22 @@ class Repair:
 
     def scan_soon(self) -> None:
         """Start checking the replication of all local blobs, without waiting for the next scan."""
+        self._is_counting = True
         self._scan_due.set()
 
     def progress(self) -> RepairProgress:
         now = asyncio.get_running_loop().time()
         backlog = self._backlog.progress(now)
         lost = self.missing.fewest()
-        return self._coverage.complete(backlog, now, self._is_repairable, lost)
+        progress = replace(
+            self._coverage.complete(backlog, now, self._is_repairable, lost),
+            lacking=self._shortages.counted,
+            lacking_copies=self._shortages.fewest(),
+            is_counting=self._is_counting or self.missing.is_asking,
+            missing_files=self._files.count_missing(),
+        )
+        # A scan says nothing about the placement as long as the index may list missing files.
+        return progress if self._files.is_done else replace(progress, since=0, walk_s=-1.0)
 
     def _is_repairable(self, blob: str) -> bool:
         row = self._blob_store.row(blob)
@@ -142,7 +170,9 @@ class Repair:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._files.run())
             group.create_task(self._scan_periodically())
+            group.create_task(self._recount())
             group.create_task(self._check_reported())
             group.create_task(self._confirm_new())
             group.create_task(self._follow_members())
@@ -163,9 +193,10 @@ class Repair:
 
     def _on_stored(self, blob: str) -> None:
         if len(self._new) >= URGENT_MAX:
-            self._scan_due.set()
-        elif self._survives_several.is_set():
+            self.scan_soon()
+        else:
             self._new.append(blob)
+            self._has_new.set()
 
     async def _serve_check(self, _peer: NodeId, request: CheckRequest) -> Held:
         """Tell a peer which of some blobs are on this node, and schedule their repair.
@@ -194,7 +225,10 @@ class Repair:
             self._scan_due.clear()
             self._overflowed = False
             began = asyncio.get_running_loop().time()
+            self._is_scanning = True
             await self._scan(caches=not moved)
+            self._is_scanning = False
+            self._is_counting &= self._overflowed or self._scan_due.is_set()
             took_s = asyncio.get_running_loop().time() - began
             rest_s = min(SCAN_PAUSE * took_s, SCAN_PAUSE_S_MAX)
             longest_s = max(self._context.config.repair_interval_s, rest_s)
@@ -223,18 +257,41 @@ class Repair:
                 backoff.reset()
             await asyncio.sleep(retry_s)
 
+    async def _recount(self) -> None:
+        """Keep checking the blobs that lack copies, unless their transfers are queued here."""
+        loop = asyncio.get_running_loop()
+        pause_s = RECOUNT_S
+        while True:
+            await asyncio.sleep(pause_s)
+            began = loop.time()
+            lacking = dict.fromkeys(chain(self._coverage.list_at_risk(), self._shortages))
+            blobs = [*islice((blob for blob in lacking if blob not in self._backlog), URGENT_MAX)]
+            for rows in self._read_in_batches(blobs):
+                await self._check(rows)
+                await asyncio.sleep(0)
+            has_room = len(self._shortages) + len(self._urgent) < URGENT_MAX // 2
+            if self._overflowed and has_room and not self._is_scanning:
+                self._scan_due.set()
+            pause_s = min(max(RECOUNT_S, RECOUNT_PAUSE * (loop.time() - began)), RECOUNT_S_MAX)
+
     def _read_in_batches(self, blobs: Sequence[str]) -> Iterator[list[tuple[str, BlobRow]]]:
         for start in range(0, len(blobs), BATCH_MAX):
-            some = blobs[start : start + BATCH_MAX]
-            yield [(blob, row) for blob in some if (row := self._blob_store.row(blob)) is not None]
+            rows = []
+            for blob in blobs[start : start + BATCH_MAX]:
+                if (row := self._blob_store.row(blob)) is None:
+                    self._forget(blob)
+                else:
+                    rows.append((blob, row))
+            yield rows
 
     async def _confirm_new(self) -> None:
         """Check that newly stored blobs have reached all of their replicas.
 
         Any blob that has not is queued for repair.
         """
-        while await self._survives_several.wait():
+        while await self._has_new.wait():
             await asyncio.sleep(self._context.config.retry_s)
+            self._has_new.clear()
             new = self._new
             self._new = []
             for rows in self._read_in_batches(new):
@@ -244,10 +301,15 @@ class Repair:
                     for blob, row in rows
                     if row.role is Role.REPLICA
                 }
-                held = await self.missing.replicas_among(
-                    {blob: nodes for blob, nodes in others.items() if alive.issuperset(nodes)}
+                held, silent = await self.missing.ask(
+                    {blob: nodes for blob, nodes in others.items() if alive.issuperset(nodes)},
+                    report_only=True,
                 )
                 for blob, nodes in others.items():
+                    # The first copy of an upload is no cause for alarm: the second will confirm.
+                    is_first = not (blob in held or blob in silent) and alive.issuperset(nodes)
+                    if is_first and not self._survives_several.is_set():
+                        continue
                     if len(held.get(blob, ())) < len(nodes):
                         self.check_soon(blob)
 
@@ -318,12 +380,15 @@ class Repair:
             and row.trashed is None
             and self._list_replicas(blob, row)
         }
+        for blob, _ in rows:
+            if blob not in repairable:
+                self._forget(blob)
         asked = asyncio.get_running_loop().time()
         responses = await self._ask_replicas(repairable)
         self._announce_displaced(repairable, responses)
         stranded = self._find_stranded(repairable)
         stand_ins = await self._find_stand_in_copies(repairable, responses, stranded)
-        others: dict[NodeId, list[str]] = {}
+        others: dict[NodeId, dict[str, None]] = {}
         for blob, row in repairable.items():
             # A replica of a new layout was not asked and counts as silent.
             state = {
@@ -332,7 +397,10 @@ class Repair:
             }
             holding = list(_select(state, Copy.HELD))
             holders = (*holding, *stand_ins.get(blob, ()))
-            self._record_holders(blob, row, holders)
+            if _select(state, Copy.RELEASED):
+                self._forget(blob)  # The other nodes have deleted their copies on purpose.
+            elif counter := self._record_holders(blob, row, holders):
+                others.setdefault(counter, {})[blob] = None
             is_safe = not self._coverage.is_at_risk(blob)
             if scanning and holding and row.role is Role.CACHE and is_safe:
                 continue
@@ -345,11 +413,12 @@ class Repair:
             sender = self._context.me if take_over else self._choose_sender(blob, row, holding)
             try:
                 if await self._handle_responses(blob, row, state, holders, sender, asked):
-                    others.setdefault(sender, []).append(blob)
+                    others.setdefault(sender, {})[blob] = None
             except OSError as error:  # this node's own disk or index has failed
                 logger.warning(f"event=repair_failed {blob=} {error=}")
                 self._try_again(blob)
-        # Tell the chosen senders: one that received its own copy a moment ago may not know.
+        # Tell the nodes that must send or count a blob, because they may not know of the shortage.
+        others.pop(self._context.me, None)
         await ask_all(
             list(others),
             lambda node: self._context.call(node, CHECK, CheckRequest(tuple(others[node]))),
@@ -373,14 +442,34 @@ class Repair:
                 keys.append(key_of_blob(blob))
         self._kademlia.announce(keys)
 
-    def _record_holders(self, blob: str, row: BlobRow, holders: Sequence[NodeId]) -> None:
-        """Record how many nodes and zones have a blob, given the other nodes that hold it."""
+    def _record_holders(self, blob: str, row: BlobRow, holders: Sequence[NodeId]) -> NodeId | None:
+        """Record how many nodes and zones have a blob, given the other nodes that hold it.
+
+        If a shortage is news to this node, returns the node that must count the blob.
+        """
         layouts = self._context.layouts
         nodes = self._list_replicas(blob, row)
         self._coverage.note(blob, 1 + len(holders), len(nodes), layouts.failures_tolerated)
         zones = {*map(layouts.zone, (self._context.me, *holders))}
         wanted = len({*map(layouts.zone, nodes)}) if self._survives_several.is_set() else 1
         self._coverage.note_zones(blob, len(zones), wanted)
+        known = self._shortages.get(blob)
+        self._shortages.discard(blob)
+        if 1 + len(holders) >= len(nodes):
+            return None
+        me = self._context.me
+        counter = min((me, *holders), key=lambda node: (node not in nodes, rank(blob, node)))
+        if not self._shortages.add(blob, Shortage(tuple(holders), is_counted=counter == me)):
+            self._note_overflow()
+        return None if known and known.holders == tuple(holders) else counter
+
+    def _forget(self, blob: str) -> None:
+        self._coverage.forget(blob)
+        self._shortages.discard(blob)
+
+    def _note_overflow(self) -> None:
+        self._overflowed = True
+        self._is_counting = True
 
     def _find_stranded(self, rows: Mapping[str, BlobRow]) -> dict[str, None]:
         """Return the blobs that have lost all or nearly all of their replicas to dead nodes.
@@ -422,7 +511,9 @@ class Repair:
         released = list(_select(state, Copy.RELEASED).values())
         if released:
             # This node has missed a deletion. Merging the released pins applies it here.
-            await self._blob_store.hold(blob, released[0].pins, 0.0)
+            stored = await self._blob_store.hold(blob, released[0].pins, 0.0)
+            if stored.copy is Copy.HELD:  # A new owner has stored the blob in the meantime.
+                self._try_again(blob)
             return False
         if await self._adopt_replica_count(blob, state):
             return False
@@ -449,7 +540,7 @@ class Repair:
         elif full:
             if sender == self._context.me:
                 self._queue_for_stand_ins(blob, row, holding, len(full), asked)
-            if self._excess.is_leaving or self._must_recount(blob):
+            if self._excess.is_leaving:
                 self._try_again(blob)
         return False
 
@@ -532,27 +623,14 @@ class Repair:
         if len(self._urgent) < URGENT_MAX:
             self._urgent[blob] = None
             self._unsettled.set()
-        else:
-            self._overflowed = True
-
-    def _must_recount(self, blob: str) -> bool:
-        """Return True if a blob's copies must be counted again.
-
-        This is the case if the blob is recorded as having too few copies, but no transfer is
-        pending.
-
-        Without another check, it would be reported as endangered until the next scan.
-        """
-        is_watched = self._survives_several.is_set() and self._coverage.is_at_risk(blob)
-        return is_watched and blob not in self._backlog
+        elif self._shortages.get(blob) is None:
+            self._note_overflow()
 
     def _leave_to_others(self, blob: str) -> None:
         """Leave a blob for another node to send, and check it again when this node is idle."""
         if len(self._left_to_others) < URGENT_MAX:
             self._left_to_others[blob] = asyncio.get_running_loop().time()
             self._has_work.set()  # wakes idle workers
-        else:
-            self._overflowed = True
 
     def _list_replicas(self, blob: str, row: BlobRow) -> tuple[NodeId, ...]:
         """Return the nodes that should store a blob, given its requested number of copies."""
@@ -605,7 +683,7 @@ class Repair:
     def _add(self, transfers: Iterable[Transfer]) -> None:
         now = asyncio.get_running_loop().time()
         for transfer in transfers:
-            if not self._backlog.add(transfer, now) or self._must_recount(transfer.blob):
+            if not self._backlog.add(transfer, now):
                 self._try_again(transfer.blob)
         self._has_work.set()
 
@@ -633,11 +711,9 @@ class Repair:
                 self._try_again(transfer.blob)
             elif row := self._blob_store.row(transfer.blob):
                 nodes = self._list_replicas(transfer.blob, row)
-                self._coverage.note_sent(
-                    transfer.blob, len(nodes), self._context.layouts.failures_tolerated
-                )
-                if self._must_recount(transfer.blob):
-                    self._try_again(transfer.blob)
+                shortage = self._shortages.get(transfer.blob)
+                if shortage and transfer.node not in shortage.holders:
+                    self._record_holders(transfer.blob, row, (*shortage.holders, transfer.node))
                 if not transfer.stand_in and self._context.me not in nodes:
                     # Once all replicas have it, this node's copy may be unnecessary.
                     self.check_soon(transfer.blob)

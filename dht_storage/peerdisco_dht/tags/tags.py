@@ -525,6 +525,11 @@ class Tags:
         _, head = await self._head(name, stale_ok=False)
         return (head.owner, await self.list_blob_ids(head)) if head is not None else None
 
+    async def list_segments(self, name: str) -> Sequence[str]:
+        """Return the IDs of the blobs that store a long tag's entries. Tokens are not checked."""
+        _, head = await self._head(name, stale_ok=False)
+        return segments(head) if head is not None else ()
+
     async def read_unconfirmed(self, names: Sequence[str]) -> dict[str, tuple[str, Sequence[str]]]:
         """Read many tags cheaply, and return the owner and blob IDs of each, for display only.
 

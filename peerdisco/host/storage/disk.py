@@ -86,6 +86,9 @@ class HostDisk:
     async def size(self, path: str) -> int | None:
         return await self.run_in_thread(_size, self._resolve(path))
 
+    async def sizes(self, paths: Sequence[str]) -> Sequence[int | None]:
+        return await self.run_in_thread(lambda: [_size(self._resolve(path)) for path in paths])
+
     async def list(self, directory: str) -> list[str]:
         return await self.run_in_thread(_list, self._resolve(directory))
 

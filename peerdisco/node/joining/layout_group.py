@@ -24,6 +24,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from peerdisco.node.peers import Peers
+from peerdisco.node.status import sides
 from peerdisco.node.status.facts import (
     FACTS_KEY,
     LAYOUT_GROUP,
@@ -158,6 +159,9 @@ class LayoutGroup:
         peers.serve("layout/change", self._on_change)
         membership.subscribe(self._on_member)
         storage.subscribe(self._on_adopted)
+        self._side = sides.Side()
+        self._announce_side(storage.layout)
+        storage.subscribe(self._announce_side)
 
     async def found(self) -> None:
         """Create the Raft group that maintains the list of storage nodes, in a new cluster."""
@@ -247,9 +251,7 @@ class LayoutGroup:
         checked even if they are down.
         """
         members = (
-            member
-            for member in self._membership.members()
-            if member.state in LIVING or member.id in also
+            member for member in self._list_members() if member.state in LIVING or member.id in also
         )
         return [name_of(member) for member in members if lacks_register_sets(member)]
 
@@ -258,7 +260,7 @@ class LayoutGroup:
         return not self._list_without_forgetting()
 
     def _list_without_forgetting(self) -> list[str]:
-        living = (member for member in self._membership.members() if member.state in LIVING)
+        living = (member for member in self._list_members() if member.state in LIVING)
         return [name_of(member) for member in living if lacks_forgetting(member)]
 
     def _list_join_blockers(self) -> list[str]:
@@ -292,6 +294,18 @@ class LayoutGroup:
         logger.info("layout_asked epoch=%d command=%s", change.layout.epoch, command)
         return encode(ChangeResponse(refused=change.refused))
 
+    def _list_members(self) -> list[Member]:
+        """Return the members, except for those on the other side of a split cluster."""
+        layout = self._storage.layout
+        members = self._membership.members()
+        return [member for member in members if not sides.has_split_off(member, layout)]
+
+    def _announce_side(self, layout: Layout) -> None:
+        side = sides.describe_side(layout)
+        if side != self._side:
+            self._side = side
+            self._membership.set_metadata(sides.KEY, encode(side))
+
     # -- learning of layouts
 
     def _on_member(self, change: MemberChanged) -> None:
@@ -313,7 +327,7 @@ class LayoutGroup:
             self._layout_news.clear()
             others = [
                 member
-                for member in self._membership.members()
+                for member in self._list_members()
                 if member.state in LIVING and member.id != self._me.id
             ]
             newest = max(map(self._read_announced_epoch, others), default=0)
@@ -362,7 +376,7 @@ class LayoutGroup:
         """
         return [
             member
-            for member in self._membership.members()
+            for member in self._list_members()
             if member.state in LIVING
             and not member.is_ephemeral
             and self._read_announced_epoch(member) >= epoch
@@ -702,7 +716,7 @@ class LayoutGroup:
             self._liveness[node] = (is_alive, since)
             return since
 
-        for member in self._membership.members():
+        for member in self._list_members():
             if not is_permanent(member, self._storage.layout):
                 continue
             is_alive = member.state in LIVING

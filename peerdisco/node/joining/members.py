@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from peerdisco.messages import Capacity
 from peerdisco.node.status.facts import FACTS_KEY, facts_of, has_vanished, is_permanent
 from peerdisco.node.status.pauses import pause_of
+from peerdisco.node.status.sides import has_split_off
 from peerdisco_common.addresses import Address
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged, Membership, MemberState
@@ -39,15 +40,15 @@ class ClusterMembers:
 
     def alive(self) -> list[str]:
         """Return the sorted IDs of the nodes that are alive or suspected, including this node."""
-        return self._membership.alive()
+        return self._on_this_side(self._membership.alive())
 
     def suspected(self) -> list[str]:
         """Return the sorted IDs of the nodes that do not respond, but are not declared dead yet."""
-        return self._membership.suspected()
+        return self._on_this_side(self._membership.suspected())
 
     def permanent(self) -> list[str]:
         """Return the sorted IDs of the live nodes, except those that are known to be ephemeral."""
-        return self._membership.permanent()
+        return self._on_this_side(self._membership.permanent())
 
     def known(self) -> list[str]:
         """Return the sorted IDs of all nodes of the cluster, including nodes that are down."""
@@ -70,7 +71,7 @@ class ClusterMembers:
 
     def recent(self, absent_s: float) -> list[str]:
         """Return the IDs of the nodes that were alive within the last `absent_s` seconds."""
-        return self._membership.known(absent_s)
+        return self._on_this_side(self._membership.known(absent_s))
 
     def removed(self) -> list[str]:
         """Return the IDs of the nodes that have left, or that an operator has removed."""
@@ -101,7 +102,7 @@ class ClusterMembers:
         If every node runs a different version, the list is empty, because some node must then
         receive the job and report why it cannot run. A node of unknown version is never listed.
         """
-        alive = self._membership.alive()
+        alive = self.alive()
         versions = {node: _find_python(self._membership.member(node)) for node in alive}
         unfit = [node for node in alive if versions[node] not in ("", python)]
         return unfit if len(unfit) < len(alive) else []
@@ -113,7 +114,7 @@ class ClusterMembers:
 
     def paused(self) -> list[str]:
         """Return the IDs of the live nodes that must not receive new tasks."""
-        members = map(self._membership.member, self._membership.alive())
+        members = map(self._membership.member, self.alive())
         return [member.id for member in members if member and pause_of(member)]
 
     def wires(self) -> dict[str, tuple[int, int]]:
@@ -138,8 +139,11 @@ class ClusterMembers:
         self._membership.subscribe(report_state_change)
 
     def _list_recent(self) -> Iterable[Member]:
-        members = map(self._membership.member, self._membership.known(absent_s=AWAY_S))
+        members = map(self._membership.member, self.recent(AWAY_S))
         return filter(None, members)
+
+    def _on_this_side(self, nodes: list[str]) -> list[str]:
+        return _select_own_side(nodes, self._membership, self._layout())
 
 
 class PermanentMembers:
@@ -148,15 +152,23 @@ class PermanentMembers:
     Ephemeral nodes are left out, because the blobs that they cache must not count as replicas.
     """
 
-    def __init__(self, membership: Membership) -> None:
+    def __init__(self, membership: Membership, layout: Callable[[], Layout]) -> None:
         self._membership = membership
+        self._layout = layout
 
     def alive(self) -> list[str]:
         """Return the sorted IDs of the permanent nodes that are alive or suspected."""
-        return self._membership.permanent()
+        return _select_own_side(self._membership.permanent(), self._membership, self._layout())
 
     def address_of(self, node: str) -> Address | None:
         return self._membership.address_of(node)
+
+
+def _select_own_side(nodes: list[str], membership: Membership, layout: Layout) -> list[str]:
+    """Leave out the nodes that are on the other side of a split cluster (see `sides.py`)."""
+    if not layout.lost:
+        return nodes
+    return [node for node in nodes if not has_split_off(membership.member(node), layout)]
 
 
 def _collect_facts(members: Iterable[Member]) -> dict[str, bytes]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
 from peerdisco import jobpack
@@ -34,13 +34,19 @@ class Hazards(Message, frozen=True, array_like=True):
     schedules: str = ""
 
 
-def list_hazards(living: Iterable[Member], low_disks: list[str]) -> tuple[Report, ...]:
-    """Return the hazards that these nodes have announced, and a report of any nearly full disks."""
+def list_hazards(
+    living: Iterable[Member], low_disks: Sequence[str], other_side: Sequence[str] = ()
+) -> tuple[Report, ...]:
+    """Return the hazards that these nodes have announced, and reports of the named nodes.
+
+    The nodes in `low_disks` are nearly full, and the nodes in `other_side` have split off.
+    """
     announced = Hazards()
     for value in filter(None, (member.metadata.get(KEY) for member in living)):
         with suppress(BadMessage):
             announced = decode(value, Hazards)
     details = {
+        Event.CLUSTER_SPLIT: few(other_side) if other_side else "",
         Event.DISK_LOW: few(low_disks) if low_disks else "",
         Event.SECRET_UNREADABLE: announced.secrets,
         Event.PROGRAM_UNRUNNABLE: announced.schedules,

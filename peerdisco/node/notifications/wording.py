@@ -48,6 +48,16 @@ _SENTENCES: dict[str, tuple[str, str]] = {
         "No node has the Python version that these schedules need",
         "Store their programs again with `peerdisco schedule add --replace`.",
     ),
+    Event.CLUSTER_SPLIT: (
+        "The cluster has split, and these nodes continue as a separate cluster",
+        (
+            "Each side of an outage has given the other side up. Choose the side to keep. On a "
+            "machine of the discarded side, pause the schedules, and save the tags with "
+            "`peerdisco backup FOLDER`. Then stop that side's nodes, move their data directories "
+            "aside, and join them to the kept side with `peerdisco token join`. There, "
+            "`peerdisco restore FOLDER --prefix other:` loads the saved tags for comparison."
+        ),
+    ),
     Event.TEST: ("This is a test of the cluster's webhook", ""),
 }
 """What happened and what to do, for each event."""

@@ -23,7 +23,8 @@ from peerdisco.node.coordination.catalog.job_records import PREFIX
 from peerdisco.node.coordination.errors import JobUnreachable, NoSuchJob
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.ports import RAFT_OR_STORAGE_ERRORS
-from peerdisco.node.joining.layout_group import LIVING, LayoutGroup
+from peerdisco.node.joining.layout_group import LayoutGroup
+from peerdisco.node.joining.members import ClusterMembers
 from peerdisco.node.recovery.damage import Damage, assess_damage
 from peerdisco.node.recovery.survivors import Report, Survivors
 from peerdisco.node.status.facts import LAYOUT_GROUP
@@ -45,6 +46,7 @@ class ClusterRecovery:
     """Plans and performs the steps of `peerdisco recover`."""
 
     membership: Membership
+    members: ClusterMembers
     storage: Storage
     layout_group: LayoutGroup
     raft: Inspector
@@ -90,7 +92,7 @@ class ClusterRecovery:
             for node in placement.nodes
             if node.state is not NodeState.GONE and not self.layout_group.has_left(node.id)
         ]
-        return [*placed, *layout.voters, *self.membership.permanent()]
+        return [*placed, *layout.voters, *self.members.permanent()]
 
     def _find_lost_node(self, name: str, known: Collection[str], running: Collection[str]) -> str:
         """Return the ID for a name, which a replacement for the lost node may already share."""
@@ -170,7 +172,7 @@ class ClusterRecovery:
         if plan.continued_jobs or plan.killed_jobs:
             await self._recover_jobs(damage)
             return f"recovering jobs: {few([*plan.continued_jobs, *plan.killed_jobs])}"
-        living = [member for member in self.membership.members() if member.state in LIVING]
+        living = [*filter(None, map(self.membership.member, self.members.alive()))]
         if stuck := unavailable_groups(self.storage.layout, living):
             return f"waiting for these Raft groups: {few(stuck)}"
         return ""

@@ -27,6 +27,7 @@ from peerdisco.node.joining.members import list_successors
 from peerdisco.node.joining.seed_joiner import ROSTER_PATH, known_addresses
 from peerdisco.node.peers import Peers
 from peerdisco.node.recovery.counters import STARTS_MAX, Counter, has_reached
+from peerdisco.node.status.sides import Side, describe_side, is_other_side
 from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Layout
@@ -101,6 +102,7 @@ class Response(Message, frozen=True, array_like=True):
     start_id: bytes
     remembered: Counter | None
     is_given_up: bool
+    side: Side = Side()
 
 
 class RollbackGuard:
@@ -241,6 +243,8 @@ class RollbackGuard:
         # After a recovery from a snapshot, the lost nodes remember a later state of the survivor.
         if response.witness in self._layout().lost:
             return
+        if is_other_side(response.side, self._layout()):
+            return  # Both sides have continued, and only an operator can choose between them.
         if response.is_given_up:
             await self._refuse(GIVEN_UP)
         counter = self._state.counter
@@ -287,9 +291,11 @@ class RollbackGuard:
             remembered = request.counter
             deletions = [] if row else self._list_deletions()
             await self._commit([*deletions, (key, encode(remembered))])
-        is_given_up = node in self._layout().lost
+        layout = self._layout()
+        is_given_up = node in layout.lost
         start_id = self._state.counter.start_id
-        return encode(Response(self._peers.me, start_id, remembered, is_given_up))
+        side = describe_side(layout)
+        return encode(Response(self._peers.me, start_id, remembered, is_given_up, side))
 
     def _list_deletions(self) -> list[Write]:
         rows = self._log.scan(WITNESSED_ROWS, WITNESSED_ROWS + b"\xff", limit=WITNESSED_MAX)

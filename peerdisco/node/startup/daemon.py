@@ -36,7 +36,13 @@ from peerdisco.config import (
     NodeConfig,
     UdpLibrary,
 )
-from peerdisco.errors import ConfigurationError, DamagedDirectory, MustRejoin, PeerdiscoError
+from peerdisco.errors import (
+    ConfigurationError,
+    DamagedDirectory,
+    LostDirectory,
+    MustRejoin,
+    PeerdiscoError,
+)
 from peerdisco.host.data_directory import data_directory
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware.client_port import choose_host_beside
@@ -202,9 +208,17 @@ def run(options: Options) -> int:
                 )
                 return asyncio.run(_serve(full_machine, root, options, manager))
     except (MustRejoin, CorruptStore) as error:
-        name = predict_node_name(root, options.name)
+        advice = advise_rejoining(
+            error,
+            root,
+            error.node
+            if isinstance(error, LostDirectory)
+            else predict_node_name(root, options.name),
+            join_file=options.join_file,
+            has_secret_file=bool(options.secret_file),
+        )
         error_type = DamagedDirectory if isinstance(error, CorruptStore) else type(error)
-        raise error_type(advise_rejoining(error, root, name)) from None
+        raise error_type(advice) from None
     except OSError as error:
         raise PeerdiscoError(
             f"cannot start the node with data directory {root}: {error.strerror or error}."
@@ -336,6 +350,7 @@ def _build_config(
         seeds=invitation.addresses,
         may_found=invitation.secret is not None and not is_ephemeral,
         checks_address=True,
+        watches_directory=True,
         capacity=choose_capacity(root, options.capacity),
         local=is_loopback(advertise[0]),
         udp=UdpLibrary(options.udp),

@@ -8,17 +8,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 from heapq import nsmallest
 from itertools import count
 
-from peerdisco_common.codec import BadMessage, decode, encode
-from peerdisco_dht import Storage
+from msgspec.structs import replace
+
+from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_dht import Layout, Storage
 from peerdisco_gossip import Member, Membership
 
 # These are keys in the gossip metadata, for tags with one replica, two replicas or a lost blob.
 SINGLE = "single"
 DOUBLE = "double"
 LOST = "lost"
+LOSSES = "losses"
 LOST_MAX = 2
 """How many lost blobs a node announces, each with the name of its tag."""
 NAMES_MAX = 4
@@ -30,22 +34,36 @@ REFRESH_EVERY = 15
 """The announced tags are read again after this many intervals, in case a change was missed."""
 
 
+class Losses(Message, frozen=True, array_like=True):
+    """How many blobs have no copy, and in how many tags; see `Findings` in `repair/lost.py`."""
+
+    blobs: int = 0
+    tags: int = 0
+    is_searching: bool = False
+    given_up: int = 0
+
+
 async def announce_exempt_tags(storage: Storage, membership: Membership) -> None:
     """Keep gossiping the names of a few tags that lack the usual fault tolerance, until cancelled.
 
     Such a tag has requested only one or two replicas, or has already lost a blob.
     """
     tags = storage.few_copies
-    announced: dict[str, list[str]] = {}
+    announced: dict[str, list[str] | Losses] = {}
 
-    def announce(key: str, names: list[str]) -> None:
-        if names != announced.get(key, []):
-            announced[key] = names
-            membership.set_metadata(key, encode(names))
+    def announce(key: str, value: list[str] | Losses) -> None:
+        if value != announced.get(key, []):
+            announced[key] = value
+            membership.set_metadata(key, encode(value))
 
     for number in count():
-        lost = nsmallest(LOST_MAX, storage.lost_blobs.found.items())
-        announce(LOST, [f"{blob} in {_shorten(tag)}" for tag, blob in lost])
+        losses = Losses()
+        lost: list[str] = []
+        if findings := storage.lost_blobs.findings:
+            losses = Losses(findings.blobs, findings.tags, findings.is_searching, findings.given_up)
+            lost = [f"{blob} in {_shorten(tag)}" for tag, blob in findings.found[:LOST_MAX]]
+        announce(LOSSES, [] if losses == Losses() else losses)
+        announce(LOST, lost)
         for key, copies in ((SINGLE, 1), (DOUBLE, 2)):
             matching = (tag for tag, wanted in tags.found.items() if wanted == copies)
             names = nsmallest(NAMES_MAX, matching)
@@ -63,6 +81,19 @@ def exempt_tags(living: Iterable[Member], key: str) -> tuple[str, ...]:
     """
     names = {name for member in living for name in _decode_names(member.metadata.get(key))}
     return tuple(sorted(names)[:NAMES_MAX])
+
+
+def find_losses(living: Iterable[Member], layout: Layout) -> Losses:
+    """Return the result of the search for lost blobs, according to gossip.
+
+    The search counts as unfinished until it has covered every node that was given up.
+    """
+    announced = [Losses()]
+    for value in filter(None, (member.metadata.get(LOSSES) for member in living)):
+        with suppress(BadMessage):
+            announced.append(decode(value, Losses))
+    losses = max(announced, key=lambda losses: (losses.given_up, losses.blobs, losses.is_searching))
+    return replace(losses, is_searching=losses.is_searching or losses.given_up < len(layout.lost))
 
 
 def _decode_names(value: bytes | None) -> tuple[str, ...]:

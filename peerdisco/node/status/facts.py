@@ -100,6 +100,11 @@ class NodeLoad(Message, frozen=True, array_like=True):
             majority of a group that the node leads. It is True for earlier releases.
         scarce: The IDs of a few blobs that have too few replicas.
         memory_used_bytes: The resident memory of the node and its tasks at the last sample.
+        lacking_copies: The lowest replica count among the node's blobs that lack any copy, or 0.
+            In contrast, `copies` covers only the blobs that lower the fault tolerance.
+        lacking: The node's share of the number of blobs that lack any copy.
+        is_counting: Whether further blobs may lack copies.
+        missing_files: How many files the node has recently found missing from its disk.
 
     The fields in `load.NOT_GOSSIPED` have values only after the node was polled.
     """
@@ -121,6 +126,10 @@ class NodeLoad(Message, frozen=True, array_like=True):
     needs_zone: bool = True
     scarce: tuple[str, ...] = ()
     memory_used_bytes: int = 0
+    lacking_copies: int = 0
+    lacking: int = 0
+    is_counting: bool = False
+    missing_files: int = 0
 
 
 class NodeUse(Message, frozen=True, array_like=True):
@@ -138,6 +147,8 @@ class NodeUse(Message, frozen=True, array_like=True):
     gpus_taken: tuple[int, ...] = ()
     scarce: tuple[str, ...] = ()
     memory_used_bytes: int = 0
+    lacking: int = 0
+    missing_files: int = 0
 
 
 class NodeClock(Message, frozen=True, array_like=True):

@@ -131,6 +131,8 @@ class Loads:
                 rebuild_bytes=load.rebuild_bytes,
                 rebuild_s=load.rebuild_s,
                 scarce=condition.repair.scarce,
+                lacking=load.lacking,
+                missing_files=load.missing_files,
             )
             self._reports[self._me] = PolledLoad(use, announced)
             self._update_own_use()
@@ -209,11 +211,18 @@ class Loads:
 def gossiped_part(load: NodeLoad) -> NodeLoad:
     """Return a simplified copy of a node's load, for deciding whether to gossip a change.
 
-    The free disk space is reduced to its order of magnitude, and quickly changing values are
-    cleared.
+    The free disk space and the numbers of files are reduced to their orders of magnitude, and
+    quickly changing values are cleared.
     """
-    magnitude = load.free_bytes.bit_length()
-    return replace(load, slots_busy=0, free_bytes=magnitude, rebuild_bytes=0, rebuild_s=0)
+    return replace(
+        load,
+        slots_busy=0,
+        free_bytes=load.free_bytes.bit_length(),
+        rebuild_bytes=0,
+        rebuild_s=0,
+        lacking=load.lacking.bit_length(),
+        missing_files=load.missing_files.bit_length(),
+    )
 
 
 def load_now(
@@ -244,6 +253,10 @@ def load_now(
         spare=spare,
         groups=_choose_group_names(groups) if spare < layout.failures_tolerated else (),
         safe_s=-1 if min(waits) < 0 else _round_to_one_digit(max(waits)),
+        lacking_copies=repair.lacking_copies,
+        lacking=repair.lacking,
+        is_counting=repair.is_counting,
+        missing_files=repair.missing_files,
     )
 
 

@@ -28,6 +28,7 @@ from peerdisco.node.status.facts import (
 )
 from peerdisco_common.addresses import format_address
 from peerdisco_common.display import few
+from peerdisco_common.plural import plural
 from peerdisco_common.rest.messages import Lack, ZoneFacts
 from peerdisco_dht import Layout, NodeState, register_replicas_wanted
 from peerdisco_dht.layout.layout import PREVIOUS_MAX
@@ -219,7 +220,31 @@ def unavailable_groups(layout: Layout, living: Sequence[Member]) -> tuple[str, .
 
 def fewest_copies(living: Sequence[Member]) -> int:
     """Return the lowest replica count among under-replicated blobs, or -1 if there are none."""
-    return min((load.copies for load in _collect_loads(living).values() if load.copies), default=-1)
+    loads = _collect_loads(living).values()
+    counts = (copies for load in loads for copies in (load.copies, load.lacking_copies))
+    return min(filter(None, counts), default=-1)
+
+
+def count_lacking_blobs(loads: Sequence[NodeLoad]) -> int:
+    """Return the number of blobs that have fewer copies than they should."""
+    # The node that counts a blob may not have heard of its shortage yet.
+    return max(sum(load.lacking for load in loads), int(any(load.lacking_copies for load in loads)))
+
+
+def report_missing_files(loads: Mapping[str, NodeLoad]) -> tuple[str, ...]:
+    """Return a notice if files have vanished from the disks of any of these named nodes."""
+    names = [
+        f"{name} ({plural(load.missing_files, 'file')})"
+        for name, load in loads.items()
+        if load.missing_files
+    ]
+    if not names:
+        return ()
+    notice = (
+        f"Files have recently vanished from the data directories of these nodes: {few(names)}. "
+        "The other nodes replace them. Check what has changed the folder `dht` there."
+    )
+    return (notice,)
 
 
 def _collect_loads(living: Sequence[Member]) -> Mapping[str, NodeLoad]:

@@ -117,12 +117,15 @@ class SimDisk:
         await self.call(self._remove_all(list(map(check_path, paths))))
 
     async def size(self, path: str) -> int | None:
+        return (await self.sizes([path]))[0]
 
-        def size() -> int | None:
-            inode = self.files.file(path)
-            return None if inode is None else len(inode.data)
+    async def sizes(self, paths: Sequence[str]) -> Sequence[int | None]:
 
-        return await self.call(_after(("stat", check_path(path), 0), size))
+        def sizes() -> Sequence[int | None]:
+            inodes = map(self.files.file, map(check_path, paths))
+            return [None if inode is None else len(inode.data) for inode in inodes]
+
+        return await self.call(_after(("stat", check_path(paths[0]) if paths else "", 0), sizes))
 
     async def list(self, directory: str) -> list[str]:
         step = ("stat", check_path(directory), 0)

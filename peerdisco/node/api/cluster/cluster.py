@@ -22,7 +22,7 @@ from peerdisco.node.notifications.hazards import list_hazards
 from peerdisco.node.notifications.outbox import Report
 from peerdisco.node.notifications.wording import describe_report
 from peerdisco.node.status.disk_shares import advise_capacities
-from peerdisco.node.status.exempt_tags import DOUBLE, LOST, SINGLE, exempt_tags
+from peerdisco.node.status.exempt_tags import DOUBLE, LOST, SINGLE, exempt_tags, find_losses
 from peerdisco.node.status.facts import (
     FACTS_KEY,
     FACTS_MAX,
@@ -41,11 +41,13 @@ from peerdisco.node.status.retention_warning import find_retention_warning
 from peerdisco.node.status.safety import (
     REUNION_S,
     are_all_living,
+    count_lacking_blobs,
     fewest_copies,
     find_lost_zones,
     list_joining_nodes,
     list_weaknesses,
     report_drained_nodes,
+    report_missing_files,
     unavailable_groups,
     warn_of_blocked_joins,
     warn_of_limited_replicas,
@@ -53,8 +55,10 @@ from peerdisco.node.status.safety import (
     zone_facts,
 )
 from peerdisco.node.status.schedule_alerts import find_alerts
+from peerdisco.node.status.sides import has_split_off
 from peerdisco.node.status.webhook_alerts import find_undelivered
 from peerdisco.security.certificates import authority_certificate
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.addresses import format_address, is_loopback
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.display import few
@@ -117,7 +121,7 @@ class ClusterApi:
     ) -> None:
         self._identity = identity
         self._config = config
-        self._members = members.members
+        self._all_members = members.members
         self._load_of = members.of
         self.refresh = members.refresh
         self._layout = layout
@@ -199,6 +203,16 @@ class ClusterApi:
             return None
         return authority_certificate(self._identity.secret).public_bytes(Encoding.PEM)
 
+    def _members(self) -> list[Member]:
+        """Return the members, except for those on the other side of a split cluster."""
+        layout = self._layout()
+        return [member for member in self._all_members() if not has_split_off(member, layout)]
+
+    def _list_other_side(self) -> tuple[str, ...]:
+        layout = self._layout()
+        living = (member for member in self._all_members() if member.state in LIVING)
+        return tuple(sorted(name_of(member) for member in living if has_split_off(member, layout)))
+
     def status(self) -> ClusterFacts:
         """Return the cluster's status as this node knows it, without contacting other nodes."""
         layout = self._layout()
@@ -206,21 +220,14 @@ class ClusterApi:
         living = [member for member in self._members() if member.state in LIVING]
         permanent = [member for member in living if is_permanent(member, layout)]
         joining = list_joining_nodes(layout, permanent)
-        quiet_s = self._now() - self._moved_at
         workers = facts_of_workers(living)
         schedules = find_alerts(permanent)
         undelivered = find_undelivered(permanent)
         hazards = self._list_hazards()
-        stuck = unavailable_groups(layout, living)
-        lacks = list_weaknesses(layout, permanent, quiet_s)
-        has_just_returned = self._now() - self._returned_at < REUNION_S
-        if stuck and has_just_returned and are_all_living(layout, self._members()):
-            # The reports of lost majorities are outdated, so the groups count as recovering.
-            recovery = Lack(
-                what=f"all nodes are back, and Raft groups are recovering: {few(stuck)}"
-            )
-            stuck = ()
-            lacks = (recovery, *lacks)
+        loads = [self._load_of(member) for member in permanent]
+        losses = find_losses(permanent, layout)
+        wire = self._find_common_wire()
+        stuck, lacks = self._find_weaknesses(layout, living, permanent)
         not_ready_reason = "this node has not received the storage layout yet; retry in a moment"
         return ClusterFacts(
             cluster=self._identity.secret.cluster_id,
@@ -228,7 +235,7 @@ class ClusterApi:
             name=self._config.name,
             version=__version__,
             max_failed_inputs=self._default_failed_inputs(),
-            wire=self._find_common_wire(),
+            wire=wire,
             replicas=layout.replicas,
             epoch=layout.epoch,
             ready=ready,
@@ -249,6 +256,7 @@ class ClusterApi:
             lost_zones=find_lost_zones(layout, self._members(), self._name_of),
             notices=(
                 *_list_node_notices(layout, living, permanent),
+                *report_missing_files(dict(zip(map(name_of, permanent), loads, strict=True))),
                 *self._explain_overdue_joins(layout, living, joining),
                 *warn_of_single_entry(self._list_expected_members(layout)),
                 *schedules.notices(),
@@ -266,7 +274,26 @@ class ClusterApi:
             joining_s=max(0, math.ceil(min(map(self._estimate_join_s, joining), default=0))),
             build=self._build,
             former_address=self._former_address(),
+            lacking_files=count_lacking_blobs(loads),
+            is_counting=any(load.is_counting for load in loads),
+            lost_files=losses.blobs,
+            lost_tags=losses.tags,
+            is_searching=losses.is_searching and supports(wire, Feature.LOSS_COUNTS),
+            other_side=self._list_other_side(),
         )
+
+    def _find_weaknesses(
+        self, layout: Layout, living: Sequence[Member], permanent: Sequence[Member]
+    ) -> tuple[tuple[str, ...], tuple[Lack, ...]]:
+        """Return the Raft groups without a majority, and the work that limits the tolerance."""
+        stuck = unavailable_groups(layout, living)
+        lacks = list_weaknesses(layout, permanent, self._now() - self._moved_at)
+        has_just_returned = self._now() - self._returned_at < REUNION_S
+        if stuck and has_just_returned and are_all_living(layout, self._members()):
+            # The reports of lost majorities are outdated, so the groups count as recovering.
+            what = f"all nodes are back, and Raft groups are recovering: {few(stuck)}"
+            return (), (Lack(what=what), *lacks)
+        return stuck, lacks
 
     def health(self) -> Health:
         """Report whether the cluster can survive a node failure, for webhook notifications."""
@@ -280,7 +307,7 @@ class ClusterApi:
     def _list_hazards(self) -> tuple[Report, ...]:
         stores = self._list_living_stores()
         low = [member for member in stores if self._load_of(member).space != SpaceState.OK]
-        return list_hazards(stores, sorted(map(name_of, low)))
+        return list_hazards(stores, sorted(map(name_of, low)), self._list_other_side())
 
     def _can_store(self) -> bool:
         """Return True if one node can receive an upload, and another can take the second copy."""

@@ -139,6 +139,8 @@ def _collect_cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iter
     yield _build_metric(
         "fewest_copies", "Copies of the rarest file on responding nodes.", verdict.copies
     )
+    yield _build_metric("files_lacking_copies", "Files with too few copies.", facts.lacking_files)
+    yield _build_metric("files_lost", "Files that no responding node has.", facts.lost_files)
     yield _build_metric(
         "raft_groups_unavailable", "Groups known to lack a majority.", len(facts.stuck)
     )

@@ -28,6 +28,8 @@ from peerdisco_common.rest.upkeep import (
     LayoutPlan,
     LayoutRequest,
     LayoutView,
+    LostFiles,
+    LostFilesPage,
     NodeScrub,
     NodeStorage,
     PassView,
@@ -71,13 +73,15 @@ from peerdisco_dht import (
     partition_of_key,
 )
 from peerdisco_dht import QuotaKind as StorageQuotaKind
-from peerdisco_webui.http.parameters import TAG_PREFIX, Query
+from peerdisco_webui.http.parameters import AFTER, TAG_PREFIX, Query
 from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
 
 _BLOB = re.compile(f"(?:{BLOB})?(b3-[0-9a-f]{{64}})")
 _KEY = re.compile("[0-9a-fA-F]{40}")
+CHECKED_TAGS_MAX = 128
+"""How many tags one request checks for lost blobs."""
 TAG_REGISTER = "t/"
 """The prefix of tag registers in the key space."""
 
@@ -473,6 +477,26 @@ class StorageApi:
             last=_describe_scrub_pass(state.last),
             aside=state.aside,
         )
+
+    @Operation(
+        "list_lost_files",
+        "GET /api/v1/lost-files",
+        Access.READ,
+        parameters=(TAG_PREFIX, AFTER),
+        returns=LostFilesPage,
+    )
+    async def _handle_lost_files(self, request: web.Request) -> web.Response:
+        """Check one page of tags for blobs that no responding node has."""
+        prefix = request.query.get("prefix", "")
+        after = request.query.get("after", "")
+        with translate_storage_errors("the tag list"):
+            checked = await self._storage.lost_blobs.check_page(prefix, after, CHECKED_TAGS_MAX)
+        tags = tuple(
+            LostFiles(tag=tag, lost=loss.count, blobs=loss.total, first=loss.first)
+            for tag, loss in sorted(checked.losses.items())
+        )
+        page = LostFilesPage(tags=tags, next=checked.next or "", is_complete=checked.is_complete)
+        return json_response(page)
 
     # -- usage and quotas
 

@@ -36,6 +36,7 @@ READABLE = re.compile(
     r"""
     /(jobs|data)?(/\{name\}(/stages/\{stage\})?)? | /metrics | /settings | /api/v1/openapi\.json
     | /api/v1/(status|health|members|gc|layout|storage|scrub|usage|quotas|dht|cache|segments)
+    | /api/v1/lost-files
     | /api/v1/(settings|retention|usage/tree) | /api/v1/jobs/\{name\}/results/(preview|download)
     | /api/v1/tags/\{name\}/(copies|preview|download|files(/\{file\}(/preview|/image)?)?)
     | /jobs/\{name\}/stages/\{stage\}/tasks/\{task\}

@@ -192,5 +192,6 @@ def visit_storage(call):
     call("set_retention", {})
     call("find_key", key="tag://tour:text")
     call.each("get_gc get_layout get_storage start_repair start_scrub get_scrub get_usage")
+    call.each("list_lost_files")
     call.each("list_quotas get_retention get_tag_tree")
     call("remove_quota", kind="prefix", name="tour")

@@ -1,0 +1,190 @@
+"""The nodes' counts of copies follow the disks, without any periodic scan."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from peerdisco_dht import Durability
+from peerdisco_dht.blobs.blob_store import file_path
+from peerdisco_dht.blobs.putting import PutOptions
+from peerdisco_dht.repair import lost, missing, repair, shortages
+from peerdisco_dht.tags.head import segments
+from tests.dht_storage.collecting import collect
+from tests.dht_storage.conftest import CONFIG, in_cluster
+from tests.dht_storage.repairing import LARGE, all_in_place, fill
+
+pytestmark = pytest.mark.ci
+
+UNSCANNED = replace(CONFIG, repair_interval_s=36_000.0, collection_interval_s=1e9)
+
+
+def reports(cluster):
+    return [node.storage.health.condition().repair for node in cluster.network.up.values()]
+
+
+def lacking(cluster):
+    return sum(report.lacking for report in reports(cluster))
+
+
+def is_calm(cluster):
+    return not any(
+        report.lacking_copies or report.fewest or report.is_counting for report in reports(cluster)
+    )
+
+
+def on_disk(node, blobs):
+    return sum(len(node.disk.files.get(file_path(blob), b"")) == LARGE for blob in blobs)
+
+
+async def restart(cluster, name, change=lambda files: None):
+    """Restart a node, and let `change` alter its files in between."""
+    await cluster.crash(name)
+    change(cluster.durable[cluster.nodes[name].id][2])
+    node = cluster.start(name)
+    await node.storage.wait_started()
+    return node
+
+
+async def put_many(cluster, count):
+    blobs = cluster[0].storage.blobs
+    return [(await blobs.put_bytes(b"%d" % number)).id for number in range(count)]
+
+
+@pytest.mark.quick
+@in_cluster(3, config=UNSCANNED)
+async def test_files_that_vanish_while_a_node_is_stopped_are_reported_and_replaced(cluster):
+    blobs = await fill(cluster, 4)
+
+    def damage(files):
+        del files[file_path(blobs[0])]
+        files[file_path(blobs[1])] = files[file_path(blobs[1])][:-1]
+
+    node = await restart(cluster, "n1", damage)
+    assert node.storage.health.condition().repair.since != cluster.layout.since
+    await cluster.eventually(lambda: on_disk(node, blobs) == 4 and is_calm(cluster), 20.0)
+    assert [0, 0, 2] == sorted(report.missing_files for report in reports(cluster))
+    assert node.storage.health.condition().repair.since == cluster.layout.since
+
+
+@in_cluster(3, config=UNSCANNED)
+async def test_files_that_vanish_from_a_running_node_are_replaced(cluster, monkeypatch):
+    monkeypatch.setattr(missing, "BATCH_MAX", 2)
+    monkeypatch.setattr(missing, "LOST_MAX", 3)  # The other nodes' scans must find the rest.
+    blobs = await fill(cluster, 8)
+    await asyncio.sleep(5.0)
+    cluster[2].disk.files.clear()
+    await cluster.eventually(lambda: on_disk(cluster[2], blobs) == 8 and is_calm(cluster), 30.0)
+
+
+@in_cluster(1, config=UNSCANNED)
+async def test_the_only_copy_counts_again_when_its_file_is_put_back(cluster):
+    (blob,) = await fill(cluster, 1)
+    await cluster[0].storage.tags.append("orders", [[f"blob:{blob}"]])
+    saved = dict(cluster[0].disk.synced)
+    node = await restart(cluster, "n0", dict.clear)
+    search = node.storage.lost_blobs
+    await cluster.eventually(lambda: search.findings and search.findings.blobs == 1, 20.0)
+    for months in (2, 4, 6):
+        cluster.wall_time = lambda months=months: 1.5e9 + months * 30 * 86400.0
+        await collect(cluster)
+    node = await restart(cluster, "n0", lambda files: files.update(saved))
+    search = node.storage.lost_blobs
+    await cluster.eventually(lambda: search.findings == lost.Findings(), 30.0)
+    assert len(await node.storage.blobs.read(blob, limit_bytes=LARGE)) == LARGE
+
+
+@pytest.mark.quick("all tracked")
+@pytest.mark.parametrize("limit", [None, 4], ids=["all tracked", "more than are tracked"])
+@in_cluster(3, config=UNSCANNED)
+async def test_blobs_that_a_full_disk_refuses_are_counted_until_space_returns(
+    cluster, monkeypatch, limit
+):
+    if limit:
+        monkeypatch.setattr(shortages, "SHORTAGES_MAX", limit)
+        monkeypatch.setattr(repair, "URGENT_MAX", limit)
+    disk = cluster[2].disk
+    total_bytes = disk.total_bytes
+    disk.files["filler"] = bytearray(1000)
+    disk.total_bytes = 1000
+    await asyncio.sleep(2.0)
+    blobs = await put_many(cluster, 20)
+    await asyncio.sleep(150.0)
+    if limit:
+        assert lacking(cluster)
+        assert any(report.is_counting for report in reports(cluster))
+    else:
+        assert lacking(cluster) == 20
+    assert {report.lacking_copies for report in reports(cluster)} == {0, 2}
+    disk.total_bytes = total_bytes
+    await cluster.eventually(lambda: all_in_place(cluster, blobs) and is_calm(cluster), 30.0)
+
+
+@in_cluster(3, config=UNSCANNED)
+async def test_a_short_outage_during_many_uploads_leaves_no_shortage(cluster, monkeypatch):
+    monkeypatch.setattr(repair, "URGENT_MAX", 4)
+    await asyncio.sleep(5.0)
+    cluster.network.island[cluster[2].id] = 1
+    blobs = await put_many(cluster, 30)
+    await asyncio.sleep(300.0)
+    cluster.network.island.clear()
+    await cluster.eventually(lambda: all_in_place(cluster, blobs) and is_calm(cluster), 40.0)
+
+
+@in_cluster(3, config=UNSCANNED)
+async def test_a_blob_that_is_purged_and_stored_again_raises_no_alarm(cluster):
+    """Regression: the count of one copy from before the purge stayed until the next scan."""
+    blobs = cluster[1].storage.blobs
+    blob = (await blobs.put_bytes(b"result", owner="first", durability=Durability.ALL)).id
+    await cluster.crash("n0")
+    await blobs.delete(blob, owner="first")
+    node = cluster.start("n0")
+    await cluster.eventually(lambda: not node.holds(blob), 10.0)
+    await blobs.put_bytes(b"result", owner="second", durability=Durability.ALL)
+    assert is_calm(cluster)
+
+
+@in_cluster(4, config=UNSCANNED)
+async def test_the_replicas_complete_an_upload_whose_writer_has_vanished(cluster):
+    data = b"orphan"
+    store = cluster[0].storage._blob_store
+    whole = store.whole_copy(data, cluster[0].storage.blobs._putter._make_pins(PutOptions()))
+    await asyncio.sleep(5.0)
+    for replica in cluster[0].storage.blobs.replica_set(whole.id)[:2]:
+        await cluster[0].storage._repair._sender.send_whole(replica, whole)
+    await cluster.eventually(lambda: all_in_place(cluster, [whole.id]), 10.0)
+
+
+@in_cluster(1, config=UNSCANNED)
+async def test_lost_blobs_are_counted_in_more_tags_than_are_remembered(cluster, monkeypatch):
+    monkeypatch.setattr(lost, "TAGS_MAX", 2)
+    monkeypatch.setattr(lost, "TAGS_AT_A_TIME", 2)
+    blobs = await fill(cluster, 6)
+    tags = cluster[0].storage.tags
+    for number, blob in enumerate(blobs):
+        await tags.append(f"day{min(number, 4)}", [[f"blob:{blob}"]])
+    await tags.append("intact", [["raw://text"]])
+    node = await restart(cluster, "n0", dict.clear)
+    search = node.storage.lost_blobs
+
+    def has_found(blobs, tags):
+        return search.findings and (blobs, tags) == (search.findings.blobs, search.findings.tags)
+
+    await cluster.eventually(lambda: has_found(6, 5), 20.0)
+    checked = await search.check_page("", "day2", 10)
+    assert {tag: loss.count for tag, loss in checked.losses.items()} == {"day3": 1, "day4": 2}
+    await node.storage.tags.delete("day4")
+    await cluster.eventually(lambda: has_found(4, 4), 20.0)
+
+
+@in_cluster(1, config=UNSCANNED)
+async def test_a_tag_whose_entries_are_lost_is_reported(cluster):
+    storage = cluster[0].storage
+    for start in range(0, 3000, 500):
+        await storage.tags.append("long", [[f"raw://{n:0100}"] for n in range(start, start + 500)])
+    await asyncio.sleep(10.0)
+    _, head = await storage.tags._head("long", stale_ok=False)
+    await storage._blob_store.drop(segments(head)[0])
+    checked = await storage.lost_blobs.check_page("", "", 10)
+    assert checked.is_complete
+    assert checked.losses["long"].first == segments(head)[0]
