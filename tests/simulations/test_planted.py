@@ -47,6 +47,8 @@ ASKED_FOR = (
     "removed-before-delivery",
     "cursors-kept-in-memory",
     "two-promised-early",
+    "index-trusted",
+    "purged-blob-lacks-copies",
     "moments-given-twice",
     "spent-calls-forgotten",
     "results-stored-at-the-end",

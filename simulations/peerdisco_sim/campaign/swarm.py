@@ -84,7 +84,7 @@ SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
-    *("holds", "notifications"),
+    *("holds", "notifications", "repeats"),
 )
 """Workloads that the generator never picks directly, and only substitutes for other workloads."""
 EPHEMERAL_SHARE = 0.15
@@ -98,8 +98,17 @@ These stop no node, so they are added to the others.
 """
 MOVER_FAULT_EVERY_S = 10.0
 DRAWN_FAULTS = tuple(
-    kind for kind in FAULTS if kind not in ("reclaim", "disk_restore", *MOVER_FAULTS)
+    kind for kind in FAULTS if kind not in ("reclaim", "disk_restore", "file_loss", *MOVER_FAULTS)
 )
+COUNTED_WORK = ("blobs", "tags", "ingest", "pagerank", "small_jobs", *PLAIN_JOBS)
+COUNTED_SHARE = 0.8
+"""The fraction of seeds with `COUNTED_WORK` that also test the counts of copies."""
+FILES_LOST_EVERY_S = 12.0
+RARE_SCANS: Mapping[str, Value] = {
+    "storage.repair_interval_s": 600.0,
+    "storage.scrub_period_s": 14 * 86400.0,
+}
+"""These defaults keep a periodic scan from correcting a wrong count during a run."""
 RESTORE_SHARE = 0.08
 RESTORE_UNTIL_S = 14.0
 """Other faults wait until a restore is over, because only a reachable node can detect a restore."""
@@ -229,6 +238,12 @@ def generate(
     # Some workloads stop nodes by themselves, or run earlier releases.
     if is_restored and not {"upgrade", "versions"} & {spec.kind for spec in schedule.workloads}:
         return with_restored_disk(schedule)
+    kinds = {spec.kind for spec in schedule.workloads}
+    is_counted = (
+        stream(seed, "swarm", "counted").random() < COUNTED_SHARE and "repeats" in workloads
+    )
+    if is_counted and kinds.intersection(COUNTED_WORK) and not kinds & {"upgrade", "turnover"}:
+        schedule = with_uncertain_copies(schedule)
     if stream(seed, "swarm", "movers").random() < MOVER_FAULTS_SHARE:
         schedule = _with_mover_faults(schedule)
     if nodes is None and stream(seed, "swarm", "ephemeral").random() < EPHEMERAL_SHARE:
@@ -237,6 +252,22 @@ def generate(
     if is_largest and stream(seed, "swarm", "large").random() < LARGE_SHARE:
         return with_zones(schedule)
     return schedule
+
+
+def with_uncertain_copies(schedule: Schedule) -> Schedule:
+    """Add files that vanish, and jobs whose equal results are purged and stored again."""
+
+    def fault(at: float, draws: Stream) -> Fault:
+        back_s = _draw_seconds(draws, 0.2, 8.0)
+        return Fault(at, "file_loss", "any", {"back_s": back_s, "share": draws.choice((0.2, 1.0))})
+
+    work = [spec for spec in schedule.workloads if spec.kind not in COUNTED_WORK]
+    schedule = replace(
+        schedule,
+        workloads=(WorkloadSpec("blobs"), WorkloadSpec("repeats"), *work),
+        knobs={**schedule.knobs, **RARE_SCANS},
+    )
+    return _with_recurring(schedule, "lost files", FILES_LOST_EVERY_S, fault)
 
 
 def with_restored_disk(schedule: Schedule) -> Schedule:

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from peerdisco_sim.checkers.blobs import BlobChecker
+from peerdisco_sim.checkers.claims import ClaimChecker
 from peerdisco_sim.checkers.ephemeral import EphemeralChecker
 from peerdisco_sim.checkers.fullness import FullnessChecker
 from peerdisco_sim.checkers.hygiene import HygieneChecker
@@ -33,6 +34,7 @@ CHECKERS: Mapping[str, Callable[[], Checker]] = {
     "raft": RaftChecker,
     "registers": RegisterChecker,
     "tags": TagChecker,
+    "claims": ClaimChecker,
     "blobs": BlobChecker,
     "fullness": FullnessChecker,
     "lookups": LookupChecker,

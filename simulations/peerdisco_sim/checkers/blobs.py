@@ -36,7 +36,7 @@ from peerdisco_sim.run.stored import (
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.recorder import TimedEvent
 
-DESTRUCTIVE = ("power_cut", "crash_at_step", "bit_rot", "disk_loss")
+DESTRUCTIVE = ("power_cut", "crash_at_step", "bit_rot", "file_loss", "disk_loss")
 """The kinds of faults that can destroy data, after which the copies of all blobs are counted."""
 
 
@@ -194,7 +194,7 @@ class BlobChecker:
         taps.before(blob_store, "keep_inline", lambda blob, *_: self.rules.begun(blob))
         taps.before(blob_store, "keep_file", lambda _, chunks, *__: self._keeps_file(chunks.id))
         taps.before(blob_store, "set_aside", lambda *_: self._mark("blob.set_aside"))
-        for method in ("_forget", "_remove"):
+        for method in ("_forget", "_remove", "_mark_missing"):
             taps.around_async(
                 blob_store, method, lambda blob, *_: lambda _: self._copy_gone(name, blob)
             )
@@ -278,7 +278,7 @@ class BlobChecker:
             self.rules.clock_jumped(float(event.data["by_s"]))
         if event.kind != "fault" or kind not in DESTRUCTIVE or self._due:
             return
-        if kind == "bit_rot":
+        if kind in ("bit_rot", "file_loss"):
             self._note_corruption()
         # After several faults at one time, copies are counted once.
         self._due = True

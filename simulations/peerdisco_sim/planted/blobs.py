@@ -12,6 +12,9 @@ from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.collection import rules
 from peerdisco_dht.collection.rules import Decision, Generation
 from peerdisco_dht.repair.coverage import ScarceBlobs
+from peerdisco_dht.repair.file_check import FileCheck
+from peerdisco_dht.repair.repair import Repair
+from peerdisco_sim.campaign.swarm import RARE_SCANS
 from peerdisco_sim.planted.bug import bug, focus_schedule, put, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.world.disk import SimDisk, Steps
@@ -130,3 +133,45 @@ def two_promised_early() -> None:
         return original(self, blob, copies, wanted)
 
     put(ScarceBlobs, "note", note)
+
+
+def _losing_files(seed: int) -> Schedule:
+    """Build a schedule in which a node loses its files so late that few of them are read."""
+    return Schedule(
+        seed=seed,
+        nodes=5,
+        duration_s=10.0,
+        knobs=dict(RARE_SCANS),
+        workloads=(WorkloadSpec("blobs", {"sets_replicas": False}),),
+        faults=(Fault(9.0, "file_loss", "n3"),),
+        heal=False,
+    )
+
+
+@bug("V4", schedule=_losing_files)
+def index_trusted() -> None:
+    """Plant a bug that counts the copies in a node's index, although their files have vanished."""
+
+    async def correct(_self: FileCheck, _blob: str) -> None:
+        return
+
+    put(FileCheck, "_correct", correct)
+
+
+def _repeating(seed: int) -> Schedule:
+    """Build a schedule in which results lack a copy, and are purged and stored again."""
+    return Schedule(
+        seed=seed,
+        nodes=3,
+        duration_s=10.0,
+        knobs=dict(RARE_SCANS),
+        workloads=(WorkloadSpec("repeats"),),
+        faults=(Fault(1.0, "disk_low", "n3", {"for_s": 8.0, "free_share": 0.01}),),
+        heal=False,
+    )
+
+
+@bug("V4", schedule=_repeating)
+def purged_blob_lacks_copies() -> None:
+    """Plant a bug that keeps reporting the shortage of a blob which has since been purged."""
+    put(Repair, "_forget", lambda _self, _blob: None)

@@ -38,6 +38,7 @@ IMPOSSIBLE = {
     "disk_slow": "needs a FUSE file system",
     "disk_restore": "the files of a running node cannot be copied atomically",
     "disk_loss": "from outside, the last good copies of small blobs are unknown",
+    "file_loss": "from outside, the last good copies are unknown",
     "reclaim": "all nodes are equal here",
     "worker_leak": "needs a limit on the memory of workers",
     "worker_lie": "a real worker reports its actual progress",

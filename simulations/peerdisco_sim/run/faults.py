@@ -319,6 +319,24 @@ def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
         raise NothingToDo
 
 
+def _lose_files(injector: Injector, names: list[str], params: Params) -> None:
+    """Kill a node, and delete a fraction of its blobs' files, except for the last good copies."""
+    name = names[0]
+    blobs = [
+        blob
+        for blob in blobs_in_files(injector.cluster, name)
+        if injector.draws.random() < float(params["share"])
+        and not is_last_copy(injector.arena, name, blob)
+    ]
+    if not blobs:
+        raise NothingToDo
+    injector.take_down([name], injector.cluster.kill, float(params["back_s"]))
+    files = disk_of(injector.cluster.node(name)).files
+    for blob in blobs:
+        files.remove(file_path(blob))
+    files.sync_names()
+
+
 def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
     """Erase a machine's disk, so that it returns as a new node with the old name.
 
@@ -465,6 +483,9 @@ FAULTS: Mapping[str, FaultKind] = {
     "disk_slow": FaultKind("a slow disk", _disk_slow, {"for_s": 5.0, "factor": 30.0}, keeps=True),
     "bit_rot": FaultKind(
         "bits flip in blobs and outputs", _corrupt, {"files": 1, "last_copy": False}
+    ),
+    "file_loss": FaultKind(
+        "files vanish while the node is stopped", _lose_files, {"back_s": 2.0, "share": 1.0}
     ),
     "disk_loss": FaultKind(
         "back with an empty disk", _lose_disk, {"back_s": 3.0, "last_copy": False}

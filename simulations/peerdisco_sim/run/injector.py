@@ -225,13 +225,13 @@ class Injector:
 
         One machine is left out, preferably one that is already broken.
 
-        All machines are repaired after a lost disk or in a small cluster, because three copies
-        cannot tolerate a further loss. A machine with the only good copy of a blob is always
+        All machines are repaired after lost files or disks, and in a small cluster, because three
+        copies cannot tolerate a further loss. A machine with the only good copy of a blob is always
         repaired.
         """
         names = [name for name in self.cluster.names if name not in self.gone]
         draws = self.world.stream("core")
-        if len(self.arena.permanent) < 3 or self.disks_lost:
+        if len(self.arena.permanent) < 3 or self.disks_lost or self.fired["file_loss"]:
             return tuple(names)
         broken = [name for name in names if not self.cluster.node(name).is_running]
         broken += [active.names[0] for active in self._active if len(active.names) == 1]

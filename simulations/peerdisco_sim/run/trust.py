@@ -22,6 +22,7 @@ from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest.messages import ClusterFacts, Verdict
 from peerdisco_dht import register_replicas_wanted
+from peerdisco_sim.run.claims import ClaimWatch
 from peerdisco_sim.run.outage import check_outage
 from peerdisco_sim.run.stored import blob_rows, corrupt_copies, has_intact, last_copies
 
@@ -78,6 +79,7 @@ class Trust:
         world = self._world
         injector.recover([name for name in injector.cluster.names if name not in injector.gone])
         self._await_verdict()
+        self._await_true_counts()
         if not world.failures and self._cut_off_zone():
             self._await_verdict()
         if not world.failures and "machine.lost" not in self.marks:
@@ -88,6 +90,15 @@ class Trust:
         while (why := self.withheld()) and not self._world.failures:
             if self._world.now >= until:
                 self._arena.fail("V2 verdict withheld", f"after {WITHHELD_S_MAX:.0f} s: {why}")
+            self._world.run_for(LOOK_S)
+
+    def _await_true_counts(self) -> None:
+        """Check rule V4 while all machines are repaired. Slow repairs may outlast this check."""
+        watch = ClaimWatch(self._arena)
+        until = self._world.now + WITHHELD_S_MAX
+        while watch.describe_wrong_claim(self._arena.up) and not self._world.failures:
+            if self._world.now >= until:
+                return
             self._world.run_for(LOOK_S)
 
     def _cut_off_zone(self) -> bool:

@@ -25,6 +25,7 @@ mistake      jobs whose own code misbehaves
 map          jobs over items, which take time, raise, crash and share large values
 executor     such jobs that get further items while they run
 limited      maps whose calls have a rate or a cap, and whose results are remembered
+repeats      jobs with equal results, which are purged and stored again
 small_jobs   many at once, some killed or purged
 operator     nodes are drained, removed and added again
 churn        machines join, and daemons are stopped and restarted
@@ -54,6 +55,7 @@ from peerdisco_sim.workloads.notifications import NotificationsWork
 from peerdisco_sim.workloads.operator import OperatorWork
 from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
+from peerdisco_sim.workloads.repeats import RepeatsWork
 from peerdisco_sim.workloads.resources import ResourcesWork
 from peerdisco_sim.workloads.reuse import ReuseWork
 from peerdisco_sim.workloads.scans import ScansWork
@@ -94,6 +96,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "map": MapWork,
     "executor": ExecutorWork,
     "limited": LimitedWork,
+    "repeats": RepeatsWork,
     "small_jobs": CrowdWork,
     "churn": ChurnWork,
     "upgrade": UpgradeWork,

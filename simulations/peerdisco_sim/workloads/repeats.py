@@ -1,0 +1,40 @@
+"""A workload whose jobs have equal results, which are purged and stored again all the time.
+
+Equal results are one blob with several owners. A purge on one node can therefore overtake the next
+upload on another node, so that the replicas disagree about whether the blob is needed (rule V4).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.workloads.jobs import JobRunner
+from peerdisco_sim.workloads.programs import word_count
+from peerdisco_sim.workloads.work import Work
+
+DEFAULTS: Mapping[str, Value] = {"clients": 2, "pause_s": 0.5}
+
+
+class RepeatsWork(Work):
+    """Runs the same word count from several clients, and purges all jobs but the last ones."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("repeats", params, DEFAULTS)
+
+    async def work(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            for number in range(self.number("clients")):
+                group.create_task(self._repeat(number))
+
+    async def _repeat(self, number: int) -> None:
+        runner = JobRunner(self, self.client())
+        draws = self.draws(number)
+        program = word_count(self.draws("program"), inputs=2)
+        while not self.stopping:
+            await runner.run(f"{self.name}-{number}-{len(runner.taken)}", program)
+            await self.pause(draws, self.seconds("pause_s"))
+            if not runner.taken or self.stopping:
+                return
+            await runner.end(runner.taken[-1], purge=True)
