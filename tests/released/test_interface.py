@@ -16,6 +16,7 @@ RECORDS = {
     "0.5.0": "interface-0.5.0.json",
     "0.6.0": "interface-0.6.0.json",
     "0.7.0": "interface-0.7.0.json",
+    "0.8.0": "interface-0.8.0.json",
 }
 
 
