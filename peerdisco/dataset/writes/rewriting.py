@@ -12,17 +12,19 @@ from peerdisco.client.table_ids import is_within, table_id
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Read, Settle, Tabulate, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
+from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
-    Aggregate,
     Arrange,
     Distinct,
     Filter,
     Project,
     Sort,
+    SqlStep,
     Step,
 )
 from peerdisco.dataset.sources.listing import as_url
+from peerdisco.dataset.sql.expressions import Expression, names_a_column, parse_tree
 from peerdisco.dataset.sql.time_comparisons import find_interval_column
 from peerdisco.dataset.writes.request import Request
 from peerdisco.spec.table_changes import REPLACE
@@ -44,13 +46,13 @@ def reads_only(rows: Node, table: str) -> bool:
 
 
 def is_distinct(rows: Node, table: str) -> bool:
-    """Return True if a query ends by removing duplicate rows, and recomputes no row of a table."""
+    """Return True if a query ends by removing duplicate rows, and a repetition finds them again."""
     while rows.inputs and (_only_moves_rows(rows.step) or _only_renames(rows)):
         rows = rows.inputs[0]
     if not (isinstance(rows.step, Distinct) and rows.step.keys == EVERY):
         return False
-    if any(isinstance(node.step, Aggregate) or _hides_totals(node) for node in walk(rows)):
-        return False  # The next run covers a longer interval, so its totals are no duplicates.
+    if not all(map(_repeats_its_rows, walk(rows))):
+        return False
     copies = _find_copies(rows, table)
     if not copies:  # The program may have computed its items from the table.
         return all(node.source.is_files for node in walk(rows) if node.source)
@@ -59,11 +61,32 @@ def is_distinct(rows: Node, table: str) -> bool:
 
 def may_compute_values(rows: Node) -> bool:
     """Return True unless a query only selects from the stored rows and columns of its inputs."""
-    return any(_hides_totals(node) or not _keeps_values(node.step) for node in walk(rows))
+    return not all(_repeats_its_rows(node) and _keeps_values(node.step) for node in walk(rows))
 
 
-def _hides_totals(node: Node) -> bool:
-    return node.source is not None and node.source.may_hide_totals
+def _repeats_its_rows(node: Node) -> bool:
+    """Return True if a step only reads, unites, filters, sorts, deduplicates, renames or casts.
+
+    The run after a failure covers a longer interval. Any other step could then compute different
+    rows from the same events, such as larger totals, which `distinct` would not remove.
+    """
+    step = node.step
+    if node.source is not None and node.source.may_hide_totals:
+        return False
+    if isinstance(step, Read):
+        return not step.draws
+    if isinstance(step, SqlStep) and any(term.is_random for term in step.expressions):
+        return False
+    if isinstance(step, Project):
+        return all(map(_is_column_or_cast, step.results.values()))
+    return isinstance(step, Rename | Drop) or _keeps_values(step)
+
+
+def _is_column_or_cast(result: Expression) -> bool:
+    tree = parse_tree(result.text)
+    while tree["class"] == "CAST":
+        tree = tree["child"]
+    return names_a_column(tree)
 
 
 def _is_compaction(rows: Node, table: str, mode: str) -> bool:

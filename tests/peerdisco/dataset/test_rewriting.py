@@ -70,6 +70,30 @@ def test_only_the_listed_writes_are_exempt(monkeypatch):
     assert old.with_columns(n="n + 1").write(OLD, replace_where=JANUARY)
     assert read([OLD, "tag://other"]).write(OLD)
 
+    events = read("tag://other")
+    for safe in (
+        events.filter("n > 1").sort("n").distinct("created", keep="n desc"),
+        events.rename(m="n").with_columns(n="try_cast(m::varchar as bigint)").drop("m"),
+        query("select created, cast(n as bigint) as n from events where n > 1", events=events),
+    ):
+        assert not old.union(safe).distinct().write(OLD)
+    for unsafe in (
+        events.with_columns(n="(sum(n) over (partition by created))::bigint"),
+        events.with_columns(n="(n + 1)::bigint"),
+        events.with_columns(m="[n]").unnest("m").drop("m"),
+        events.filter("n = max(n) over ()"),
+        events.filter("random() < 0.5"),
+        events.filter("random() < 0.5").persist(),
+        events.filter(bool),
+        events.sample(0.5),
+        events.sort("n").limit(1),
+        events.join(new, "n", how="semi"),
+        events.map(dict),
+        events.map_batches(lambda batch: batch),
+        events.group_by("created").map_groups(lambda group: group),
+    ):
+        assert old.union(unsafe).distinct().write(OLD), unsafe.explain()
+
 
 @pytest.mark.parametrize(
     ("kind", "partition_by"),
