@@ -70,6 +70,8 @@ def cast(array: pa.Array, kind: pa.DataType) -> pa.Array:
         _check_counts(array, kind)
     elif types.is_timestamp(kind) and types.is_temporal(source) and not getattr(source, "tz", None):
         _check_zone(kind)
+    elif types.is_temporal(source) and is_text(kind):
+        _check_printed(result)
     is_coarse = types.is_boolean(kind) or types.is_date(kind) or types.is_time(kind)
     if is_coarse and _differs(array, result):
         raise ValueError("the conversion would change the value")
@@ -79,6 +81,12 @@ def cast(array: pa.Array, kind: pa.DataType) -> pa.Array:
 def _differs(array: pa.Array, result: Any) -> bool:
     is_cut = types.is_timestamp(array.type) and types.is_time(result.type)
     return is_cut or not result.cast(array.type).equals(array)
+
+
+def _check_printed(times: Any) -> None:
+    """Raise ValueError if Arrow has printed `<value out of range>` in place of a distant time."""
+    if compute.any(compute.starts_with(times.cast(pa.large_string()), "<")).as_py():
+        raise ValueError("the value is too far in the past or the future to be printed")
 
 
 def _check_range(array: pa.Array, result: Any) -> None:

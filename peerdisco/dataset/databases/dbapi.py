@@ -3,17 +3,26 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
 from typing import Any
 
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.conversion import array_as
+from peerdisco.dataflow.columns.nesting import types_within
+from peerdisco.dataset.databases.drivers.result import ArrowResult, choose_adbc_checks
 from peerdisco.dataset.databases.statement import BATCH_BYTES, Statement
 from peerdisco.dataset.tables.rows import chunk_to_table, rows_to_chunk
-from peerdisco.dataset.tables.schemas import report_invalid_values, unify_schemas
+from peerdisco.dataset.tables.schemas import (
+    common_column_type,
+    conformed,
+    report_invalid_values,
+    unify_schemas,
+)
 from peerdisco.errors import BadQuery
+
+Declared = Mapping[str, pa.DataType]
 
 FIRST_BATCH_ROWS = 512
 BATCH_ROWS_MAX = 16_384
@@ -37,17 +46,55 @@ def read_rows(
             cursor.execute("PRAGMA query_only = ON")
         elif is_duckdb(connection) and _may_change_stored_rows(connection, statement):
             cursor.execute(DUCKDB_READ_ONLY)
-        execute(cursor, statement)
+        # An ADBC driver converts the rows from Arrow batches, so these need the same checks.
+        if checks := choose_adbc_checks(connection):
+            with closing(cursor):
+                result = ArrowResult(cursor, statement, checks, keeps_error_types=True)
+                tables = _convert_batches(result, statement.declared)
+                return _store_tables(result.schema.names, tables, statement.declared, store)
+        statement.execute(cursor)
         names = [column[0] for column in cursor.description or ()]
         statement.check_columns(names)
-        schema = pa.schema({name: statement.declared.get(name, pa.null()) for name in names})
-        count = FIRST_BATCH_ROWS
-        while rows := cursor.fetchmany(count):
-            table = _build_table(names, rows, statement.declared)
-            schema = unify_schemas([schema, table.schema])
-            store(table)
-            count = min(BATCH_ROWS_MAX, 1 + len(rows) * BATCH_BYTES // max(1, table.nbytes))
-        return schema
+        tables = _fetch_tables(cursor, names, statement.declared)
+        return _store_tables(names, tables, statement.declared, store)
+
+
+def _store_tables(
+    names: Sequence[str],
+    tables: Iterable[pa.Table],
+    declared: Declared,
+    store: Callable[[pa.Table], None],
+) -> pa.Schema:
+    schema = pa.schema({name: declared.get(name, pa.null()) for name in names})
+    for table in tables:
+        schema = unify_schemas([schema, table.schema])
+        store(table)
+    return schema
+
+
+def _fetch_tables(cursor: Any, names: Sequence[str], declared: Declared) -> Iterator[pa.Table]:
+    count = FIRST_BATCH_ROWS
+    while rows := cursor.fetchmany(count):
+        table = _build_table(names, rows, declared)
+        yield table
+        count = min(BATCH_ROWS_MAX, 1 + len(rows) * BATCH_BYTES // max(1, table.nbytes))
+
+
+def _convert_batches(result: ArrowResult, declared: Declared) -> Iterator[pa.Table]:
+    """Yield tables whose types are inferred from the values, as for any other driver."""
+    for batch in result.read_batches():
+        for start in range(0, len(batch), BATCH_ROWS_MAX):
+            rows = batch.slice(start, BATCH_ROWS_MAX)
+            names = rows.schema.names
+            yield pa.table({name: _convert_column(name, rows[name], declared) for name in names})
+
+
+def _convert_column(name: str, array: pa.Array, declared: Declared) -> Any:
+    if not any(map(_changes_in_python, types_within(array.type))):
+        with suppress(OverflowError):  # Python has no dates before the year 1 or after 9999.
+            return _build_column(name, array.to_pylist(), declared)
+    field = pa.field(name, declared.get(name) or common_column_type(name, [array.type]))
+    return conformed(pa.table({name: array}), pa.schema([field]))[name]
 
 
 def open_connection(connect: Callable[[], Any]) -> closing[Any]:
@@ -74,14 +121,6 @@ def open_cursor(connection: Any) -> Any:
     return connection if is_duckdb(connection) else connection.cursor()
 
 
-def execute(cursor: Any, statement: Statement) -> None:
-    """Run a statement with its parameters, if it has any."""
-    if statement.parameters is None:
-        cursor.execute(statement.text)
-    else:
-        cursor.execute(statement.text, statement.parameters)
-
-
 def _may_change_stored_rows(connection: Any, statement: Statement) -> bool:
     """Return True if a DuckDB statement changes rows, and a database outlives the connection.
 
@@ -102,20 +141,24 @@ def _may_change_stored_rows(connection: Any, statement: Statement) -> bool:
     return bool(files.fetchall()) or "ATTACH" in keywords
 
 
-def _build_table(
-    names: Sequence[str], rows: Sequence[Any], declared: Mapping[str, pa.DataType]
-) -> pa.Table:
+def _build_table(names: Sequence[str], rows: Sequence[Any], declared: Declared) -> pa.Table:
     if isinstance(rows[0], Mapping):
         rows = [[row[name] for name in names] for row in rows]
-    columns = {}
-    for name, values in zip(names, zip(*rows, strict=True), strict=True):
-        if name in declared:
-            _refuse_bytes_as_numbers(name, values, declared[name])
-            with report_invalid_values(pa.field(name, declared[name])):
-                columns[name] = array_as(list(values), declared[name])
-        else:
-            columns[name] = chunk_to_table(rows_to_chunk([{name: value} for value in values]))[name]
-    return pa.table(columns)
+    columns = zip(names, zip(*rows, strict=True), strict=True)
+    return pa.table({name: _build_column(name, values, declared) for name, values in columns})
+
+
+def _changes_in_python(kind: pa.DataType) -> bool:
+    """Return True for intervals and maps, which become tuples, and for times in nanoseconds."""
+    return pa.types.is_interval(kind) or pa.types.is_map(kind) or getattr(kind, "unit", "") == "ns"
+
+
+def _build_column(name: str, values: Sequence[Any], declared: Declared) -> Any:
+    if name not in declared:
+        return chunk_to_table(rows_to_chunk([{name: value} for value in values]))[name]
+    _refuse_bytes_as_numbers(name, values, declared[name])
+    with report_invalid_values(pa.field(name, declared[name])):
+        return array_as(list(values), declared[name])
 
 
 def _refuse_bytes_as_numbers(name: str, values: Sequence[Any], declared: pa.DataType) -> None:

@@ -26,6 +26,13 @@ class Statement:
     parameters: Parameters
     declared: Mapping[str, pa.DataType]
 
+    def execute(self, cursor: Any) -> None:
+        """Run the statement with its parameters, if it has any."""
+        if self.parameters is None:
+            cursor.execute(self.text)
+        else:
+            cursor.execute(self.text, self.parameters)
+
     def check_columns(self, names: Sequence[str]) -> None:
         """Raise BadQuery unless the statement's result columns can form a dataset."""
         if not names:

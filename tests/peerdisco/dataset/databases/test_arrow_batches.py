@@ -47,7 +47,7 @@ def test_an_empty_result_of_duckdb_has_its_types():
 
 @pytest.mark.ci
 def test_a_failure_after_the_first_batch_is_not_the_end_of_the_rows():
-    with pytest.raises(OSError, match="Type mismatch"):
+    with pytest.raises(BadQuery, match="column 'x' does not fit"):
         fetch(NUMBERS + "select iif(n < 2000, n, 0.5) as x from t")
 
 
