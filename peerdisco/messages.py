@@ -175,6 +175,8 @@ class Reuse(Message, frozen=True, array_like=True):
         labels: With `auto_partitions`, a fixed number of labels that is independent of the inputs.
         ranges: With `by_ranges`, the key ranges of the resumed job, or None to sample the keys.
         earlier: The jobs that the resumed job itself resumed, newest first.
+        resumed_wire: The wire version of the resumed job, or 0 if the client is older than 0.9.0.
+        retries_bad_records: Whether the tasks that have skipped records must run again.
     """
 
     recipes: tuple[Recipe, ...] = ()
@@ -184,6 +186,8 @@ class Reuse(Message, frozen=True, array_like=True):
     labels: int = 0
     ranges: str | None = None
     earlier: tuple[str, ...] = ()
+    resumed_wire: int = 0
+    retries_bad_records: bool = False
 
 
 EARLIER_MAX = 32

@@ -6,6 +6,7 @@ import datetime as dt
 from collections.abc import Iterable, Sequence
 
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.bad_records import TOO_MANY
 from peerdisco_common.rest.jobs import (
     CallsView,
     JobState,
@@ -70,7 +71,15 @@ def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
     if in_shell:
         how = f"--resume {job.name} (resume= in Python)"
     until = moment(job.resumable_until)
-    return f"To keep its finished tasks, run it again with {how} before {until} UTC."
+    hint = f"To keep its finished tasks, run it again with {how} before {until} UTC."
+    if has_too_many_bad_records(job):
+        return f"Fix the cause of the bad records, or raise max_bad_records to accept them. {hint}"
+    return hint
+
+
+def has_too_many_bad_records(job: JobView) -> bool:
+    """Return True if a job has failed because it exceeded its `max_bad_records`."""
+    return job.error is not None and job.error.message.startswith(TOO_MANY)
 
 
 def standing_out(stages: Iterable[tuple[int, StageTimes]]) -> list[tuple[int, SlowTaskView]]:

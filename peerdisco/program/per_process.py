@@ -20,6 +20,7 @@ from typing import Any, ClassVar, NoReturn, ParamSpec
 from peerdisco.program.bytecode import passes_self_on
 from peerdisco.program.class_ids import id_of
 from peerdisco.spec.reports.timing import Phase
+from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.bounded import BoundedDict
 
 P = ParamSpec("P")
@@ -296,7 +297,7 @@ class _Once:
 
     def get(self, build: Callable[[], Function]) -> Function:
         if self.instance is None:
-            with self._lock:
+            with RUNNING.building(), self._lock:
                 if self.instance is None:
                     self.instance = build()
         return self.instance

@@ -18,12 +18,11 @@ from peerdisco.spec.messages.stage_messages import StageSpec
 from peerdisco.spec.reports.counters import INTERNAL
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import Message
-from peerdisco_common.rest.bad_records import BadRecordView
+from peerdisco_common.rest.bad_records import TOO_MANY, BadRecordView
 
 COUNTER = f"{INTERNAL}bad records"
 LISTED_MAX = 1000
 """The maximum number of bad records that are listed for a task, and for a job."""
-TOO_MANY = "too many bad records"
 
 Tally = dict[str | None, tuple[int, int]]
 """A stage's (bad records, total records) for each named input. The key None covers the rest."""

@@ -6,7 +6,7 @@ Workers set it (`worker/context.py`). A job's functions see it as `Task` (`funct
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
@@ -163,6 +163,7 @@ class CurrentTask:
         ask: Gets side results of other tasks.
         pipe: Runs a shell command; see `peerdisco/worker/process/subprocesses.py`.
         call_host: Returns the process's event loop, which it starts at the first use.
+        building: Returns a context in which a thread builds or awaits a `per_process` object.
         temporary_folder: Where the task creates its own files. A worker uses its working directory.
     """
 
@@ -173,6 +174,7 @@ class CurrentTask:
     ask: Ask = field(default=lambda _: {})
     pipe: Pipe = field(default=_no_programs)
     call_host: Callable[[], CallHost] = field(default=_no_loop)
+    building: Callable[[], AbstractContextManager[None]] = field(default=nullcontext)
     temporary_folder: str = "."
     _stepping: ContextVar[TaskFacts | None] = field(
         default_factory=lambda: ContextVar("stepping", default=None)

@@ -106,6 +106,8 @@ class Feature(enum.Enum):
     STANDBYS = 8, "Idle slots recompute the outputs of a node while it is only suspected."
 
     LOSS_COUNTS = 9, "The search for lost blobs announces its progress, and counts the blobs."
+    SPLIT_CLUSTERS = 9, "Nodes report that the sides of an outage have given each other up."
+    TIMED_CALLS = 9, "Tasks count the calls that succeed or time out under `call_timeout`."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

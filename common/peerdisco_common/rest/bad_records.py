@@ -5,6 +5,9 @@ from __future__ import annotations
 from peerdisco_common.places import file_place
 from peerdisco_common.rest.messages import View
 
+TOO_MANY = "too many bad records"
+"""The beginning of the error of a job that has exceeded its `max_bad_records`."""
+
 
 class BadRecordView(View, frozen=True, kw_only=True):
     """A record that a job with `max_bad_records` has skipped.

@@ -21,6 +21,7 @@ from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, JobSpec, Reuse
+from peerdisco.spec.calls.call_marks import TIMED_OUT
 from peerdisco.spec.earlier_queries import (
     OF_READ_OPTIONS,
     has_other_planner,
@@ -30,7 +31,7 @@ from peerdisco.spec.messages.stage_messages import StageSpec
 from peerdisco.spec.messages.task_messages import ErrorKind
 from peerdisco.spec.shuffle.auto_labels import count_job_labels
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
-from peerdisco_common.display import moment
+from peerdisco_common.display import has_too_many_bad_records, moment
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import blob_id
 
@@ -101,6 +102,8 @@ class ResumedJob:
             earlier=(previous_reuse.resumes, *previous_reuse.earlier)[:EARLIER_MAX]
             if previous_reuse.resumes
             else (),
+            resumed_wire=self._view.wire,
+            retries_bad_records=self._must_retry_bad_records(spec.options.max_bad_records),
         )
         # Nodes of earlier releases would take over tasks with bad records, and not report these.
         wire = max(spec.wire, self.spec.wire) if self._view.bad_records else spec.wire
@@ -108,6 +111,21 @@ class ResumedJob:
             warn(f"no task of job {self.spec.name} is kept, since {obstacle}")
         stages = self._with_earlier_slots(spec.stages, reuse.resumed_stages)
         return replace(spec, stages=stages, reuse=reuse, wire=wire)
+
+    def _must_retry_bad_records(self, limit: float) -> bool:
+        """Return True if a job with this `max_bad_records` must not inherit the skipped records.
+
+        Unless the limit was raised, the records that have failed this job would fail the next too.
+        """
+        before = self.spec.options.max_bad_records
+        is_raised = limit > before and (limit < 1) == (before < 1)
+        if has_too_many_bad_records(self._view) and not is_raised:
+            return True
+        if not self._view.bad_records or supports(self._view.wire, Feature.TIMED_CALLS):
+            return False
+        # The tasks of earlier releases do not report which of them have skipped a timeout.
+        listed = self._cluster.bad_records(self.spec.name)
+        return any(TIMED_OUT in record.error for record in listed.records)
 
     def _with_earlier_slots(self, stages: Sequence[StageSpec], count: int) -> tuple[StageSpec, ...]:
         """Give the first `count` stages this job's tasks, even if the cluster's size differs."""

@@ -15,13 +15,15 @@ from typing import Any, ClassVar
 
 import pyarrow as pa
 
+from peerdisco.dataset.execution.row_counts import add_to_counter
 from peerdisco.dataset.execution.row_places import RowPlaces
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task
 from peerdisco.program.per_process import resolve_per_process
-from peerdisco.spec.calls.call_marks import ROW_NUMBER, MarkedCall
+from peerdisco.spec.calls.call_marks import ROW_NUMBER, TIMED_OUT, MarkedCall
+from peerdisco.spec.calls.timed_calls import name_success_counter, name_timeout_counter
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.failure import blame_record
 from peerdisco.worker.process.call_marks import CallMarks
@@ -31,8 +33,6 @@ from peerdisco_common.places import file_place
 FIELDS_MAX = 3
 FIELD_CHARACTERS_MAX = 80
 """A row is described by the beginnings of its first few strings and integers."""
-FIRST_CALL_FACTOR = 5
-"""A process's first call may take this many times its timeout, because many models warm up then."""
 
 _END = object()
 _CUT_URL = re.compile(r"(?<=://)[^/?#\s]*$")
@@ -67,8 +67,8 @@ def _could_be_parallel(step: Function) -> bool:
 class Watch:
     """Marks the calls of one step in one task."""
 
-    _warm_steps: ClassVar[set[str]] = set()
-    """The steps with a timeout that have completed a call in this process."""
+    _warm_steps: ClassVar[set[tuple[str, int]]] = set()
+    """The job and operator of each step with a timeout that has succeeded in this process."""
 
     def __init__(self, marks: CallMarks, block: int, node: Operator, places: RowPlaces) -> None:
         step = node.step
@@ -80,7 +80,8 @@ class Watch:
         self._node = node
         self._places = places
         self._timeout_s = step.parallel.call_timeout_s if step.parallel else 0.0
-        self._limit_s = self._timeout_s
+        assert Task.unasked is not None
+        self._identity = Task.unasked.jobname, node.number
         self._may_skip = step.parallel is not None and are_allowed()
         self._function: Callable[[Any], Any] | None = None
         self._rows = 0
@@ -103,7 +104,7 @@ class Watch:
         self._rows += 1
         result = self._call(row, self._rows - 1, 1, _summarize(row))
         is_lazy = self._step.method == "flat_map" and isinstance(result, Iterator)
-        return self._iterate(result) if is_lazy else result
+        return self._finish(result, is_lazy=is_lazy)
 
     def call_with_batch(self, argument: Any, batch: pa.Table, first: int) -> Any:
         """Call a batch function. `first` is the index of the batch's first row."""
@@ -111,7 +112,7 @@ class Watch:
         values = _summarize(_get_first_values(batch)) if self._step.parallel else ""
         result = self._call(argument, first, len(batch), values)
         is_lazy = isinstance(result, Iterator) and not hasattr(result, "__arrow_c_stream__")
-        return self._iterate(result) if is_lazy else result
+        return self._finish(result, is_lazy=is_lazy)
 
     def _call(self, argument: Any, first: int, rows: int, values: str) -> Any:
         if self._function is None:  # No row is to blame for a model that fails or is slow to load.
@@ -127,12 +128,25 @@ class Watch:
         described = self._describe(first, rows, text)
         if self._marks.crashes:
             self._check_crashes(first, rows, described)
-        is_first = bool(self._timeout_s) and self._name not in self._warm_steps
-        self._limit_s = self._timeout_s * (FIRST_CALL_FACTOR if is_first else 1)
-        result = self._marks.run(self._block, self._limit_s, self._function, argument)
-        if is_first:
-            self._warm_steps.add(self._name)
+        return self._run(self._function, argument)
+
+    def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        is_first = self._identity not in self._warm_steps
+        return self._marks.run(
+            self._block, self._timeout_s, function, *arguments, is_first=is_first
+        )
+
+    def _finish(self, result: Any, *, is_lazy: bool) -> Any:
+        """Pass a call's result on. A call that returns an iterator succeeds only at its end."""
+        if is_lazy:
+            return self._iterate(result)
+        self._note_success()
         return result
+
+    def _note_success(self) -> None:
+        if self._timeout_s:
+            self._warm_steps.add(self._identity)
+            add_to_counter(name_success_counter(self._node.number), 1)
 
     def _describe(self, first: int, rows: int, where: str) -> bytes:
         text = f"{self._name} was {where}".encode(errors="backslashreplace")
@@ -149,6 +163,8 @@ class Watch:
         # If an earlier step is not deterministic, another row may have this index by now.
         own = [crash for crash in crashes if crash.rows > 1 or text.startswith(crash.text.encode())]
         is_confirmed = len(own) > 1 and own[-1].rows == 1
+        if is_confirmed and rows == 1 and any(crash.reason == TIMED_OUT for crash in own):
+            add_to_counter(name_timeout_counter(self._node.number, str(self._step)), 1)
         if is_confirmed or (rows > 1 and not all(map(self._is_explained, crashes))):
             error = CrashedCall(f"{crashes[-1].reason} in {self._name}")
             blame_record(error, is_bad_record=True)
@@ -163,9 +179,9 @@ class Watch:
         )
 
     def _iterate(self, results: Iterator[Any]) -> Iterator[Any]:
-        run = self._marks.run
-        while (result := run(self._block, self._limit_s, next, results, _END)) is not _END:
+        while (result := self._run(next, results, _END)) is not _END:
             yield result
+        self._note_success()
 
 
 def _get_first_values(batch: pa.Table) -> dict[str, Any]:

@@ -34,6 +34,7 @@ from peerdisco.node.runner.stamps import (
     hash_of,
     hash_of_versions,
 )
+from peerdisco.spec.calls.timed_calls import has_timeouts
 from peerdisco.spec.messages.task_messages import Assignment, Finished, Outcome, StoredTask
 from peerdisco.spec.reports.warning_texts import NOT_CACHED, NOT_REUSED
 from peerdisco.spec.wire_versions import Feature, supports
@@ -264,6 +265,8 @@ class OutputReuser:
         stamp = Stamp.decode(outcome.stamp)
         if reason := stamp.reuse_obstacle:
             raise _Miss(reason)
+        if has_timeouts(outcome.counters):
+            raise _Miss("a row was skipped because its call exceeded call_timeout")
         if stamp.output.startswith(IN_FOLDER):
             raise _Miss(
                 "the outputs are files of an output folder, which cannot be cached; only output "

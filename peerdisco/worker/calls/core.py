@@ -169,12 +169,20 @@ class DispatcherCore:
             return
         permits = self.permits.keep(self._calls_for(len(self.window.ready)), now)
         permitted = permits * self._batch_size if self.permits.are_paced else 0
-        dropped = self.window.cut(permitted, may_call=not self._is_spent)
+        dropped = self.window.cut(permitted, reached_limit=self._describe_reached_limit())
         if dropped:
             self._pausing = [entry for entry in self._pausing if entry[2] not in dropped]
             heapify(self._pausing)
         if self.window.is_cut:
             self.state = State.FINISHING
+
+    def _describe_reached_limit(self) -> str:
+        """Return the limit that forbids further calls, or "". A grant does not say which it is."""
+        if not self._is_spent:
+            return ""
+        limits = {"max_calls": self._limits.max_calls, "max_failures": self._limits.max_failures}
+        named = (f"{name}={limit:,}" for name, limit in limits.items() if limit)
+        return " or ".join(named) or "its call limit"
 
     def abandon(self, now: float) -> None:
         """Stop starting calls, because the task needs no more results."""

@@ -14,6 +14,7 @@ from itertools import islice
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.spec.calls.call_limits import CHANGED_FILES_MAX, CallGrant, Claim, Tally
 from peerdisco.worker.calls.call import Call
+from peerdisco.worker.failure import add_note
 
 HELD_BYTES_MAX = 64 << 20
 """The size of unconsumed results at which a task stops starting items, except for the oldest."""
@@ -213,10 +214,11 @@ class Window:
                     self.counts["equal"] += 1
             self.done.append(call)
 
-    def cut(self, permits: int, *, may_call: bool) -> dict[Call, None]:
+    def cut(self, permits: int, *, reached_limit: str) -> dict[Call, None]:
         """Remove and return the unstarted items at the end of the queue.
 
-        Items that are about to start are kept.
+        Items that are about to start are kept. If `reached_limit` names a limit that forbids any
+        further calls, these items and those that await a retry fail instead.
 
         Nothing is removed until the task has made some progress.
         """
@@ -232,9 +234,17 @@ class Window:
             self._result_bytes -= last.result_bytes
         self.ready = deque(item for item in self.ready if item not in dropped)
         self._unclaimed = deque(item for item in self._unclaimed if item not in dropped)
-        while self.ready and not may_call:
+        while self.ready and reached_limit:
             call = self.ready.popleft()
-            call.error = call.error or RuntimeError("the job has reached max_calls or max_failures")
+            reason = f"the job has reached {reached_limit}"
+            if call.error is None:
+                call.error = RuntimeError(reason)
+            else:  # The error keeps its type, which the program may catch.
+                add_note(
+                    call.error,
+                    f"The call was not retried, because {reason}. To continue, resume the map "
+                    "with a higher limit.",
+                )
             self.finish(call)
             self.forget(call.key)
         return dropped

@@ -5,18 +5,22 @@ The worker also samples the marks every second, to find a step that keeps its ta
 
 from __future__ import annotations
 
+import _thread
 import faulthandler
 import mmap
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import chain, islice
 from typing import Any, BinaryIO, ClassVar
 
 from peerdisco.spec.calls.call_marks import BLOCK, BLOCK_BYTES, MarkedCall
 from peerdisco.spec.reports.counters import BUSY, Counters
+from peerdisco.spec.running_task import RUNNING
 
+FIRST_CALL_FACTOR = 5
+"""A first call may take this many times its timeout, because many models warm up then."""
 QUICK_ROW_S = 20e-6
 TIMED_ROWS = 256
 UNMARKED_ROWS = 8192
@@ -46,6 +50,9 @@ class CallMarks:
         self._numbers = memoryview(self._memory).cast("q")
         self._busy_s: dict[str, float] = {}
         self._sampled_at: float | None = None
+        self._timer_lock = _thread.allocate_lock()
+        self._timeout_s = 0.0
+        self._builds = 0
 
     @classmethod
     def open(cls, functions: int) -> CallMarks:
@@ -83,20 +90,60 @@ class CallMarks:
         BLOCK.pack_into(self._memory, block * BLOCK_BYTES, first, rows, may_skip, text)
 
     def run(
-        self, block: int, timeout_s: float, function: Callable[..., Any], *arguments: Any
+        self,
+        block: int,
+        timeout_s: float,
+        function: Callable[..., Any],
+        *arguments: Any,
+        is_first: bool = False,
     ) -> Any:
         """Call a function while its block is marked. The process exits after a nonzero timeout."""
         outer = self._numbers[0]
         self._numbers[0] = block
-        file = self._file if timeout_s else None
-        if file is not None:  # This timer works even if native code holds the interpreter's lock.
-            faulthandler.dump_traceback_later(timeout_s, file=file, exit=True)
+        if timeout_s:
+            with self._timer_lock:
+                self._timeout_s = timeout_s
+                self._reset_timer(is_first=is_first)
         try:
             return function(*arguments)
         finally:
-            if file is not None:
-                faulthandler.cancel_dump_traceback_later()
+            if timeout_s:
+                with self._timer_lock:
+                    self._timeout_s = 0.0
+                    self._reset_timer()
             self._numbers[0] = outer
+
+    @contextmanager
+    def building(self) -> Iterator[None]:
+        """Suspend the running call's timeout and mark while a `per_process` object is built.
+
+        No row is to blame for a model that crashes or is slow to load. Any thread may build the
+        object. The call then continues as a first call, because it is the object's first one.
+        """
+        self._count_builds(1)
+        try:
+            yield
+        finally:
+            self._count_builds(-1)
+
+    def _count_builds(self, change: int) -> None:
+        if RUNNING.is_forked:  # A child has no timer thread, and would wait for it forever.
+            return
+        with self._timer_lock:
+            self._builds += change
+            self._numbers[2] = self._builds
+            if self._timeout_s:
+                self._reset_timer(is_first=True)
+
+    def _reset_timer(self, *, is_first: bool = False) -> None:
+        if self._file is None:
+            return
+        if self._builds or not self._timeout_s:
+            faulthandler.cancel_dump_traceback_later()
+            return
+        limit_s = self._timeout_s * (FIRST_CALL_FACTOR if is_first else 1)
+        # This timer works even if native code holds the interpreter's lock.
+        faulthandler.dump_traceback_later(limit_s, file=self._file, exit=True)
 
     def count(self, block: int, rows: Iterable[Any], *, is_last_try: bool) -> Iterator[Any]:
         """Pass rows on to a function, and mark each row until the next one is requested.

@@ -237,6 +237,7 @@ class _TaskProcess:
             CallMarks.current = CallMarks(
                 marks_path, request.crashes, is_retry=request.assignment.is_retry
             )
+            RUNNING.building = CallMarks.current.building
             _limit_memory(request.assignment.memory_bytes)
             settings = process_settings() if self._service.persistent is None else None
             WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))

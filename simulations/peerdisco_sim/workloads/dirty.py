@@ -23,9 +23,8 @@ from peerdisco.functions import Task, json_reader
 from peerdisco.functions.counters import increment_counter
 from peerdisco.functions.findings import findings, report_finding
 from peerdisco.messages import Recipe, Reuse, RunOptions
-from peerdisco.spec.bad_records import TOO_MANY
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
-from peerdisco_common.rest.bad_records import BadRecordList
+from peerdisco_common.rest.bad_records import TOO_MANY, BadRecordList
 from peerdisco_common.rest.jobs import JobView
 from peerdisco_sim.run.client import Client, ClientError
 from peerdisco_sim.run.excuses import destroys_data, hides_data

@@ -19,7 +19,9 @@ from peerdisco.node.coordination.state.task_keys import compute_cache_key, has_c
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.node.output_cache.names import cache_tag
 from peerdisco.spec.bad_records import bad_records_in
+from peerdisco.spec.calls.timed_calls import has_timeouts
 from peerdisco.spec.messages.task_messages import CachePlace, StoredTask
+from peerdisco.spec.reports.counters import Counters
 from peerdisco_common.urls import FILE
 
 ByStage = Sequence[Mapping[bytes, StoredTask]]
@@ -119,16 +121,19 @@ class Reusable:
         return compute_cache_key(self._draft, task) if is_task_ready(self._draft, task) else None
 
     def _find_stored(self, stage: int, key: bytes) -> StoredTask | None:
-        """Return the stored outputs that a task can reuse, if any.
-
-        Outputs of a task that skipped bad records are not reused if this job allows no bad records.
-        """
+        """Return the stored outputs that a task can reuse, if any."""
         cached = _get_entry(self._cached or (), stage, key)
         stored = cached or _get_entry(self._resumed, stage, key)
-        assert self._draft.spec is not None
-        if stored is None or self._draft.spec.options.max_bad_records:
-            return stored
-        return None if bad_records_in(stored.outcome.counters) else stored
+        return stored if stored and self._accepts_bad_records(stored.outcome.counters) else None
+
+    def _accepts_bad_records(self, counters: Counters) -> bool:
+        """Return True unless a stored task has skipped records that this job must try again."""
+        spec = self._draft.spec
+        assert spec is not None
+        is_retry = spec.reuse is not None and spec.reuse.retries_bad_records
+        if is_retry or not spec.options.max_bad_records:
+            return not bad_records_in(counters)
+        return not has_timeouts(counters)
 
 
 def _get_entry(entries: ByStage, stage: int, key: bytes) -> StoredTask | None:

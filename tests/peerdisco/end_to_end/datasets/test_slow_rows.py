@@ -7,6 +7,7 @@ import random
 import resource
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -306,3 +307,116 @@ def test_a_slow_first_call_is_no_bad_record(cluster):
 
     step = from_items([1], peer=cluster).map(per_process(Model), parallel=True, call_timeout=1)
     assert list(step.collect(max_bad_records=1)) == [1]
+
+
+class SlowModel:
+    def __init__(self, load_s=0, warm_up_s=0):
+        time.sleep(load_s)
+        self.delay_s = warm_up_s
+
+    def __call__(self, row):
+        time.sleep(self.delay_s)
+        self.delay_s = 0
+        return row
+
+
+def call_in_thread(model, row):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(model, row).result()
+
+
+@pytest.mark.ci("lambda")
+@pytest.mark.parametrize("way", ["lambda", "thread", "generator"])
+def test_loading_a_model_is_no_part_of_a_call(cluster, way):
+    model = per_process(SlowModel, load_s=2, warm_up_s=0.4)
+    function = {
+        "lambda": lambda n: [n and model(n)],
+        "thread": lambda n: [n and call_in_thread(model, n)],
+        "generator": lambda n: (n and model(n) for _ in range(1)),
+    }[way]
+    rows = from_items([0, 1], tasks=1, peer=cluster)
+    step = rows.flat_map(function, parallel=True, task_rows=2, call_timeout=0.3)
+    assert list(step.collect(max_bad_records=2)) == [0, 1]
+
+
+def test_a_call_still_times_out_after_it_has_built_a_model(cluster):
+    model = per_process(SlowModel, warm_up_s=60)
+    step = from_items([0, 1], peer=cluster).map(
+        lambda n: n and model(n), parallel=True, call_timeout=0.3
+    )
+    assert list(step.collect(max_bad_records=1)) == [0]
+
+
+def test_a_model_that_crashes_while_it_loads_makes_no_bad_record(cluster):
+    model = per_process(lambda: end_process())
+    step = from_items([1], peer=cluster).map(lambda n: model(n), parallel=True)
+    with pytest.raises(JobError, match="SIGSEGV"):
+        step.collect(max_bad_records=1, retries=0)
+
+
+def test_two_steps_of_one_class_each_have_a_first_call(cluster):
+    rows = from_items([1], peer=cluster)
+    for warm_up_s in (0.7, 0.8):
+        rows = rows.map(per_process(SlowModel, 0, warm_up_s), parallel=True, call_timeout=0.5)
+    assert list(rows.collect(max_bad_records=1)) == [1]
+
+
+@pytest.mark.ci("map")
+@pytest.mark.parametrize("method", ["map", "flat_map"])
+def test_a_step_without_a_successful_call_fails_before_it_writes(cluster, method):
+    def wait(_):
+        time.sleep(60)
+
+    def wait_lazily(row):
+        yield row
+        wait(row)
+
+    from_items([7], peer=cluster).write("tag://scores")
+    rows = from_items([1], peer=cluster).map(int, parallel=True, call_timeout=60)
+    function = wait if method == "map" else wait_lazily
+    step = getattr(rows, method)(function, parallel=True, call_timeout=0.05)
+    with pytest.raises(JobError, match=f"no call of the step '{method} wait.*call_timeout"):
+        step.write("tag://scores", max_bad_records=5)
+    assert read("tag://scores", peer=cluster).count() == 1
+
+
+@pytest.mark.ci("cache")
+@pytest.mark.parametrize("reuse", ["cache", "resume"])
+def test_a_row_that_timed_out_is_tried_again(cluster, tmp_path, reuse):
+    def look_up(n):
+        note(tmp_path / "calls", n)
+        if n == 2 and not (tmp_path / "recovered").exists():
+            time.sleep(60)
+        return n
+
+    def finish(n):
+        if not (tmp_path / "recovered").exists():
+            raise ImportError("the job fails after the lookups")
+        return n
+
+    def run(**options):
+        (tmp_path / "calls").write_text("")
+        rows = from_items([1, 2], peer=cluster).map(look_up, parallel=True, call_timeout=0.2)
+        rows = rows if reuse == "cache" else rows.map(finish)
+        return list(rows.collect(max_bad_records=1, backups=False, **options))
+
+    if reuse == "cache":
+        options = {"cache": "v1"}
+        assert run(**options) == [1]
+        assert run(**options) == [1]  # The only successful call is in a reused task.
+    else:
+        with pytest.raises(ImportError) as raised:
+            run()
+        options = {"resume": raised.value.__cause__.job}
+    (tmp_path / "recovered").touch()
+    assert run(**options) == [1, 2]
+    assert noted(tmp_path / "calls") == [2]
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(2, [1, 2, 3, 4]), (3, [1])])
+def test_the_advice_after_too_many_bad_records_works(cluster, limit, expected):
+    prices = from_items(["1", "2 EUR", "3 EUR", "4 EUR"], peer=cluster)
+    with pytest.raises(JobError, match="Fix the cause of the bad records, or raise") as raised:
+        prices.map(int, parallel=True).collect(max_bad_records=2)
+    fixed = prices.map(lambda price: int(price.split()[0]), parallel=True)
+    assert list(fixed.collect(max_bad_records=limit, resume=raised.value.job)) == expected

@@ -184,3 +184,16 @@ def test_a_rerun_skips_the_same_forbidden_rows(rows, server):
     server.refuse = lambda text: (403, {}) if text.endswith("1") else None
     answers = rows.map(partial(fetch_row, server.url), concurrency=2, remember="forbidden")
     assert [54, 54] == [answers.count(max_bad_records=10) for _ in range(2)]
+
+
+def test_a_retry_that_max_calls_forbids_names_the_limit(cluster, tmp_path):
+    def ask(question):
+        if not (tmp_path / "asked").exists():
+            (tmp_path / "asked").touch()
+            raise HTTPError("http://127.0.0.1/ask", 429, "Too Many Requests", {}, None)
+        return question.upper()
+
+    answers = pd.map(ask, ["a"], max_calls=1, peer=cluster)
+    with pytest.raises(HTTPError, match="not retried, because the job has reached max_calls=1"):
+        list(answers)
+    assert list(pd.map(ask, ["a"], max_calls=2, resume=answers.name, peer=cluster)) == ["A"]

@@ -39,7 +39,6 @@ from peerdisco.node.coordination.state.transitions.mutations import (
 )
 from peerdisco.node.coordination.state.transitions.revising import on_new_outputs, outdate_readers
 from peerdisco.node.coordination.state.transitions.stages import on_stage_complete, pass_on_outputs
-from peerdisco.spec.bad_records import TOO_MANY
 from peerdisco.spec.inputs.stage_inputs import HAND_OVER
 from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.spec.messages.task_messages import (
@@ -57,6 +56,7 @@ from peerdisco.spec.reports.counters import pack_counters
 from peerdisco.spec.reports.error_groups import Example, Failing, create_group
 from peerdisco.spec.shuffle.output_index import NO_OUTPUTS
 from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.rest.bad_records import TOO_MANY
 from peerdisco_common.urls import SEGMENT
 
 LOST_ATTEMPTS_MAX = 1000

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import takewhile
 
+from peerdisco.messages import JobSpec, Reuse
 from peerdisco.node.coordination.state.history import REUSED
 from peerdisco.node.coordination.state.log_events import (
     CacheOpened,
@@ -24,8 +25,9 @@ from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.coordination.state.transitions.losses import close_reopened
 from peerdisco.node.coordination.state.transitions.mutations import discard_all_work, retire_attempt
 from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
+from peerdisco.spec.calls.timed_calls import explain_lack_of_success
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
-from peerdisco.spec.reports.counters import unpack_counters
+from peerdisco.spec.reports.counters import name_counters, unpack_counters
 from peerdisco.spec.wire_versions import Feature, supports
 
 COORDINATORS_MAX = 100
@@ -91,7 +93,8 @@ def check_bad_records(state: JobState) -> None:
     """Set the job's fatal error if it exceeds `max_bad_records`.
 
     An absolute limit applies to the total of all stages so far. A fractional limit applies to each
-    stage separately, once that stage is complete.
+    stage separately, once that stage is complete. No limit allows a step to lose all its rows to
+    timeouts.
     """
     if state.spec is None:
         return
@@ -113,6 +116,28 @@ def check_bad_records(state: JobState) -> None:
     if problem:
         message = f"{problem}; `peerdisco job bad-records {state.spec.name}` lists them"
         state.fatal_error = TaskError(ErrorKind.USER, message)
+    elif total and (message := _judge_timeouts(state, state.spec)):
+        state.fatal_error = TaskError(ErrorKind.USER, message)
+
+
+def _judge_timeouts(state: JobState, spec: JobSpec) -> str:
+    """Return an error message if a step has only timed out, or else "".
+
+    A step may run in several stages, so the verdict waits for all stages before the commit.
+    """
+    count = state.commit.stage or len(spec.stages)
+    stages = state.stages[:count]
+    if len(stages) < count or not all(stage.complete for stage in stages):
+        return ""
+    totals = [state.totals(number) for number in range(count)]
+    reuse = spec.reuse or Reuse()
+    has_uncounted_calls = reuse.resumes and not supports(reuse.resumed_wire, Feature.TIMED_CALLS)
+    return explain_lack_of_success(
+        counter
+        for stage, total in zip(stages, totals, strict=True)
+        if not (has_uncounted_calls and total.reused)
+        for counter in name_counters(stage.counter_names, total.counts)
+    )
 
 
 def _get_bad_records(stage: StageState, counts: Mapping[int, int]) -> int:
