@@ -21,6 +21,7 @@ from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, JobSpec, Reuse
+from peerdisco.spec.bad_records import over_count
 from peerdisco.spec.calls.call_marks import TIMED_OUT
 from peerdisco.spec.earlier_queries import (
     OF_READ_OPTIONS,
@@ -118,8 +119,9 @@ class ResumedJob:
         Unless the limit was raised, the records that have failed this job would fail the next too.
         """
         before = self.spec.options.max_bad_records
-        is_raised = limit > before and (limit < 1) == (before < 1)
-        if has_too_many_bad_records(self._view) and not is_raised:
+        is_as_strict = limit <= before and (limit < 1) == (before < 1)
+        would_fail = is_as_strict or over_count(limit, self._view.bad_records)
+        if has_too_many_bad_records(self._view) and would_fail:
             return True
         if not self._view.bad_records or supports(self._view.wire, Feature.TIMED_CALLS):
             return False

@@ -283,6 +283,7 @@ def test_reused_tasks_bring_their_bad_records_along(cluster):
     assert (fine, 2, 1) == run(resume=failed)[1]
     failed, _ = run(max_bad_records=0.1)
     assert (fine, 1, 0) == run(resume=failed, map=whole, max_bad_records=None)[1]
+    assert (fine, 1, 0) == run(resume=failed, map=whole, max_bad_records=0.1)[1]
 
 
 @pytest.mark.quick
