@@ -67,7 +67,7 @@ class FileCheck:
 
     def _note_missing(self, blob: str) -> None:
         if not self.count_missing():
-            logger.error(f"event=files_missing first={file_path(blob)}")
+            logger.warning(f"event=files_missing first={file_path(blob)}")
         self._missing = self.count_missing() + 1
         self._reported_until = asyncio.get_running_loop().time() + REPORTED_S
 

@@ -144,7 +144,6 @@ def _losing_files(seed: int) -> Schedule:
         knobs=dict(RARE_SCANS),
         workloads=(WorkloadSpec("blobs", {"sets_replicas": False}),),
         faults=(Fault(9.0, "file_loss", "n3"),),
-        heal=False,
     )
 
 
