@@ -23,7 +23,6 @@ from peerdisco.client.file_cache import FILE_CACHE
 from peerdisco.client.local_files.progress import UploadProgress
 from peerdisco.client.storage.sources import FILES_AT_ONCE, sources_of
 from peerdisco.client.storage.upload import UPLOADS_MAX, identify_blob, upload
-from peerdisco.client.warnings import deferred_warnings, warn
 from peerdisco_common.rest.file_names import Part
 from peerdisco_common.rest.messages import PINNED_BLOBS_MAX, BlobIds, BlobView
 
@@ -109,28 +108,27 @@ class Uploader:
             if all(blob.id in pinned for blob, _ in blobs)
         }
         missing = [path for path in paths if path not in reused]
-        sent, warnings = self._split_and_send(missing, chunking)
+        sent, warned = self._split_and_send(missing, chunking)
         with suppress(OSError, BadInput):  # A log may be rotated once it has been read.
             # A file that caused a warning is split again, so that every job repeats the warning.
-            again = self._hash([path for path in missing if str(path) not in warnings])
+            again = self._hash([path for path in missing if path not in warned])
             unchanged = [path for path, file in again.items() if file == hashed.get(path)]
             hash_cache.save({keys[path]: msgspec.msgpack.encode(sent[path]) for path in unchanged})
         return reused | sent
 
     def _split_and_send(
         self, paths: Sequence[Path], chunking: Chunking
-    ) -> tuple[dict[Path, Blobs], str]:
-        """Return the chunks of each file, and the text of the warnings that were issued."""
+    ) -> tuple[dict[Path, Blobs], set[Path]]:
+        """Return the chunks of each file, and the files that have caused a warning."""
         if not paths:
-            return {}, ""
+            return {}, set()
         from peerdisco.client.storage.chunking import chunk_and_put  # It loads zstandard.
 
-        with deferred_warnings() as warnings:
-            files = chunk_and_put(self._cluster, sources_of(paths), chunking, self._put_chunk)
-        for message in warnings:
-            warn(message)
+        sources = sources_of(paths)
+        files, names = chunk_and_put(self._cluster, sources, chunking, self._put_chunk)
+        warned = {path for path, source in zip(paths, sources, strict=True) if source.name in names}
         blobs: list[Blobs] = [[(chunk.blob, chunk.part) for chunk in chunks] for chunks in files]
-        return dict(zip(paths, blobs, strict=True)), "\n".join(warnings)
+        return dict(zip(paths, blobs, strict=True)), warned
 
     def _put_chunk(self, body: Callable[[], BinaryIO]) -> BlobView:
         if self._can_pin or self._known:

@@ -161,7 +161,9 @@ def split_contents(
     if chunking.has_rows(source):
         return _split_rows(source, file, chunking, warnings)
     if not (chunking.former or chunking.is_raw):
-        file = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
+        file = utf8(
+            file, chunking.encoding, name=source.name, warn=partial(warnings.add, source.name)
+        )
     return split_lines(source, file, chunking, warnings)
 
 
@@ -202,7 +204,7 @@ def _split_rows(
     source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> Contents:
     """Split a table into blocks of rows; later chunks also store the table's header."""
-    text = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
+    text = utf8(file, chunking.encoding, name=source.name, warn=partial(warnings.add, source.name))
     sample, text = streams.peek(text, START_BYTES_MAX)
     inherited = streams.beginning_of(file)
     if source.part is not None and source.part.first > 1 and not inherited:
@@ -227,9 +229,10 @@ def _split_rows(
             return TextChunk(chunk, chunking.format, known, is_only=is_only)
         if number:
             warnings.add(
+                source.name,
                 f"{source.name}: only its first chunk has the header, because the chunks "
                 f"are {chunking.format}. To read the others by column, name the columns "
-                "(`csv_reader` with header=[...]), or use the format zstd"
+                "(`csv_reader` with header=[...]), or use the format zstd",
             )
         is_disco = chunking.format is Format.DISCO
         return (
@@ -282,7 +285,12 @@ def _open_for_reader(
     form, file = identify(file)
     converted: Callable[[BinaryIO], BinaryIO] = lambda text: text  # noqa: E731 - replaced below
     if chunking.encoding is not None and form is PLAIN:
-        converted = partial(utf8, encoding=chunking.encoding, name=source.name, warn=warnings.add)
+        converted = partial(
+            utf8,
+            encoding=chunking.encoding,
+            name=source.name,
+            warn=partial(warnings.add, source.name),
+        )
     size = 0
     if source.path is not None and file.seekable() and needs_size(chunking.reader):
         text = converted(file)
@@ -332,12 +340,17 @@ class TextWarnings:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._messages: dict[str, None] = {}
+        self._messages: dict[str, str] = {}
+        """The name of the input that each message is about."""
         self._samples: dict[str, bytes] = {}
         self._first: dict[str, tuple[int, int, Path | None]] = {}
 
-    def add(self, message: str) -> None:
-        self._messages[message] = None
+    def add(self, name: str, message: str) -> None:
+        self._messages[message] = name
+
+    def list_inputs(self) -> set[str]:
+        """Return the names of the inputs that have caused a warning."""
+        return {*self._messages.values(), *self._first}
 
     def check_split(self, source: UploadSource, chunking: Chunking) -> None:
         """Warn if a table or a JSON document was split into chunks as if it were plain lines."""
@@ -346,15 +359,17 @@ class TextWarnings:
         sample = self._samples.get(source.name, b"")
         if _JSON.search(source.blob_name) and is_document(sample):
             self.add(
+                source.name,
                 f"{source.name} looks like one JSON document, which datasets cannot read from "
                 "chunks. Store it whole with `ddfs push`, or confirm with `--reader lines` "
-                "(reader='lines')"
+                "(reader='lines')",
             )
         elif Layout(sample, Dialect()).is_table():
             self.add(
+                source.name,
                 f"{source.name} looks like a table, but only its first chunk has the header. Store "
                 "it with `--reader csv` (reader='csv'), or with `--reader lines` if it is not a "
-                "table"
+                "table",
             )
 
     def keep_sample(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
@@ -371,9 +386,10 @@ class TextWarnings:
         for number, block in enumerate(blocks):
             if not number and b"\0" in block:
                 self.add(
+                    name,
                     f"{name} contains zero bytes. If it is UTF-16 text without a byte "
                     "order mark, specify the encoding (`--encoding utf-16-le`, "
-                    "encoding='utf-16-le')"
+                    "encoding='utf-16-le')",
                 )
             yield block
 

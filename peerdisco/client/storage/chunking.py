@@ -85,7 +85,7 @@ def store(
         blob = _identify_blob(body)
         return blob if blob.url in known else put(body)
 
-    return chunk_and_put(cluster, sources, chunking, put_unknown if known else put)
+    return chunk_and_put(cluster, sources, chunking, put_unknown if known else put)[0]
 
 
 def former_urls(cluster: Cluster, source: UploadSource, chunking: Chunking) -> list[str]:
@@ -94,7 +94,7 @@ def former_urls(cluster: Cluster, source: UploadSource, chunking: Chunking) -> l
     Nothing is uploaded.
     """
     former = replace(chunking, encoding=None, rows=False, for_job=True, former=True)
-    [chunks] = chunk_and_put(cluster, [source], former, _identify_blob)
+    [chunks], _ = chunk_and_put(cluster, [source], former, _identify_blob)
     return [chunk.blob.url for chunk in chunks]
 
 
@@ -105,8 +105,11 @@ def _identify_blob(body: Callable[[], BinaryIO]) -> BlobView:
 
 def chunk_and_put(
     cluster: Cluster, sources: Sequence[UploadSource], chunking: Chunking, put: Put
-) -> list[list[Chunk]]:
-    """Like `store`, but pass each chunk to `put`, which is called from several threads."""
+) -> tuple[list[list[Chunk]], set[str]]:
+    """Like `store`, but pass each chunk to `put`, which is called from several threads.
+
+    Also returns the names of the inputs that have caused a warning.
+    """
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-") as directory,
         ThreadPoolExecutor(UPLOADS_MAX, "peerdisco-upload") as uploads,
@@ -138,7 +141,8 @@ def chunk_and_put(
     for message in maker.warnings.messages():
         warn(message)
     unit = "lines" if chunking.reader is None else "records"
-    return [_number_chunks(per_source, unit) for per_source in stored]
+    files = [_number_chunks(per_source, unit) for per_source in stored]
+    return files, maker.warnings.list_inputs()
 
 
 def _number_chunks(stored: Sequence[tuple[BlobView, int]], unit: str) -> list[Chunk]:
