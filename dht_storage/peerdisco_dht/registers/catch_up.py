@@ -52,6 +52,7 @@ class CatchUp:
         full_pass_at = loop.time()
         due: set[int] = set()
         was_down: set[NodeId] = set()
+        has_warned = False
         while True:
             await asyncio.sleep(backoff.next())
             down = {*self._context.layouts.list_down_nodes(self._context.members.alive())}
@@ -66,8 +67,13 @@ class CatchUp:
                     await self._repair_partitions(batch, down)
                     due.difference_update(batch)
                 backoff.reset()
+                has_warned = False
             except (OSError, BadMessage, StaleEpoch, Unavailable) as error:
-                logger.debug(f"event=catch_up_delayed {error=}")
+                # A recovery relies on this repair, so a lasting failure must be visible.
+                is_lasting = backoff.pause_s >= RETRY_S_MAX
+                level = logging.WARNING if is_lasting and not has_warned else logging.DEBUG
+                logger.log(level, f"event=catch_up_delayed {error=}")
+                has_warned = is_lasting
 
     def _list_own_share(self, returned: set[NodeId], absent: set[NodeId]) -> list[int]:
         """List the returned nodes' partitions in which this node is the first that has stayed."""
