@@ -30,7 +30,7 @@ JUDGES = (
     "tests/peerdisco/disco/test_programs.py",
     "tests/examples/test_*.py",
 )
-DATASET_JUDGES = "tests/peerdisco/dataset/test_*.py"
+DATASET_JUDGES = "tests/peerdisco/dataset/**/test_*.py"
 DATASET_JUDGES_SINCE = "0.6.0"
 PROGRAMS = (
     "README.md",
@@ -116,6 +116,18 @@ def names_of(nodeid):
     """How `exceptions.toml` may name a test: with its parameters, and without."""
     path, _, test = nodeid.partition("::")
     return [f"{Path(path).name}::{name}" for name in (test, test.partition("[")[0])]
+
+
+@pytest.fixture(autouse=True)
+def small_thresholds(request):
+    """Replace the part of a file's own fixture that is cut out with the internal names."""
+    if request.path.name != "test_large_queries.py":
+        yield
+        return
+    from tests.differential.shortcuts import eager_shortcuts
+
+    with eager_shortcuts():
+        yield
 
 
 def pytest_addoption(parser):

@@ -50,6 +50,7 @@ from peerdisco_sim.checkers import CHECKERS, membership, progress
 from peerdisco_sim.checkers.blobs import BlobChecker
 from peerdisco_sim.checkers.crash_points import sweep
 from peerdisco_sim.checkers.raft import _decode_snapshot as state_of
+from peerdisco_sim.rules.blobs import BlobRules
 from peerdisco_sim.run import daemon
 from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
@@ -554,3 +555,33 @@ def test_a_replica_that_drops_the_copy_of_an_owner_that_it_knows_is_a_violation(
 def test_replicas_that_all_forget_a_second_owner_are_a_violation(monkeypatch):
     monkeypatch.setattr(blob_store, "merge", lambda ours, theirs: ours if ours.live else theirs)
     assert {"B6 needed blob dropped"} == drop_after_two_puts(n3_misses_second_put=False)
+
+
+@pytest.mark.parametrize("is_purged", [True, False])
+def test_only_a_purge_that_has_begun_excuses_the_loss_of_a_jobs_blobs(monkeypatch, is_purged):
+    """The purge is interrupted before it releases the blobs, and a collection deletes them."""
+
+    async def interrupted(original, jobs, name, **options):
+        await original(jobs, name, **options)
+        return []
+
+    damage(monkeypatch, Jobs, "_delete", interrupted)
+    if not is_purged:  # The same blobs are collected, but the checker sees no purge.
+        monkeypatch.setattr(BlobRules, "ended", lambda *_: None)
+    schedule = Schedule(
+        seed=7,
+        nodes=3,
+        duration_s=25.0,
+        knobs={
+            "storage.lease_s": 2.0,
+            "storage.trash_s": 2.0,
+            "storage.collection_interval_s": 4.0,
+        },
+        workloads=(WorkloadSpec("repeats", {"clients": 1, "pause_s": 6.0}),),
+        checkers=("blobs",),
+        heal=False,
+    )
+    outcome = execute(schedule)
+    rules = {failure.name.split()[0] for failure in outcome.failures}
+    assert rules == (set() if is_purged else {"B1"})
+    assert outcome.marks["blob.removed"]
