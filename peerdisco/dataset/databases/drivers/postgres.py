@@ -141,8 +141,8 @@ def _doubt_plain_type(column: pa.Field, type_name: str, kind: pa.DataType) -> Do
         return None
     return Doubt(
         f"the driver is too old to tell whether the column {name!r} has integers or money, whose "
-        "decimal point it drops. Upgrade adbc-driver-postgresql to 1.13 or later. Otherwise, cast "
-        "money to numeric in the statement, and name the type of integers, as in "
+        "decimal point it drops. Upgrade adbc-driver-postgresql to 1.13 or later, or cast money to "
+        "numeric in the statement. Only if the column has no money, name its type, as in "
         + _suggest_schema(column),
         lambda _: True,
     )

@@ -380,6 +380,13 @@ def test_a_step_without_a_successful_call_fails_before_it_writes(cluster, method
     assert read("tag://scores", peer=cluster).count() == 1
 
 
+def test_a_join_does_not_hide_why_its_side_is_empty(cluster):
+    rows = from_items([1], peer=cluster)
+    empty = rows.map(lambda _: time.sleep(60), parallel=True, call_timeout=0.05)
+    with pytest.raises(JobError, match="no call of the step"):
+        rows.join(empty, "value", how="left").collect(max_bad_records=5)
+
+
 @pytest.mark.ci("cache")
 @pytest.mark.parametrize("reuse", ["cache", "resume"])
 def test_a_row_that_timed_out_is_tried_again(cluster, tmp_path, reuse):

@@ -27,7 +27,7 @@ from peerdisco.node.coordination.state.transitions.mutations import discard_all_
 from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
 from peerdisco.spec.calls.timed_calls import explain_lack_of_success
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
-from peerdisco.spec.reports.counters import name_counters, unpack_counters
+from peerdisco.spec.reports.counters import ROWS_TAKEN, name_counters, unpack_counters
 from peerdisco.spec.wire_versions import Feature, supports
 
 COORDINATORS_MAX = 100
@@ -123,21 +123,21 @@ def check_bad_records(state: JobState) -> None:
 def _judge_timeouts(state: JobState, spec: JobSpec) -> str:
     """Return an error message if a step has only timed out, or else "".
 
-    A step may run in several stages, so the verdict waits for all stages before the commit.
+    A step whose rows were divided runs in one stage. It is judged before later stages can fail for
+    lack of rows. Other steps may span stages, so their verdict waits until only the commit is left.
     """
-    count = state.commit.stage or len(spec.stages)
-    stages = state.stages[:count]
-    if len(stages) < count or not all(stage.complete for stage in stages):
-        return ""
-    totals = [state.totals(number) for number in range(count)]
+    complete = list(takewhile(lambda stage: stage.complete, state.stages))
+    is_last_chance = len(complete) >= (state.commit.stage or len(spec.stages))
     reuse = spec.reuse or Reuse()
     has_uncounted_calls = reuse.resumes and not supports(reuse.resumed_wire, Feature.TIMED_CALLS)
-    return explain_lack_of_success(
-        counter
-        for stage, total in zip(stages, totals, strict=True)
-        if not (has_uncounted_calls and total.reused)
-        for counter in name_counters(stage.counter_names, total.counts)
-    )
+    counters: list[tuple[str, int]] = []
+    for number, stage in enumerate(complete):
+        totals = state.totals(number)
+        is_due = is_last_chance or ROWS_TAKEN in stage.counter_names
+        # The tasks of an earlier release do not count their calls, which may have succeeded.
+        if is_due and not (has_uncounted_calls and totals.reused):
+            counters += name_counters(stage.counter_names, totals.counts)
+    return explain_lack_of_success(counters)
 
 
 def _get_bad_records(stage: StageState, counts: Mapping[int, int]) -> int:
