@@ -149,8 +149,8 @@ def _build_table(names: Sequence[str], rows: Sequence[Any], declared: Declared) 
 
 
 def _changes_in_python(kind: pa.DataType) -> bool:
-    """Return True for intervals and maps, which become tuples, and for times in nanoseconds."""
-    return pa.types.is_interval(kind) or pa.types.is_map(kind) or getattr(kind, "unit", "") == "ns"
+    """Return True for maps, which would become lists of pairs, and for times in nanoseconds."""
+    return pa.types.is_map(kind) or getattr(kind, "unit", "") == "ns"
 
 
 def _build_column(name: str, values: Sequence[Any], declared: Declared) -> Any:
