@@ -84,7 +84,8 @@ RECOUNT_S = 3.0
 """The shortest pause between two checks of the blobs that lack copies."""
 RECOUNT_PAUSE = 10
 """That pause as a multiple of a check's duration, because a shortage may last for days."""
-RECOUNT_S_MAX = 30.0
+RECOUNT_S_MAX = 20.0
+"""The longest pause before any unsettled blob is checked again."""
 TAKEN_OVER = 4
 """How many blobs an idle node takes over from other senders at a time."""
 
@@ -207,8 +208,7 @@ class Repair:
         if request.report_only:
             return Held(tuple(self._blob_store.has_healthy_replica(blob) for blob in blobs))
         for blob in blobs:
-            if blob not in self._backlog:
-                self.check_soon(blob)
+            self.check_soon(blob)  # Even a queued transfer may rely on a copy that is now gone.
         return Held(tuple(self._blob_store.has_good(blob) for blob in blobs))
 
     # Finding missing copies.
@@ -241,8 +241,7 @@ class Repair:
     async def _check_reported(self) -> None:
         """Check the blobs that were reported individually, and retry with backoff."""
         retry_s = self._context.config.retry_s
-        longest_s = self._context.config.repair_interval_s
-        backoff = Backoff(min(2 * retry_s, longest_s), longest_s)
+        backoff = Backoff(min(2 * retry_s, RECOUNT_S_MAX), RECOUNT_S_MAX)
         while True:
             self._news.clear()
             urgent = list(self._urgent)
@@ -705,6 +704,8 @@ class Repair:
             self._backlog.finish(transfer, now, sent=sent, failed=failed)
             self.sent_bytes += transfer.size if sent else 0
             logger.debug(f"event=repaired blob={transfer.blob} node={transfer.node} {stored.copy=}")
+            if self._shortages.get(transfer.blob) is None:  # The other copies are unknown.
+                self._try_again(transfer.blob)
             if stored.copy is Copy.FULL:
                 self._redirect_transfer(transfer)
             elif not sent:

@@ -3,7 +3,7 @@
 Once the faults have ended, the claim must equal the truth at the latest `CLAIM_S` after the truth
 has last changed. A copy counts if its file has the right name and size, because only a read or a
 scrub can find corruption. While a storage node is dead, the status names that node instead of
-counting its blobs, so only false alarms are violations.
+counting its blobs, and need not know of stand-ins. Only false alarms are violations then.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ class ClaimWatch:
         truth: dict[str, int] = {}
         self._wrong = ""
         if nodes and all(_sees_only(node, nodes) for node in nodes.values()):
-            truth = self._count_lacking(nodes)
             is_whole = all(map(_sees_all_storage_nodes, nodes.values()))
+            truth = self._count_lacking(nodes, counts_stand_ins=is_whole)
             self._wrong = (_compare if is_whole else _find_false_alarm)(nodes, truth)
         if not self._wrong or truth != self._truth:
             self._wrong_since = math.inf
@@ -62,23 +62,23 @@ class ClaimWatch:
             self._arena.fail("V4 wrong count of copies", f"after {CLAIM_S:.0f} s: {self._wrong}")
         return self._wrong
 
-    def _count_lacking(self, nodes: dict[str, Node]) -> dict[str, int]:
+    def _count_lacking(self, nodes: dict[str, Node], *, counts_stand_ins: bool) -> dict[str, int]:
         """Return the number of copies of each blob that has too few."""
-        rows: dict[str, list[BlobRow]] = {}
-        for name in nodes.keys() & self._arena.permanent:
+        rows: dict[str, dict[str, BlobRow]] = {}
+        for name in (name for name in self._arena.permanent if name in nodes):
             machine = self._arena.cluster.node(name)
             for blob, row in blob_rows(machine):
                 if row.role is Role.REPLICA and _is_on_disk(machine, blob, row):
-                    rows.setdefault(blob, []).append(row)
+                    rows.setdefault(blob, {})[nodes[name].identity.node_id] = row
         sets = next(iter(nodes.values())).storage._repair._replica_sets
-        return {
-            blob: len(copies)
-            for blob, copies in sorted(rows.items())
-            if any(
-                row.trashed is None and len(copies) < len(sets.nodes(blob, row.replicas))
-                for row in copies
-            )
-        }
+        lacking: dict[str, int] = {}
+        for blob, holders in rows.items():
+            for row in (row for row in holders.values() if row.trashed is None):
+                replicas = sets.nodes(blob, row.replicas)
+                copies = sum(counts_stand_ins or node in replicas for node in holders)
+                if copies < len(replicas):
+                    lacking[blob] = min(copies, lacking.get(blob, copies))
+        return lacking
 
 
 def _is_on_disk(machine: SimNode, blob: str, row: BlobRow) -> bool:
