@@ -569,7 +569,9 @@ class Repair:
             return False
         held = _select(state, Copy.HELD)
         reported = [held[node].replicas for node in replica_set if node in held]
-        if not reported or not await self._blob_store.set_replicas(blob, reported[0]):
+        # A replica may have missed a raised number, and the others would still count this copy.
+        highest = max(reported, key=self._replica_sets.count, default=None)
+        if highest is None or not await self._blob_store.set_replicas(blob, highest):
             return False
         self._try_again(blob)
         return True

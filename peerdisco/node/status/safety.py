@@ -242,7 +242,7 @@ def report_missing_files(loads: Mapping[str, NodeLoad]) -> tuple[str, ...]:
         return ()
     notice = (
         f"Files have recently vanished from the data directories of these nodes: {few(names)}. "
-        "The other nodes replace them. Check what has changed the folder `dht` there."
+        "Any other copies replace them. Find out what has changed the folder `dht` there."
     )
     return (notice,)
 
