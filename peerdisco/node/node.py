@@ -85,6 +85,7 @@ from peerdisco.node.status.report_fetcher import ReportFetcher
 from peerdisco.node.status.reports import MembershipView, Reports
 from peerdisco.node.status.retention_warning import RetentionWarning
 from peerdisco.node.status.safety import omit_ended_jobs
+from peerdisco.node.status.sides import has_split_off
 from peerdisco.node.status.slots import Slots
 from peerdisco.node.status.usage import UsageReader
 from peerdisco.spec.shuffle.moves import MoversConfig
@@ -811,7 +812,10 @@ class Node:
         return await self.peers.call_address(address, EXCHANGE, request, timeout=timeout)
 
     def _on_frame(self, peer: str, frame: bytes) -> None:
-        self.groups.receive(peer, frame)
+        # The forced recoveries of another side would make this side's Raft groups resign.
+        layout = self.storage.layout
+        if peer not in layout.lost and not has_split_off(self.membership.member(peer), layout):
+            self.groups.receive(peer, frame)
 
     def _on_link_lost(self, peer: str) -> None:
         """Tell Raft and gossip that a peer refuses connections.

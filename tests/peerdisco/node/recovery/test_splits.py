@@ -57,6 +57,21 @@ def test_every_node_reports_a_split_even_if_it_has_joined_after_the_outage(site)
     assert ("good", 0, ()) == (status.verdict.level, status.dead, status.facts.hazards)
 
 
+def test_the_kept_side_still_admits_nodes_after_it_has_met_the_other_side(site):
+    """Regression: the other side's forced recovery made this side's Raft group resign."""
+    site.world.run_for(12.0)
+    site.stop("ab")
+    site.recover("c", "ab")
+    site.stop("c")
+    site.start("ab")
+    site.recover("a", "c")
+    site.start("c")
+    assert site.status("a").facts.other_side == ("c",)
+    site.stop("c")
+    add(site, "d", "a")
+    site.until_all_hold_data("abd")
+
+
 def test_nodes_of_one_history_are_never_on_different_sides():
     lost = tuple(f"{number:08}-node" for number in range(2 * NODES_MAX + 3))
     layouts = [Layout(lost=lost[:count]) for count in range(len(lost) + 1)]
