@@ -26,6 +26,8 @@ CHANNEL = 4
 """The UDP channel for polls. A request is an empty datagram, and its response is a `NodeUse`."""
 INTERVAL_S = 2.0
 """How often a node measures its load, and how long the responses to a poll are used at most."""
+FORMATION_S = 0.3
+"""A weak Raft group is examined again after this time, because a new job's voters join in turn."""
 POLLED_NODES_PER_S = 25
 """A small cluster is polled more often, so that its busy slots agree with the tasks of its jobs."""
 POLL_TIMEOUT_S = 0.2
@@ -104,7 +106,13 @@ class Loads:
         reported = None
         announced = b""
         health = self._storage.health
+        weakest = self._weakest()
         while True:
+            before = weakest
+            weakest = self._weakest()
+            if weakest[0] < min(before[0], self._storage.layout.failures_tolerated):
+                await asyncio.sleep(FORMATION_S)
+                weakest = self._weakest()
             taken = self._runner.taken()
             since = self._storage.layout.since
             is_drained = await health.is_drained()
@@ -116,7 +124,7 @@ class Loads:
                 condition,
                 self._storage.layout,
                 self._storage.estimate_handover_s(),
-                self._weakest(),
+                weakest,
             )
             if since != self._storage.layout.since:
                 continue  # The figures belong to a placement that has just been replaced.

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from peerdisco_common.rest.messages import MemberState
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where
+from peerdisco_dht.blobs.replica_sets import USUAL
 from peerdisco_sim.run.stored import blob_rows
 from peerdisco_sim.world.machine import disk_of
 
@@ -73,7 +74,9 @@ class ClaimWatch:
         sets = next(iter(nodes.values())).storage._repair._replica_sets
         lacking: dict[str, int] = {}
         for blob, holders in rows.items():
-            for row in (row for row in holders.values() if row.trashed is None):
+            # Other nodes learn of a lower number of copies only at their next scan.
+            informed = [holders[node] for node in sets.nodes(blob, USUAL) if node in holders]
+            for row in (row for row in informed or holders.values() if row.trashed is None):
                 replicas = sets.nodes(blob, row.replicas)
                 copies = sum(counts_stand_ins or node in replicas for node in holders)
                 if copies < len(replicas):
