@@ -177,7 +177,7 @@ class Disk(Protocol):
         """Return the size of a file in bytes, or None if it does not exist."""
 
     async def sizes(self, paths: Sequence[str]) -> Sequence[int | None]:
-        """Return the size of each file in bytes, or None for a file that does not exist."""
+        """Return the size of each file in bytes, or None if it is missing or inaccessible."""
 
     async def list(self, directory: str) -> list[str]:
         """Return the sorted names in a directory, or an empty list if it does not exist."""

@@ -496,7 +496,7 @@ class BlobStore:
             row = self.row(blob)
             if row is None:
                 return False
-            is_whole = await self._context.disk.size(file_path(blob)) == row.size
+            is_whole = row.size in await self._context.disk.sizes([file_path(blob)])
             if row.where is Where.FILE and not is_whole:
                 self.suspect(blob)
                 await self._mark_missing(blob, row)

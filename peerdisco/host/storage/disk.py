@@ -87,7 +87,7 @@ class HostDisk:
         return await self.run_in_thread(_size, self._resolve(path))
 
     async def sizes(self, paths: Sequence[str]) -> Sequence[int | None]:
-        return await self.run_in_thread(lambda: [_size(self._resolve(path)) for path in paths])
+        return await self.run_in_thread(_find_sizes, list(map(self._resolve, paths)))
 
     async def list(self, directory: str) -> list[str]:
         return await self.run_in_thread(_list, self._resolve(directory))
@@ -415,6 +415,16 @@ def _size(path: Path) -> int | None:
         return path.stat().st_size
     except FileNotFoundError:
         return None
+
+
+def _find_sizes(paths: Sequence[Path]) -> list[int | None]:
+    sizes: list[int | None] = []
+    for path in paths:
+        try:
+            sizes.append(path.stat().st_size)
+        except OSError:
+            sizes.append(None)
+    return sizes
 
 
 def _list(directory: Path) -> list[str]:

@@ -33,7 +33,10 @@ def advise_rejoining(
     steps += _list_joining_steps(join_file, has_secret_file=has_secret_file)
     lines = [f"{error}."]
     if isinstance(error, LostDirectory):
-        lines.append(f"If you still have the directory, put it back at {root}, and start the node.")
+        lines.append(
+            f"If you still have the node's current directory, put it back at {root} in place of "
+            "anything that is there now, and start the node."
+        )
     lines.append("To rejoin the cluster as a new node:")
     lines += (f"  {number}. {step}" for number, step in enumerate(steps, 1))
     lines.append(

@@ -2,14 +2,13 @@
 
 The node's databases stay open after their files are deleted, so the node would keep acknowledging
 writes that no later start can find. Inode numbers cannot reveal this, because some file systems
-change them. The node instead reads its own key again, and a stamp that it keeps changing. The stamp
-also reveals an earlier copy of the same directory.
+change them. The node instead reads its own key again. To reveal a copy of its own directory, it
+also keeps appending to an open file, the *stamp*. A copy of that file does not grow.
 """
 
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
 
 from peerdisco.errors import LostDirectory
@@ -21,7 +20,7 @@ logger = logging.getLogger(__name__)
 STAMP_PATH = "metadata/stamp"
 DATABASES = ("metadata/log.sqlite", "metadata/index.sqlite")
 INTERVAL_S = 1.0
-CHECKS_PER_STAMP = 5
+STAMP_BYTES_MAX = 4096
 
 
 class DirectoryWatch:
@@ -31,25 +30,32 @@ class DirectoryWatch:
         self._disk = disk
         self._identity = identity
         self._name = name
-        self._stamp: bytes | None = None
-        """What the stamp's file contains, or None if that is unknown, as after a failed write."""
+        self._stamp_bytes: int | None = None
+        """The size of the stamp, or None if it is unknown, as after a failed write."""
 
     async def run(self) -> None:
         """Watch the directory until cancelled. Raises LostDirectory."""
-        for number in itertools.count():
+        while True:
             await self.check()
-            if number % CHECKS_PER_STAMP == 0:
-                await self._save_stamp(b"%d.%d" % (self._identity.generation, number))
-            await asyncio.sleep(INTERVAL_S)
+            try:
+                await self._extend_stamp()
+            except OSError as error:  # A node with a full disk keeps running.
+                logger.debug("stamp_not_written error=%s", error)
+                await asyncio.sleep(INTERVAL_S)
 
-    async def _save_stamp(self, stamp: bytes) -> None:
-        self._stamp = None
+    async def _extend_stamp(self) -> None:
+        """Create the stamp, and check the directory after each byte that is appended."""
+        self._stamp_bytes = None
+        stamp = await self._disk.create(STAMP_PATH)
         try:
-            await self._disk.save(STAMP_PATH, stamp)
-        except OSError as error:  # A node with a full disk keeps running.
-            logger.debug("stamp_not_saved error=%s", error)
-        else:
-            self._stamp = stamp
+            for size in range(1, STAMP_BYTES_MAX):
+                self._stamp_bytes = None
+                await stamp.write([b"."])
+                self._stamp_bytes = size
+                await asyncio.sleep(INTERVAL_S)
+                await self.check()
+        finally:
+            await stamp.close()
 
     async def check(self) -> None:
         """Raise LostDirectory if the directory is certainly not the node's own any more."""
@@ -69,9 +75,10 @@ class DirectoryWatch:
         key = await self._disk.read(KEY_PATH)
         if key.strip().lower() != self._identity.private_key.hex().encode():
             return "was replaced by the directory of another node"
-        for path, size in zip(DATABASES, await self._disk.sizes(DATABASES), strict=True):
-            if size is None:
+        for path in DATABASES:
+            if await self._disk.size(path) is None:
                 return f"has lost its database {path}"
-        if self._stamp is not None and await self._disk.read(STAMP_PATH) != self._stamp:
-            return "was replaced by an earlier copy"
+        expected = self._stamp_bytes
+        if expected is not None and await self._disk.size(STAMP_PATH) != expected:
+            return "was replaced by a copy"
         return ""

@@ -241,8 +241,9 @@ def report_missing_files(loads: Mapping[str, NodeLoad]) -> tuple[str, ...]:
     if not names:
         return ()
     notice = (
-        f"Files have recently vanished from the data directories of these nodes: {few(names)}. "
-        "Any other copies replace them. Find out what has changed the folder `dht` there."
+        f"These nodes have recently found files missing, truncated or inaccessible: {few(names)}. "
+        "The other nodes replace the files if they have a copy. Find out what has changed the "
+        "folder `dht` in the data directories."
     )
     return (notice,)
 
