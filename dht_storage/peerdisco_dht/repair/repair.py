@@ -358,6 +358,7 @@ class Repair:
             chosen = [(blob, row) for blob, row in rows if caches or row.role is Role.REPLICA]
             await self._check(chosen, scanning=True)
             self._coverage.advance_scan(after, len(rows))
+            await asyncio.sleep(0)  # A node without peers would otherwise block its event loop.
         self._coverage.end_scan()
 
     async def _check(
