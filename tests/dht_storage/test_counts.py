@@ -175,6 +175,12 @@ async def test_lost_blobs_are_counted_in_more_tags_than_are_remembered(cluster, 
     assert {tag: loss.count for tag, loss in checked.losses.items()} == {"day3": 1, "day4": 2}
     await node.storage.tags.delete("day4")
     await cluster.eventually(lambda: has_found(4, 4), 20.0)
+    for tag in ("day1", "day2", "day3"):
+        await node.storage.tags.delete(tag)
+    await cluster.eventually(lambda: has_found(1, 1), 20.0)
+    await node.storage.tags.undelete("day4")
+    search.check_soon("day4")
+    await cluster.eventually(lambda: has_found(3, 2), 20.0)
 
 
 @in_cluster(1, config=UNSCANNED)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nsmallest
 
@@ -23,6 +24,7 @@ from peerdisco_dht.blobs.messages import BATCH_MAX
 from peerdisco_dht.calls import NOTHING, Nothing
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError, Unavailable
+from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.repair.census import count_copies
@@ -111,6 +113,26 @@ class LostBlobs:
 
     async def check_page(self, prefix: str, after: str, limit: int) -> CheckedTags:
         """Check up to `limit` tags whose names start with `prefix` and sort after `after`."""
+        checked = await self._check_page(prefix, after, limit)
+        await self._report(checked)
+        return checked
+
+    def check_soon(self, tag: str) -> None:
+        """Check a tag in the background, because its earlier entries have been restored."""
+
+        async def check() -> None:
+            await self._report(await self._check([tag]))
+
+        with suppress(Unavailable):
+            self._context.background.start(check())
+
+    async def _report(self, checked: CheckedTags) -> None:
+        """Start a search if a check has found losses, because the status may not include them."""
+        if checked.losses:
+            alive = self._context.members.alive()
+            await ask_all(alive, lambda node: self._context.call(node, SEARCH, NOTHING))
+
+    async def _check_page(self, prefix: str, after: str, limit: int) -> CheckedTags:
         page = await self._tags.list(prefix, after=after, limit=limit)
         checked = await self._check(page.names)
         checked.is_complete &= not page.missing
@@ -183,7 +205,7 @@ class LostBlobs:
         after: str | None = ""
         while after is not None:
             checked = await (
-                self.check_page("", after, TAGS_AT_A_TIME) if is_full else self._check([*known])
+                self._check_page("", after, TAGS_AT_A_TIME) if is_full else self._check([*known])
             )
             for tag, loss in checked.losses.items():
                 if tag not in known and earlier.is_searching:

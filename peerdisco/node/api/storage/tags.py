@@ -149,6 +149,7 @@ class TagsApi:
                 caller=storage_caller,
                 admit=partial(self._storage.admit, name, storage_caller.name),
             )
+        self._storage.lost_blobs.check_soon(name)
         return await self._read_after_write(info, storage_caller)
 
     async def drop_versions(self, name: str, *, caller: Caller) -> None:
@@ -235,6 +236,7 @@ class TagsApi:
                     f"{error}; `peerdisco ddfs history {name}` lists the versions that "
                     "`peerdisco ddfs revert` can restore"
                 ) from None
+            self._storage.lost_blobs.check_soon(name)
             return await self._read_after_write(info, storage_caller)
 
     async def list(self, prefix: str, *, after: str, limit: int, deleted: bool = False) -> TagPage:
