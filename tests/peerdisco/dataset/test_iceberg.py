@@ -14,6 +14,7 @@ pytest.importorskip("pyiceberg")
 
 import pyarrow as pa  # noqa: E402
 from pyiceberg import transforms, types  # noqa: E402
+from pyiceberg.expressions import EqualTo  # noqa: E402
 from pyiceberg.manifest import DataFileContent, FileFormat  # noqa: E402
 from pyiceberg.typedef import Record  # noqa: E402
 
@@ -327,3 +328,45 @@ def test_a_warehouse_at_a_relative_path_is_uploaded(tmp_path, monkeypatch, nodes
         delete_positions(table, [0])
         rows = read(table, peer=nodes[0].address).to_arrow()
         assert count_rows(table.scan().to_arrow()) == count_rows(rows)
+
+
+@pytest.mark.ci("price = 19.99-expected0")
+@pytest.mark.parametrize(
+    ("condition", "expected"),
+    [
+        ("price = 19.99", [0, 2]),
+        ("price >= 19.99 and id < 3", [0, 2]),
+        ("price in (19.99, 7.5)", [0, 2]),
+        ("not price < 100", [4]),
+        ("price is nan or id = 1", [1, 4]),
+        ("price = 0", [5]),
+    ],
+)
+def test_a_filter_on_a_float_is_independent_of_the_files(catalog, condition, expected):
+    prices = pa.array([19.99, 5, 19.99, 50, math.nan, -0.0, None], "float32")
+    items = pa.table({"id": range(7), "price": prices})
+    for size in (1, 2, 7):
+        table = catalog.create_table(f"shop.items{size}", items.schema)
+        for start in range(0, 7, size):
+            table.append(items[start : start + size])
+        assert sorted(read(table.scan(condition)).collect(runner="inline")["id"]) == expected
+
+
+def test_a_float_that_a_file_lacks_is_null_as_in_any_other_file(catalog):
+    table = catalog.create_table("shop.items", pa.schema({"id": pa.int64()}))
+    table.append(pa.table({"id": [1]}))
+    with table.update_schema() as update:
+        update.add_column("price", types.DoubleType())
+    table.append(pa.table({"id": [2, 3], "price": [None, 1.0]}))
+    for condition, expected in [("price != 5", [3]), ("price is null", [1, 2])]:
+        assert sorted(read(table.scan(condition)).collect(runner="inline")["id"]) == expected
+
+
+@pytest.mark.parametrize("name", ["user.id", "home.zip.code", "home.city"])
+def test_a_filter_can_name_a_column_with_a_dot(catalog, name):
+    homes = [{"zip.code": number, "city": number} for number in (1, 2)]
+    events = pa.table({"user.id": [1, 2], "home": homes})
+    table = catalog.create_table("shop.events", events.schema)
+    table.append(events)
+    assert rows_of(read(table.scan(EqualTo(name, 2)))) == count_rows(events[1:])
+    assert rows_of(read(table).filter('"user.id" = 2')) == count_rows(events[1:])

@@ -24,6 +24,7 @@ from pyiceberg.io.pyarrow import (
 )
 from pyiceberg.schema import Schema, prune_columns, visit_with_partner
 from pyiceberg.table.name_mapping import parse_mapping_from_json
+from pyiceberg.types import DoubleType, FloatType, StructType
 
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.nesting import inner_arrays, with_inner_arrays
@@ -62,6 +63,20 @@ class Selection:
 def parse_schema(text: str) -> Any:
     """Convert the JSON of an Iceberg schema to pyiceberg's object."""
     return Schema.model_validate_json(text)
+
+
+def find_float_ids(schema: Any, bound: Any) -> set[int]:
+    """Return the IDs of the float columns that a bound filter tests."""
+    ids = extract_field_ids(bound)
+    return {each for each in ids if isinstance(schema.find_type(each), FloatType | DoubleType)}
+
+
+def _name_by_ids(fields: Sequence[Any]) -> Iterator[Any]:
+    """Rename fields and their struct fields, since pyiceberg takes a dot in a name for nesting."""
+    for field in fields:
+        kind = field.field_type
+        kind = StructType(*_name_by_ids(kind.fields)) if kind.is_struct else kind
+        yield field.model_copy(update={"name": f"f{field.field_id}", "field_type": kind})
 
 
 @reads(ReaderKind.ROW_GROUPS)
@@ -148,10 +163,12 @@ class _Converter:
             schema = parse_schema(selection.filter_schema)
             bound = bind(schema, selection.row_filter, selection.is_case_sensitive)
             compared = extract_field_ids(bound) & self._in_file.field_ids
+            # pyiceberg would test a column that the file lacks by Python's rules, not by Arrow's.
+            compared |= find_float_ids(schema, bound)
             needed |= compared
             # The filter uses the current types. With the file's narrower types, pyiceberg would
             # round the filter's constants.
-            self._compared = prune_columns(schema, compared)
+            self._compared = Schema(*_name_by_ids(prune_columns(schema, compared).fields))
             remaining = translate_column_names(bound, self._compared, True, constants)
             bound = bind(self._compared, remaining, True)
             self._filter = expression_to_pyarrow(bound, self._compared)

@@ -13,8 +13,8 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-from pyiceberg.expressions import AlwaysTrue
-from pyiceberg.expressions.visitors import bind, extract_field_ids
+from pyiceberg.expressions import AlwaysTrue, And, Or
+from pyiceberg.expressions.visitors import bind, extract_field_ids, rewrite_not
 from pyiceberg.io.pyarrow import _read_deletes
 from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent
 from pyiceberg.table import DataScan
@@ -23,7 +23,7 @@ from pyiceberg.transforms import IdentityTransform
 from peerdisco.client.errors import BadInput
 from peerdisco.dataset.sources.delta.reader import pack_deletions
 from peerdisco.dataset.sources.files import FILES_AT_ONCE
-from peerdisco.dataset.sources.iceberg.reader import Selection
+from peerdisco.dataset.sources.iceberg.reader import Selection, find_float_ids
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.local_paths import from_url_path, with_slashes
 from peerdisco_common.urls import has_scheme
@@ -65,7 +65,8 @@ def read_snapshot(scan: Any, name: str) -> Snapshot:
         selection = _describe_selection(scan)
         snapshot = scan.snapshot() if isinstance(scan, DataScan) else None
         _check_scan(scan, snapshot)
-        tasks = list(scan.plan_files())
+        pruning = _remove_float_tests(scan, rewrite_not(scan.row_filter))
+        tasks = list(scan.update(row_filter=pruning).plan_files())
         files = {_locate_file(task.file.file_path): task.file for task in tasks}
         _check_files(files, len(tasks))
         deletions = _read_deletions(scan.io, tasks)
@@ -73,6 +74,20 @@ def read_snapshot(scan: Any, name: str) -> Snapshot:
         raise BadInput(f"cannot read the Iceberg table {name}: {error}") from None
     number = snapshot.snapshot_id if snapshot else None
     return Snapshot(number, selection, scan.table_metadata.specs(), files, deletions)
+
+
+def _remove_float_tests(scan: Any, condition: Any) -> Any:
+    """Widen a filter without negations, so that no file is skipped because of a float column.
+
+    pyiceberg compares a file's bounds with an unrounded constant, and ignores NaN in them. It would
+    skip files whose rows match the filter.
+    """
+    if isinstance(condition, And | Or):
+        sides = (_remove_float_tests(scan, side) for side in (condition.left, condition.right))
+        return type(condition)(*sides)
+    schema = scan.table_metadata.schema()
+    has_floats = find_float_ids(schema, bind(schema, condition, scan.case_sensitive))
+    return AlwaysTrue() if has_floats else condition
 
 
 def _describe_selection(scan: Any) -> Selection:
