@@ -365,6 +365,8 @@ class RunInfo(Message, frozen=True, array_like=True):
         schedule: The name of the schedule that has started the run, if any.
         sources: The options that name local files and packages, as they were given, for display.
         allow_shrink: Whether a person has allowed this run to remove rows of an earlier load.
+        follows_success: Whether this is a schedule's regular run, and the regular run before it has
+            succeeded. It is set only if all nodes support `Feature.SHRINK_REPORTS`.
     """
 
     command: str
@@ -374,6 +376,7 @@ class RunInfo(Message, frozen=True, array_like=True):
     schedule: str = ""
     sources: tuple[tuple[str, str], ...] = ()
     allow_shrink: bool = False
+    follows_success: bool = False
 
 
 class JobSpec(Message, frozen=True, array_like=True):

@@ -131,7 +131,7 @@ def show_schedule(name: str, cluster: Cluster, output: Printer) -> None:
         "Blocked by": view.problem,
     }
     lines = [f"{key + ':':12}{fact}" for key, fact in facts.items() if fact]
-    output.value(view, "\n".join([*lines, *_describe_choices(view)]))
+    output.value(view, "\n".join([*lines, *_describe_shrink(view), *_describe_choices(view)]))
     if view.runs and not output.json:
         click.echo()
         columns = ("Run", "State", "Cause", "From", "Until", "Duration", "Version")
@@ -307,6 +307,19 @@ def _describe_run(view: ScheduleView, run: ScheduledRunView) -> tuple[str, ...]:
         span(run.duration) if run.duration else "-",
         str(run.version or "-"),
     )
+
+
+def _describe_shrink(view: ScheduleView) -> list[str]:
+    """Return the lines about the newest run that has replaced an earlier load with fewer rows."""
+    run = next((run for run in view.runs if run.shrinks), None)
+    if run is None:
+        return []
+    return [
+        "",
+        f"The run {run.name} has replaced an earlier load with fewer rows.",
+        *filter(None, [run.shrink_report]),
+        "If that is intended, pass allow_shrink=True to write. The run's output has the details.",
+    ]
 
 
 def _describe_choices(view: ScheduleView) -> list[str]:

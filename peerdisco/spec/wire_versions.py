@@ -108,6 +108,7 @@ class Feature(enum.Enum):
     LOSS_COUNTS = 9, "The search for lost blobs announces its progress, and counts the blobs."
     SPLIT_CLUSTERS = 9, "Nodes report that the sides of an outage have given each other up."
     TIMED_CALLS = 9, "Tasks count the calls that succeed or time out under `call_timeout`."
+    SHRINK_REPORTS = 9, "A regular run may shrink an inferred load, which its schedule reports."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -39,7 +39,7 @@ class Attempt(msgspec.Struct, frozen=True):
         pack: The path of the run's job pack.
         folder: The temporary directory that contains the program.
         secrets: The names of the environment variables that contain secrets.
-        time, since, timezone, schedule, allow_shrink: See `RunInfo`.
+        time, since, timezone, schedule, allow_shrink, follows_success: See `RunInfo`.
         secret_names: The names under which the cluster stores the `secrets`.
         stop_file: The file that exists once the program has been asked to stop.
         is_check: Whether the program is being replayed for `--check-restart`.
@@ -60,6 +60,7 @@ class Attempt(msgspec.Struct, frozen=True):
     stop_file: str = ""
     is_check: bool = False
     allow_shrink: bool = False
+    follows_success: bool = False
 
 
 def current_attempt() -> Attempt | None:

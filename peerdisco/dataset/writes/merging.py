@@ -48,6 +48,7 @@ from peerdisco.dataset.writes.matching import Match, aggregate, match_condition,
 from peerdisco.dataset.writes.notices import warn_of_missing_columns
 from peerdisco.dataset.writes.reloading import (
     Load,
+    Removal,
     check_earlier_load_is_kept,
     find_load,
     report_load,
@@ -161,9 +162,9 @@ class _Merge:
         load = self._find_load(query)
         if load is None:
             return self._commit(match, rewritten, rows, suffix)
-        removed = self._check_reload(match, rewritten, load) if rewritten else 0
+        removed = self._check_reload(match, rewritten, load) if rewritten else Removal()
         job = self._commit(match, rewritten, rows, suffix)
-        report_load(self._request, job.name, removed, len(self._staged.rows()))
+        report_load(self._jobs.cluster, self._request, job.name, removed, len(self._staged.rows()))
         return job
 
     def _find_load(self, query: Node) -> Load | None:
@@ -178,8 +179,8 @@ class _Merge:
             return load if operators & {"=", ">", ">="} else None
         return load
 
-    def _check_reload(self, match: Match, paths: Sequence[str], load: Load) -> int:
-        """Return how many rows the load of an interval removes, unless it must be refused."""
+    def _check_reload(self, match: Match, paths: Sequence[str], load: Load) -> Removal:
+        """Count the rows that the load of an interval removes, unless it must be refused."""
         source = self._source(paths)
         old_rows = match.matching(build_node(source.read, source=source))
         compute = partial(self._jobs.compute, _CHECK)

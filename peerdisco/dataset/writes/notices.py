@@ -75,7 +75,7 @@ def may_have_forgotten_mode(cluster: Cluster, request: Request) -> bool:
 
 def warn_of_replacement(cluster: Cluster, target: WriteTarget, job: str) -> None:
     """Warn that a write has replaced a table built by appends, and explain how to undo it."""
-    undo = _how_to_undo(cluster, target.tag, job) if target.is_tag else "Folders have no undo"
+    undo = describe_undo(cluster, target.tag, job) if target.is_tag else "Folders have no undo"
     warn(
         f"{target} was built by appends, and this write has replaced its rows, because the "
         "default mode is 'replace'. Pass mode='append' to add rows, or mode='replace' to replace "
@@ -83,7 +83,11 @@ def warn_of_replacement(cluster: Cluster, target: WriteTarget, job: str) -> None
     )
 
 
-def _how_to_undo(cluster: Cluster, tag: str, job: str) -> str:
+def describe_undo(cluster: Cluster, tag: str, job: str, *, is_guarded: bool = False) -> str:
+    """Return a sentence with the command that undoes a job's write to a tag.
+
+    If `is_guarded` is set, the command fails instead of also undoing any later write.
+    """
     command = f"To undo the write, run: peerdisco ddfs revert {tag}"
     with suppress(CommError):  # the write has succeeded, and must not seem to have failed
         events = cluster.tag_history(tag, token=default_token(write=False)).events
@@ -95,7 +99,8 @@ def _how_to_undo(cluster: Cluster, tag: str, job: str) -> str:
             None,
         )
         if before is not None and before.readable:
-            return f"{command} {before.version}"
+            guard = f" --if-version {job_events[0].version}" if is_guarded else ""
+            return f"{command} {before.version}{guard}"
         if before is not None:
             return f"The earlier version was not kept; see `peerdisco ddfs history {tag}`"
-    return command
+    return f"To undo the write, see: peerdisco ddfs history {tag}" if is_guarded else command

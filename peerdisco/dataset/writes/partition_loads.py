@@ -20,7 +20,12 @@ from peerdisco.dataset.sql.expressions import expression
 from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.dataset.writes.matching import Compute, Match, aggregate
 from peerdisco.dataset.writes.merging import read_staged
-from peerdisco.dataset.writes.reloading import check_earlier_load_is_kept, find_load, report_load
+from peerdisco.dataset.writes.reloading import (
+    Removal,
+    check_earlier_load_is_kept,
+    find_load,
+    report_load,
+)
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
 from peerdisco.spec.table_changes import in_partitions
@@ -50,7 +55,7 @@ def load_partitions(
     layout, _ = table.plan_change(request, staged.schema)
     schema, _ = decode_note(layout.note(staged.schema, has_rows=False))
     new_rows = read_staged(staged, schema, layout)
-    removed = 0
+    removed = Removal()
     if paths := _list_replaced_parts(table, new_rows, compute):
         old_rows = _read_parts(table, paths)
         removed = check_earlier_load_is_kept(request, load, old_rows, new_rows, compute)
@@ -59,7 +64,7 @@ def load_partitions(
     job = write(
         jobs.run(), build_node(rows.step, stored) if isinstance(rows.step, Sort) else stored
     )
-    report_load(request, job.name, removed, len(staged.rows()))
+    report_load(run.cluster, request, job.name, removed, len(staged.rows()))
     jobs.discard_staged(staged)
     return job
 

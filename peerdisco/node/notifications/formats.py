@@ -11,7 +11,13 @@ from peerdisco_common.rest.webhook import Event, Format
 
 _DISCORD_SUPPRESS_EMBEDS = 1 << 2
 _CARD_SCHEMA = "http://adaptivecards.io/schemas/adaptive-card.json"
-_GOOD_NEWS = (Event.SUCCEEDED, Event.RECOVERED, Event.TOLERANCE_RESTORED, Event.TEST)
+_NO_FAILURES = (
+    Event.SUCCEEDED,
+    Event.SHRUNK,
+    Event.RECOVERED,
+    Event.TOLERANCE_RESTORED,
+    Event.TEST,
+)
 _ANGLE_QUOTES = str.maketrans("<>", "\u2039\u203a")
 """Google Chat has no escape for the brackets of a mention such as `<users/all>`."""
 
@@ -52,7 +58,7 @@ def _build_card(text: str) -> object:
 
 def _choose_signal(state: State, report: Report) -> str:
     """Return the suffix of a watchdog's URL. A request without a suffix means that all is well."""
-    if report.event not in _GOOD_NEWS:
+    if report.event not in _NO_FAILURES:
         return "/fail"
     is_good_night = report.event == Event.SUCCEEDED and not report.is_backfill
     # The success of one schedule must not hide another problem.

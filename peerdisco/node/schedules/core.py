@@ -44,6 +44,7 @@ HISTORY_RUNS_MIN = 20
 HELD_TABLES_MAX = 6
 TABLE_CHARACTERS_MAX = 100
 ERROR_CHARACTERS_MAX = 300
+SHRINK_REPORT_BYTES_MAX = 500
 OVERDUE_AFTER_S = 900.0
 FUTURE_S_MAX = 3600.0
 """A recorded time that is further in the future comes from a wrong clock, and is ignored."""
@@ -84,6 +85,7 @@ class Outcome(NamedTuple):
         doubled_tables: The tables that would contain duplicate rows if the run were repeated.
         has_rewritten, shrinking_table: See `HoldView`.
         loads: See `ScheduledRunView`.
+        shrink_reports: A report for each write that has replaced an earlier load with fewer rows.
     """
 
     state: RunState
@@ -96,6 +98,7 @@ class Outcome(NamedTuple):
     has_rewritten: bool = False
     shrinking_table: str = ""
     loads: int = 0
+    shrink_reports: tuple[str, ...] = ()
 
 
 # Times.
@@ -180,11 +183,15 @@ def follow_clock(schedule: Schedule, now: Now) -> Schedule:
 # Runs.
 
 
-def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Schedule:
+def begin_run(
+    schedule: Schedule, name: str, now: Now, contents: Contents, *, reports_shrinks: bool = False
+) -> Schedule:
     """Return the schedule with a newly started run. Call this only if a run is due.
 
     Unless the run is a backfill, it satisfies all pending reasons to run at once: cron times,
     changes of the watched tag, manual triggers and retries.
+
+    `reports_shrinks` says whether all nodes support `Feature.SHRINK_REPORTS`.
     """
     if schedule.backfills and _is_turn_of_backfill(schedule, now):
         interval = schedule.backfills[0]
@@ -209,7 +216,15 @@ def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Sc
         repeats=schedule.repeats + 1 if is_repeat else 0,
         allow_shrink=False,
     )
-    run = Run(name, cause, since, max(since, time), allow_shrink=schedule.allow_shrink)
+    follows_success = any(run.state is RunState.DONE for run in schedule.regular_runs[:1])
+    run = Run(
+        name,
+        cause,
+        since,
+        max(since, time),
+        allow_shrink=schedule.allow_shrink,
+        follows_success=follows_success and reports_shrinks,
+    )
     return _add_run(covered, run)
 
 
@@ -287,9 +302,12 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
         duration_s=math.ceil(outcome.duration_s),
         appends=bool(outcome.doubled_tables),
         loads=outcome.loads,
+        shrinks=len(outcome.shrink_reports),
+        shrink_report=_join_reports(outcome.shrink_reports),
     )
-    # The register has room for the error of only one run.
+    # The register has room for only one error and one report.
     earlier = [replace(other, error="") if error else other for other in schedule.runs[1:]]
+    earlier = [replace(other, shrink_report="") if run.shrinks else other for other in earlier]
     ended = replace(schedule, runs=(run, *earlier), active=None)
     if not run.is_backfill:
         ended = replace(ended, error=error)
@@ -304,6 +322,16 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
     ):
         return replace(ended, repeat_at=now.earliest + schedule.policy.repeat_delay_s)
     return ended
+
+
+def _join_reports(reports: tuple[str, ...]) -> str:
+    """Join as many whole reports as fit, since half of a command could do something else."""
+    joined = ""
+    for report in reports:
+        longer = f"{joined}; {report}" if joined else report
+        if len(longer.encode(errors="replace")) <= SHRINK_REPORT_BYTES_MAX:
+            joined = longer
+    return joined
 
 
 def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
@@ -491,6 +519,8 @@ def _describe_run(run: Run) -> ScheduledRunView:
         version=run.version,
         duration=run.duration_s,
         loads=run.loads,
+        shrinks=run.shrinks,
+        shrink_report=run.shrink_report,
     )
 
 

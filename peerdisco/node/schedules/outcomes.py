@@ -62,6 +62,7 @@ async def find_outcome(
         has_rewritten=any(append.is_rewrite for append in doubling),
         shrinking_table="".join(run_logs.find_markers(entries, run_logs.SHRINK)[-1:]),
         loads=len(run_logs.find_markers(entries, run_logs.LOADED)),
+        shrink_reports=tuple(run_logs.find_markers(entries, run_logs.SHRUNK)),
     )
     return outcome, doubling
 

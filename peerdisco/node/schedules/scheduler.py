@@ -33,7 +33,7 @@ from peerdisco.node.schedules.watched_tags import WatchedTags
 from peerdisco.node.status.schedule_alerts import encode_alerts
 from peerdisco.spec.job_names import job_name
 from peerdisco.spec.reports import run_logs
-from peerdisco.spec.wire_versions import Feature, common_wire, supporting_nodes
+from peerdisco.spec.wire_versions import Feature, common_wire, supporting_nodes, supports
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.rest.schedules import RunState
@@ -231,7 +231,9 @@ class Scheduler:
         is_only_tag = core.next_time(replace(schedule, owed=None), now) > now.earliest
         chain = await self._measure_chain(name, schedule.definition.when) if is_only_tag else 0
         schedule = replace(schedule, chain=chain)
-        return core.begin_run(schedule, job_name(name, now.earliest, self._entropy), now, contents)
+        run = job_name(name, now.earliest, self._entropy)
+        reports = supports(common_wire(self.ports.members.wires()), Feature.SHRINK_REPORTS)
+        return core.begin_run(schedule, run, now, contents, reports_shrinks=reports)
 
     async def _measure_chain(self, name: str, tag: str) -> int:
         """Return the length of the chain of scheduled runs that led to a tag's latest change.
@@ -299,6 +301,7 @@ class Scheduler:
             timezone=timezone,
             schedule=name,
             allow_shrink=run.allow_shrink,
+            follows_success=run.follows_success,
         )
         spec = replace(
             pack.spec, name=run.name, submitted_at=0.0, temporary_tag="", parent_run="", run=info

@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 import peerdisco
+from peerdisco.cli.ddfs import ddfs
 from peerdisco.cli.schedule import schedule as schedule_commands
 from peerdisco.client.errors import PeerdiscoError, Refused
 from tests.peerdisco.end_to_end.conftest import wait_until
@@ -215,3 +216,63 @@ def test_other_ways_to_replace_an_interval_are_checked_too(cluster, add, tmp_pat
     assert b"removed 2 rows and added 3 rows" in b"".join(data for _, data in printed)
     target = f"file://{tmp_path}/days/" if kind == "folder" else "tag://days"
     assert peerdisco.read(target, peer=cluster).count() == 3
+
+
+SNAPSHOT = """
+day = peerdisco.run_interval().end.date()
+folder, kind = sys.argv[1:]
+tickets = peerdisco.read(f"file://{folder}/export.csv", schema={"id": int}).select("id")
+today = tickets.with_columns(day=peerdisco.sql("$day::date", day=day))
+target = f"file://{folder}/open/" if kind == "folder" else "tag://open"
+options = {"mode": "replace_partitions", "partition_by": "day", "allow_shrink": kind == "allowed"}
+today.write(target, **({"replace_where": f"day = '{day}'"} if kind == "where" else options))
+"""
+
+
+def rebuild_snapshot(cluster, add, folder, kind, program=SNAPSHOT):
+    export(folder, 1, 2, 3)
+    add(program, folder, kind, since=datetime.now(UTC) - timedelta(hours=1))
+    cluster.schedules.trigger("load", wait=True)
+    export(folder, 1, 3)
+
+
+@pytest.mark.ci("partitions")
+@pytest.mark.parametrize("kind", ["partitions", "where", "allowed"])
+def test_a_snapshot_may_shrink_and_can_be_restored(cluster, add, command, nodes, tmp_path, kind):
+    rebuild_snapshot(cluster, add, tmp_path, kind)
+    run = cluster.schedules.trigger("load", wait=True).runs[0]
+    assert column(cluster, "open", "id") == [1, 3]
+    printed = b"".join(data for _, data in peerdisco.Run(run.name, cluster).printed()).decode()
+    if kind == "allowed":
+        assert (run.shrinks, "undo" in printed + command("show load")) == (0, False)
+        return
+    pattern = r"had 3 rows .* now has 2\. .* peerdisco ddfs (revert .*)"
+    (undo,) = re.findall(pattern, printed)
+    assert re.findall(pattern, command("show load")) == [undo]
+    assert undo in fetch(nodes[0], "/schedules/load")
+    for is_first in (True, False):  # The command never undoes a later change.
+        result = CliRunner().invoke(ddfs, undo.split(), env={"PEERDISCO": nodes[0].address})
+        assert (result.exit_code == 0) == is_first
+        assert column(cluster, "open", "id") == [1, 2, 3]
+
+
+@pytest.mark.parametrize("reason", ["folder", "empty", "contains", "failure", "rerun"])
+def test_any_other_smaller_snapshot_is_refused(cluster, add, tmp_path, reason):
+    kind = "where" if reason in ("empty", "contains") else reason
+    declared = """with_columns(t=peerdisco.sql("$t", t=peerdisco.run_time()))"""
+    declared += ".filter(peerdisco.run_interval().contains('t'))"
+    program = SNAPSHOT.replace('select("id")', declared) if reason == "contains" else SNAPSHOT
+    rebuild_snapshot(cluster, add, tmp_path, kind, program)
+    if reason == "empty":
+        export(tmp_path)
+    elif reason == "failure":
+        (tmp_path / "export.csv").unlink()
+        assert not fail(cluster).held
+        export(tmp_path, 1, 3)
+    elif reason == "rerun":
+        run = cluster.schedules.trigger("load", wait=True).runs[0]
+        export(tmp_path, 1)
+        with pytest.raises(PeerdiscoError, match="Nothing was written"):
+            peerdisco.Run(cluster.rerun(run.name), cluster).wait()
+        return
+    assert fail(cluster).held
