@@ -91,6 +91,17 @@ def check_integer(name: str, value: int, least: int) -> int:
     return count
 
 
+def check_stacking(stack_vectors: object, batch_format: str) -> bool | None:
+    """Validate the `stack_vectors` argument of a batch function."""
+    if stack_vectors is None:
+        return None
+    if not isinstance(stack_vectors, bool):
+        raise TypeError(f"stack_vectors must be True or False; got {stack_vectors!r:.100}")
+    if batch_format != "numpy":
+        raise ValueError(f"stack_vectors needs format='numpy', but the format is {batch_format!r}")
+    return stack_vectors
+
+
 def check_format(name: str) -> str:
     """Return `name` if it is a supported batch format, and raise BadQuery otherwise."""
     if name not in FORMATS:

@@ -41,6 +41,7 @@ from peerdisco.dataset.arguments import (
     check_format,
     check_function,
     check_integer,
+    check_stacking,
     constants_to_sql,
     declare_parallel,
     flatten_arguments,
@@ -445,6 +446,7 @@ class Dataset(DatasetActions):
         rows: int = 8192,
         format: Format = "arrow",
         schema: Columns | None = None,
+        stack_vectors: bool | None = None,
         **resources: Any,
     ) -> Dataset:
         """Apply a Python function to batches of up to `rows` rows.
@@ -456,6 +458,9 @@ class Dataset(DatasetActions):
             format: The type of batch that the function receives. `arrow`, `pandas` and `polars` are
                 tables, `numpy` is a dictionary of arrays, and `rows` is a list of rows.
             schema: The names and types of all output columns. By default, they are inferred.
+            stack_vectors: For the format `numpy`, whether one-dimensional arrays of equal length
+                from `map` or `flat_map` arrive as one two-dimensional array. If False, they arrive
+                as an array of objects. By default, they are stacked, and the job warns of that.
             resources: `cpus`, `gpus`, `memory` and `labels`, as in `Stage`. `parallel`, `task_rows`
                 and `call_timeout` work as in `map`.
 
@@ -471,7 +476,11 @@ class Dataset(DatasetActions):
             [{'y': 2}, {'y': 4}]
         """
         step = BatchFunction(
-            "map_batches", function, check_format(format), check_integer("rows", rows, 1)
+            "map_batches",
+            function,
+            check_format(format),
+            check_integer("rows", rows, 1),
+            check_stacking(stack_vectors, format),
         )
         return self._add_function(step, self._table, schema, resources)
 
@@ -941,6 +950,7 @@ class Groups:
         *,
         format: Format = "arrow",
         schema: Columns | None = None,
+        stack_vectors: bool | None = None,
         **resources: Any,
     ) -> Dataset:
         """Call a Python function once for each group.
@@ -951,13 +961,20 @@ class Groups:
                 memory of a task.
             format: The type of batch that the function receives, as in `Dataset.map_batches`.
             schema: The names and types of all output columns. By default, they are inferred.
+            stack_vectors: Whether NumPy vectors are stacked, as in `Dataset.map_batches`.
             resources: `cpus`, `gpus`, `memory` and `labels`, as in `Stage`.
 
         Returns:
             A dataset with the rows of all returned batches.
         """
         check_unsorted(self._rows._node, "map_groups", "sort within the function")
-        step = BatchFunction("map_groups", function, check_format(format))
+        step = BatchFunction(
+            "map_groups",
+            function,
+            check_format(format),
+            None,
+            check_stacking(stack_vectors, format),
+        )
         grouped = add_step(Group((*self._keys, *self._named)), self._keyed._table)
         return self._rows._add_function(step, grouped, schema, resources)
 

@@ -259,10 +259,14 @@ def _all_or_none(result: Iterable[Any], row: Any, reject: Reject) -> Iterator[An
 
 @dataclass(frozen=True)
 class BatchFunction(Function):
-    """A `map_batches` step, or a `map_groups` step if the batch size `rows` is None."""
+    """A `map_batches` step, or a `map_groups` step if the batch size `rows` is None.
+
+    `stack_vectors` is the user's choice, if any; see `vectors.py`.
+    """
 
     format: str
     rows: int | None = None
+    stack_vectors: bool | None = None
 
     def apply(
         self, tables: Iterable[pa.Table], reject: Reject, invoke: Invoke
