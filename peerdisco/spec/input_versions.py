@@ -7,7 +7,7 @@ Three parts of a job check this, in different ways:
 
 - All splits of a file must read the version that the client saw. That version is identified by its
   `checksum` and its validator, which is an identifier from the server, such as an ETag. A file
-  that a dataset reads in place has its version in its URL (`check_named_version`).
+  that a dataset reads in place has its version in its URL (`has_named_version`).
 
 - Stored outputs are valid only for the input versions that were read (`InputVersions`). A version
   is a string that is equal only if the bytes are equal. An empty string means unknown, and matches
@@ -30,6 +30,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from functools import lru_cache
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, BinaryIO
 from zlib import crc32
 
@@ -52,6 +54,9 @@ TICK_S, COARSE_TICK_S = 0.05, 2.0
 """The resolution of file modification times. The coarse one applies to whole seconds."""
 COARSE_TIME_NS = 10_000_000
 """File systems whose times are multiples of this, such as FAT and SSHFS, have no change time."""
+MOUNTS = Path("/proc/self/mountinfo")
+DEVICES_MAX = 64
+"""The number of devices whose type of file system is remembered."""
 
 ID_KEYS = ("ETag", "etag", "generation", "version")
 TIME_KEYS = ("mtime", "modify")
@@ -114,12 +119,12 @@ class FileVersion:
         """Return the current version of an open file. Raises OSError."""
         status = os.fstat(descriptor)
         samples = _checksum_samples(descriptor, status.st_size)
-        return cls((status.st_dev, status.st_ino), status.st_size, status.st_mtime_ns, samples)
+        return cls(identify_file(status), status.st_size, status.st_mtime_ns, samples)
 
     def check(self, descriptor: int, name: str, read: Iterable[Checksums] = ()) -> None:
         """Raise FileChanged unless an open file still has this version, or has only grown."""
         status = os.fstat(descriptor)
-        if (status.st_dev, status.st_ino) != self.inode:
+        if identify_file(status) != self.inode:
             raise FileChanged(name, "replaced")
         if status.st_size < self.size:
             raise FileChanged(name, "truncated")
@@ -206,9 +211,28 @@ def _is_stored(status: os.stat_result) -> bool:
     return stat.S_ISREG(status.st_mode) and getattr(status, "st_blocks", status.st_size) > 0
 
 
+def identify_file(status: os.stat_result) -> tuple[int, int]:
+    """Return a file's device and inode number.
+
+    The number is 0 on FUSE, which may renumber an unchanged file that the kernel has forgotten.
+    """
+    is_fuse = find_file_system(status.st_dev).partition(".")[0] in ("fuse", "fuseblk")
+    return status.st_dev, 0 if is_fuse else status.st_ino
+
+
+@lru_cache(maxsize=DEVICES_MAX)
+def find_file_system(device: int) -> str:
+    """Return the type of a device's file system on Linux, such as `fuse.sshfs`, or else ""."""
+    with suppress(OSError):
+        for mount in MOUNTS.read_bytes().splitlines():
+            if mount.split()[2].decode() == f"{os.major(device)}:{os.minor(device)}":
+                return mount.partition(b" - ")[2].partition(b" ")[0].decode(errors="replace")
+    return ""
+
+
 def version_of_file(status: os.stat_result, separator: str = " ") -> str:
     """Return a string that changes with a local file, provided that it `has_change_time`."""
-    parts = status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino
+    parts = status.st_size, status.st_mtime_ns, status.st_ctime_ns, identify_file(status)[1]
     return separator.join(map(str, parts))
 
 
@@ -217,11 +241,9 @@ def has_change_time(status: os.stat_result) -> bool:
     return not is_windows() and status.st_ctime_ns % COARSE_TIME_NS != 0
 
 
-def check_named_version(url: str, file: BinaryIO, name: str) -> None:
-    """Raise FileChanged if a `file://` URL names a version that the open file does not have."""
-    version = url.partition(FILE_VERSION)[2]
-    if version and version != version_of_file(os.fstat(file.fileno()), "-"):
-        raise FileChanged(name, "changed")
+def has_named_version(url: str, file: BinaryIO) -> bool:
+    """Return True if an open file has the version that its `file://` URL names."""
+    return url.partition(FILE_VERSION)[2] == version_of_file(os.fstat(file.fileno()), "-")
 
 
 def info_differs(before: Mapping[str, Any], now: Mapping[str, Any]) -> bool:
@@ -284,11 +306,15 @@ class InputVersions:
     """Records the version of each input that a task attempt reads.
 
     `began_at` is a wall-clock time before the attempt opened its first input.
+
+    Attributes:
+        bypassed: The URLs with a version whose files may have been read without checking it.
     """
 
     def __init__(self, began_at: float = 0.0) -> None:
         self._began_at = began_at
         self.by_url: dict[str, str] = {}
+        self.bypassed: set[str] = set()
 
     def note(self, url: str, version: str) -> None:
         """Record the version of an input.

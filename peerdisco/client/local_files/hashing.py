@@ -14,21 +14,24 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
 from peerdisco.client.local_files import hash_cache
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.upload import identify_blob
-from peerdisco.spec.input_versions import FileVersion, has_change_time, version_of_file
+from peerdisco.spec.input_versions import (
+    FileVersion,
+    find_file_system,
+    has_change_time,
+    version_of_file,
+)
 from peerdisco_common.rest.messages import BlobView
 
 SETTLED_S = 2.0
 """A newer file is not remembered, because a further change might leave its times as they are."""
 REMEMBERED_BYTES_MIN = 128 << 10
 """Hashing a smaller file costs no more than looking it up."""
-DEVICES_MAX = 64
 
 
 class Hashed(NamedTuple):
@@ -85,14 +88,9 @@ def _inspect(path: Path) -> tuple[os.stat_result, bytes]:
     return status, hash_cache.make_key(place, version_of_file(status), sampled.samples)
 
 
-@lru_cache(maxsize=DEVICES_MAX)
 def _is_in_memory(device: int) -> bool:
     """Return True for Linux's tmpfs, where a write through a memory map may change no time."""
-    with suppress(OSError):
-        number = f" {os.major(device)}:{os.minor(device)} ".encode()
-        mounts = Path("/proc/self/mountinfo").read_bytes().splitlines()
-        return any(number in mount and b" - tmpfs " in mount for mount in mounts)
-    return False
+    return find_file_system(device) == "tmpfs"
 
 
 def _hash_large(path: Path, key: bytes, on_read: Callable[[int], None]) -> str:

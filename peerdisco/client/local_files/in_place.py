@@ -1,7 +1,7 @@
 """Lets tasks on this machine read a dataset's local files where they are.
 
-Each file's URL names its version, and a task fails if it finds any other version. All tasks thus
-read the same contents, and a job that has seen a change never commits its output.
+Each file's URL names its version, and a task fails if it reads from any other version. All tasks
+thus read the same contents, and a job that has read a change never commits its output.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from threading import Event
 from typing import TYPE_CHECKING, BinaryIO
 
 from peerdisco.client.errors import BadInput
-from peerdisco.spec.input_versions import Checksums, FileChanged, FileVersion
+from peerdisco.spec.input_versions import Checksums, FileChanged, FileVersion, identify_file
 from peerdisco_common.range_file import RangeFile
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class Piece:
         # A log may be rotated once it has been read.
         with _errors_naming(self.path), suppress(FileNotFoundError), self.path.open("rb") as file:
             now = os.fstat(file.fileno())
-            if (now.st_dev, now.st_ino) == self.version.inode and now.st_size > self.version.size:
+            if identify_file(now) == self.version.inode and now.st_size > self.version.size:
                 self.version.check(file.fileno(), str(self.path), self.read)
 
 

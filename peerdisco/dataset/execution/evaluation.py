@@ -57,6 +57,7 @@ from peerdisco.dataset.plan.python_steps import (
 )
 from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
 from peerdisco.dataset.plan.totals import Totals
+from peerdisco.dataset.plan.vectors import warn_of_stacking
 from peerdisco.dataset.sql.engine import Query, Stream
 from peerdisco.dataset.tables.json_originals import list_json_columns
 from peerdisco.dataset.tables.rows import PICKLES, iter_rows, pickle_rows, take_bytes, unpickle_rows
@@ -137,7 +138,7 @@ class Evaluation:
         ending.callback(self._times.report)
         self._tabulated = {node.inputs[0] for node in running if isinstance(node.step, Tabulate)}
         if any(isinstance(node.step, Limit) for node in running):
-            ending.enter_context(checking_versions())
+            ending.enter_context(checking_versions(files.entries))
         for source in (node for node in running if not node.inputs):
             ending.enter_context(counting_source_rows(source, files.entries))
 
@@ -270,7 +271,8 @@ class Evaluation:
             case RowFunction():
                 return self._apply(node)
             case BatchFunction():
-                return step.apply(self._read(child), reject, self._watches[node].call_with_batch)
+                batches = warn_of_stacking(node, self._read(child))
+                return step.apply(batches, reject, self._watches[node].call_with_batch)
             case Tabulate():
                 tabulate = partial(self._tabulate, node, step)
                 is_by_file = step.schema is None or not self._row_places.is_parallel

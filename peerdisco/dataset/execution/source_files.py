@@ -7,11 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from peerdisco.spec.input_versions import check_named_version
-from peerdisco.spec.running_task import RUNNING
+from peerdisco.spec.input_versions import FileChanged, has_named_version
 from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.ranged_file import InputError
-from peerdisco_common.urls import FILE, FILE_VERSION, file_path
+from peerdisco_common.urls import file_path
 
 
 class SourceFiles:
@@ -45,17 +44,16 @@ class SourceFiles:
 
 
 @contextmanager
-def checking_versions() -> Iterator[None]:
-    """Raise InputError after the block if a file that the task reads in place has changed.
+def checking_versions(entries: Entries) -> Iterator[None]:
+    """Raise InputError after the block if a file has changed that was read without checks.
 
-    A reader checks this at the end of each file, which a task with a limit may never reach.
+    This is normally checked at the end of each file, which a task with a limit may never reach.
     """
     yield
-    assert RUNNING.facts is not None
-    for url in RUNNING.facts.urls:
-        if url.startswith(FILE) and FILE_VERSION in url:
-            try:
-                with open(file_path(url), "rb") as file:
-                    check_named_version(url, file, file.name)
-            except OSError as error:
-                raise InputError(str(error)) from None
+    for url in sorted(entries.bypassed):
+        try:
+            with open(file_path(url), "rb") as file:
+                if not has_named_version(url, file):
+                    raise FileChanged(file.name, "changed")
+        except OSError as error:
+            raise InputError(str(error)) from None

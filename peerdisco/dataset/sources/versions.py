@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from peerdisco.dataset.sources.files import File
+from peerdisco.spec.input_versions import identify_file
 from peerdisco.stores.urls import locate
 from peerdisco_common.rest.file_names import readable
 from peerdisco_common.urls import BLOB, FILE, JOB, RAW, file_path
@@ -53,4 +54,4 @@ def _find_local_version(path: Path) -> Hashable | None:
         return None
     # `cp -p` can preserve everything but the change time.
     times = status.st_mtime_ns, status.st_ctime_ns
-    return str(path.absolute()), status.st_size, times, status.st_ino
+    return str(path.absolute()), status.st_size, times, identify_file(status)[1]

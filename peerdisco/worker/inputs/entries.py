@@ -73,7 +73,6 @@ from peerdisco.spec.input_versions import (
     CHANGED,
     FileChanged,
     InputVersions,
-    check_named_version,
     checksum,
     unchanged,
 )
@@ -87,10 +86,11 @@ from peerdisco.worker.inputs.position import Place, Position
 from peerdisco.worker.inputs.ranged_file import InputError, check_whole, failures_naming
 from peerdisco.worker.inputs.remote_inputs import RemoteInputs
 from peerdisco.worker.inputs.value_columns import ValueColumns
+from peerdisco.worker.inputs.versioned_file import reading_named_version
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco_common.plural import plural
 from peerdisco_common.range_file import reading_at
-from peerdisco_common.urls import FILE
+from peerdisco_common.urls import FILE, FILE_VERSION
 
 COUNT_MAX = (1 << 63) - 1
 
@@ -394,6 +394,11 @@ class Entries:
         self.url = ""
 
     @property
+    def bypassed(self) -> set[str]:
+        """See `InputVersions`."""
+        return self._remote.versions.bypassed
+
+    @property
     def stored_bytes(self) -> int:
         """The size of all inputs, as far as it is known."""
         return sum(local.size for local in self._inputs)
@@ -616,9 +621,12 @@ def _one_version(
     """Yield the file to read, and raise InputError if it changes before or during the block."""
     try:
         if is_local := local.url.startswith(FILE):
-            check_named_version(local.url, file, _name(local))
             versions.note_file(local.url, file)
-        watched_file = unchanged(file, _name(local), may_grow=may_grow)
+        watched_file = (
+            reading_named_version(local.url, file, _name(local), versions.bypassed.add)
+            if FILE_VERSION in local.url
+            else unchanged(file, _name(local), may_grow=may_grow)
+        )
         with watched_file if is_local else nullcontext(file) as checked:
             if local.split and local.split.checksum:
                 actual = checksum(reading_at(checked), _length(checked), local.split.validator)
@@ -628,7 +636,6 @@ def _one_version(
             yield checked
         check_whole(file)
         if is_local:
-            check_named_version(local.url, file, _name(local))
             versions.note_file(local.url, file)
     except FileChanged as error:
         raise InputError(str(error)) from None

@@ -1,7 +1,9 @@
 """Datasets read local files in place on an embedded node, and `file://` folders on any node."""
 
 import os
+from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +16,9 @@ import peerdisco
 from peerdisco import Job, read
 from peerdisco.client import Cluster
 from peerdisco.client.errors import BadInput, BadJob, JobError
+from peerdisco.client.local_files import in_place
+from peerdisco.spec import input_versions
+from peerdisco.worker.inputs.versioned_file import reading_named_version
 
 pytestmark = pytest.mark.ci
 put_blob = Cluster.put_blob
@@ -53,12 +58,13 @@ def test_a_query_writes_over_its_own_input(embedded, tmp_path):
 @pytest.mark.parametrize("when", ["before", "during", "before a limit"])
 def test_a_changed_file_fails_the_query_before_it_commits(embedded, monkeypatch, tmp_path, when):
     path = tmp_path / "a.parquet"
-    write(path, 1, 2)
+    parquet.write_table(pa.table({"n": range(200_000)}), path, row_group_size=20_000)
     before, submit = path.stat(), Cluster.submit
 
     def rewrite(value):
-        path.write_bytes(path.read_bytes())
-        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+        if path.stat().st_ctime_ns == before.st_ctime_ns:
+            path.write_bytes(path.read_bytes())
+            os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
         return value
 
     rows = read(path, peer=embedded)
@@ -67,7 +73,7 @@ def test_a_changed_file_fails_the_query_before_it_commits(embedded, monkeypatch,
     else:
         rows = rows.map(rewrite, schema={"n": int})
     if when == "before a limit":
-        rows = rows.limit(1)
+        rows = rows.limit(190_000)
     with pytest.raises(JobError, match=r"a\.parquet was changed while") as error:
         rows.write("tag://out", "parquet", retries=0)
     assert "peerdisco-version" not in str(error.value)
@@ -90,6 +96,56 @@ def test_only_the_growing_log_among_csv_files_is_copied(embedded, monkeypatch):
     monkeypatch.setattr(Cluster, "submit", append_and_submit)
     assert list(read("*.csv", peer=embedded).agg(n="sum(n)").collect(retries=0)) == [{"n": 2}]
     assert len(sent) == 1
+
+
+@pytest.mark.parametrize("form", ["files", "parquet", "json"])
+@pytest.mark.parametrize("limit", [None, 2])
+def test_a_file_that_has_been_read_may_change_and_move(embedded, tmp_path, form, limit):
+    path = tmp_path / f"a.{form}"
+    if form == "parquet":
+        write(path, 1)
+    else:
+        path.write_text('[{"n": 1}]')
+
+    def archive(_):
+        path.write_text("processed")
+        path.rename(tmp_path / "done")
+        return 1
+
+    rows = read(path, form, peer=embedded).map(archive)
+    assert list((rows.limit(limit) if limit else rows).collect(retries=0)) == [1]
+
+
+@pytest.mark.parametrize("bypasses", [False, True])
+def test_a_reader_can_neither_hide_a_change_nor_bypass_the_check(tmp_path, bypasses):
+    (path := tmp_path / "a").write_text("old")
+    url = in_place.find_urls([path])[path]
+
+    def read_carelessly():
+        with path.open("rb") as file, reading_named_version(url, file, "a", str) as checked:
+            path.write_text("new")
+            with suppress(OSError):
+                os.read(checked.fileno(), 3) if bypasses else checked.read()
+
+    with pytest.raises(OSError, match="was changed"):
+        read_carelessly()
+
+
+@pytest.mark.parametrize(("system", "is_same"), [("fuse.unionfs", True), ("ext4", False)])
+def test_only_fuse_may_renumber_a_file(tmp_path, monkeypatch, system, is_same):
+    (mounts := tmp_path / "mounts").write_text(f"36 35 0:99 / /mnt rw shared:1 - {system} x rw\n")
+    monkeypatch.setattr(input_versions, "MOUNTS", mounts)
+    monkeypatch.setattr(
+        input_versions, "find_file_system", input_versions.find_file_system.__wrapped__
+    )
+
+    def version(inode, changed):
+        times = {"st_mtime_ns": 1, "st_ctime_ns": changed}
+        status = SimpleNamespace(st_dev=os.makedev(0, 99), st_ino=inode, st_size=1, **times)
+        return input_versions.version_of_file(status)
+
+    assert (version(1, 1) == version(2, 1)) == is_same
+    assert version(1, 1) != version(1, 2)
 
 
 def test_a_resumed_query_reads_only_changed_files_again(embedded):
