@@ -5,12 +5,15 @@ The result contains the kind of the error, its traceback, and the record that ca
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import pickle
 import socket
+import struct
 import sysconfig
 import traceback
+import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -46,6 +49,19 @@ PERMANENT_OS_ERRORS = (FileNotFoundError, PermissionError, io.UnsupportedOperati
 """System errors that a retry does not change."""
 BAD_CONTENT = ("BadGzipFile", "UnidentifiedImageError")
 """The names of OSErrors, of gzip and Pillow, that are about a record and not about the system."""
+DECODING_ERRORS = (
+    OSError,
+    SyntaxError,
+    ValueError,
+    RuntimeError,
+    TypeError,
+    EOFError,
+    LookupError,
+    ArithmeticError,
+    struct.error,
+    zlib.error,
+)
+"""The types of the errors that Pillow's decoders raise."""
 OUTAGES = (ConnectionError, TimeoutError, socket.gaierror, MemoryError, InputError)
 """No record is to blame for these, even if a library has wrapped them in an error of its own."""
 CAUSES_MAX = 20
@@ -216,16 +232,19 @@ def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) 
 
 
 def is_damaged_image(error: BaseException) -> bool:
-    """Return True for an OSError with which Pillow itself rejects an image, such as a partial one.
+    """Return True for an error with which Pillow itself rejects an image, such as a partial one.
 
-    An error of the system has an `errno`, and one of a remote file is raised outside of Pillow.
+    An error of a remote file is raised outside of Pillow, and one of the system has an `errno`.
+    Only EINVAL is the image's fault: Pillow has sought to a damaged offset.
     """
-    if type(error) is not OSError or error.errno is not None or _follows_outage(error):
-        return False
-    if "out of memory" in str(error) or getattr(error.__context__, "errno", None):
+    if not isinstance(error, DECODING_ERRORS) or _follows_outage(error):
         return False
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-    return bool(frames) and str(frames[-1].f_globals.get("__name__")).startswith("PIL.")
+    if not frames or not str(frames[-1].f_globals.get("__name__")).startswith("PIL."):
+        return False
+    numbers = {getattr(each, "errno", None) for each in (error, error.__context__)}
+    is_of_program = any(words in str(error) for words in ("out of memory", "closed "))
+    return numbers <= {None, errno.EINVAL} and not is_of_program
 
 
 def _follows_outage(error: BaseException) -> bool:

@@ -17,7 +17,7 @@ from pyarrow import parquet
 
 from peerdisco import BadInput, BadQuery, from_items, increment_counter, per_process, read
 from peerdisco.dataset.plan.dividing import STAGE_TASKS_MAX, TASKS, Divide
-from peerdisco.worker.failure import is_fault_of_record, is_transient
+from peerdisco.worker.failure import is_damaged_image, is_fault_of_record, is_transient
 
 pytestmark = pytest.mark.ci
 
@@ -191,7 +191,9 @@ def test_vectors_are_stacked_only_if_the_whole_column_has_one_length(tasks):
         vectors = from_items(lengths, tasks=tasks).map(lambda n: {"v": np.ones(n, "float32")})
         assert vectors.collect(**INLINE).schema.types == [pa.list_(pa.float32())]
         kept = vectors.select("v").repartition(2)
-        types = kept.map_batches(lambda b: [f"{b['v'].dtype} {b['v'].ndim}"], format="numpy")
+        types = kept.map_batches(
+            lambda b: [f"{b['v'].dtype} {b['v'].ndim}"], format="numpy", stack_vectors=True
+        )
         return set(types.collect(**INLINE))
 
     assert find_types([3, 3, 3, 3]) == {"float32 2"}
@@ -202,9 +204,51 @@ def test_vectors_are_stacked_only_if_the_whole_column_has_one_length(tasks):
 def test_vectors_that_sql_uses_stay_lists(file):
     rows = read(file).map(lambda row: {"v": np.ones(3), "w": np.ones(3), "tags": [row["n"]]})
     ranks = rows.filter("w <> [1.0]").map_batches(
-        lambda b: [f"{b['v'].ndim} {b['w'].ndim}"], format="numpy"
+        lambda b: [f"{b['v'].ndim} {b['w'].ndim}"], format="numpy", stack_vectors=True
     )
     assert set(ranks.collect(**INLINE)) == {"2 1"}
+
+
+@pytest.mark.ci
+def test_stacking_is_chosen_or_warned_of_once():
+    vectors = from_items(range(4), tasks=1).map(lambda n: {"v": np.arange(3.0) + n})
+
+    def add_up(rows=4, **options):
+        sums = vectors.map_batches(
+            lambda batch: {"sum": [batch["v"].sum()]}, rows=rows, format="numpy", **options
+        )
+        return sums.collect(**INLINE)
+
+    assert list(add_up(stack_vectors=False)) == [{"sum": [6, 10, 14]}]
+    assert list(add_up(stack_vectors=True)) == [{"sum": 30}]
+    with pytest.warns(UserWarning, match="'v' stacked.*stack_vectors=False") as caught:
+        assert list(add_up(rows=2)) == [{"sum": 9}, {"sum": 21}]
+    assert len(caught) == 1
+
+
+def test_what_release_0_7_stacked_or_nobody_stacks_causes_no_warning():
+    def find_ranks(rows):
+        return set(rows.map_batches(lambda b: [b["v"].ndim], format="numpy").collect(**INLINE))
+
+    lengths = from_items([2, 3], tasks=2)
+    assert find_ranks(lengths.map(lambda n: {"v": np.ones(n)})) == {1}
+    assert find_ranks(lengths.map(lambda _: {"v": np.ones((2, 2))})) == {3}
+    assert find_ranks(lengths.map_batches(lambda _: {"v": np.ones((1, 2))})) == {2}
+    declared = {"v": pa.list_(pa.float64(), 2)}
+    assert find_ranks(lengths.map(lambda _: {"v": np.ones(2)}, schema=declared)) == {2}
+
+
+def test_groups_follow_the_choice_and_shared_rows_need_one_choice():
+    vectors = from_items([1, 1]).map(lambda key: {"key": key, "v": np.ones(2)})
+    flat, stacked = (
+        vectors.group_by("key").map_groups(
+            lambda b: [b["v"].ndim], format="numpy", stack_vectors=choice
+        )
+        for choice in (False, True)
+    )
+    assert (list(flat.collect(**INLINE)), list(stacked.collect(**INLINE))) == ([1], [2])
+    with pytest.raises(BadQuery, match="same value"):
+        flat.union(stacked).collect(**INLINE)
 
 
 def test_files_can_be_read_exactly():
@@ -236,6 +280,35 @@ def test_a_truncated_image_is_a_bad_record_but_an_interrupted_download_is_not(ou
         images.open(Download(whole.getvalue()[:1500])).load()
     assert is_fault_of_record(raised.value, ()) == (outage is None)
     assert is_transient(raised.value, ()) == (outage is not None)
+
+
+@pytest.mark.parametrize("form", ["PCX", "TIFF", "PNG", "QOI"])
+@pytest.mark.filterwarnings("ignore")
+def test_every_truncated_image_file_is_a_bad_record(form):
+    images = pytest.importorskip("PIL.Image")
+    whole = io.BytesIO()
+    images.effect_noise((8, 8), 60).convert("RGB" if form == "QOI" else "L").save(whole, form)
+    errors = []
+    for size in range(len(whole.getvalue())):
+        Path("image").write_bytes(whole.getvalue()[:size])
+        try:
+            with images.open("image") as image:
+                image.load()
+        except Exception as error:
+            errors.append(error)
+    assert errors
+    assert all(is_damaged_image(error) and not is_transient(error, ()) for error in errors)
+    assert all(is_fault_of_record(error, ()) for error in errors)
+
+
+def test_a_closed_image_is_a_mistake_of_the_program():
+    images = pytest.importorskip("PIL.Image")
+    images.effect_noise((8, 8), 60).save("a.png")
+    with open("a.png", "rb") as file:
+        image = images.open(file)
+    with pytest.raises(ValueError, match="closed") as raised:
+        image.load()
+    assert not is_damaged_image(raised.value)
 
 
 @pytest.mark.filterwarnings("ignore:.*bad record")
