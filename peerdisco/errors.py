@@ -10,11 +10,17 @@ RestartPreventExitStatus).
 
 from __future__ import annotations
 
+from peerdisco_common.urls import mask_web_logins
+
 
 class PeerdiscoError(Exception):
     """The base class of all errors that peerdisco reports to users."""
 
     exit_code = 1
+
+    def __init__(self, *args: object) -> None:
+        # Many messages name an input by its URL.
+        super().__init__(*(mask_web_logins(arg) if type(arg) is str else arg for arg in args))
 
 
 class ConfigurationError(PeerdiscoError):

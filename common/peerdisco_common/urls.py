@@ -71,6 +71,12 @@ SCHEDULE_TAG = "disco:job-schedule:"
 # On Windows, `c://data` is a path.
 _SCHEME = re.compile(r"[a-z][a-z0-9+.\-]+://" if is_windows() else r"[a-z][a-z0-9+.\-]*://")
 _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
+_WEB_LOGIN = re.compile(r'(https?://)[^/?#\s"]+@', re.IGNORECASE)
+
+
+def mask_web_logins(text: str) -> str:
+    """Replace the logins of the `http(s)://` URLs in a message with `***`."""
+    return _WEB_LOGIN.sub(r"\1***@", text)
 
 
 def is_internal_tag(tag: str) -> bool:

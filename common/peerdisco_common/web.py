@@ -17,8 +17,8 @@ from contextlib import suppress
 from copy import copy
 from http.client import HTTPResponse, HTTPSConnection
 from ssl import SSLContext
-from typing import cast
-from urllib.parse import unquote, urlsplit
+from typing import Any, cast
+from urllib.parse import unquote, unquote_to_bytes, urlsplit
 from urllib.request import Request
 
 Tls = Callable[[str], SSLContext]
@@ -31,7 +31,8 @@ def open_web(
 
     `tls` returns the TLS context for a URL.
     """
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), _Route(proxies, tls))
+    handlers = urllib.request.ProxyHandler({}), _Logins(), _Route(proxies, tls)
+    opener = urllib.request.build_opener(*handlers)
     # Send a copy: using a proxy modifies the request, which a retry would then send without TLS.
     return cast("HTTPResponse", opener.open(copy(request), timeout=timeout_s))
 
@@ -54,6 +55,53 @@ def choose_proxy(url: str, proxies: Mapping[str, str]) -> str:
             if ipaddress.ip_address(parts.hostname or "") in network:
                 return ""
     return proxy if "://" in proxy else f"http://{proxy}"
+
+
+def encode_login(login: str) -> list[str]:
+    """Return the `Authorization` headers to try for the `user:password` of a URL.
+
+    The first has the URL's own bytes, as curl sends them. Some servers expect Latin-1 instead.
+    """
+    user, _, password = login.partition(":")
+    pairs = [unquote_to_bytes(f"{user}:{password}")]
+    with suppress(UnicodeError):
+        pairs.append(pairs[0].decode().encode("latin-1"))
+    return [f"Basic {base64.b64encode(pair).decode()}" for pair in dict.fromkeys(pairs)]
+
+
+class _Logins(urllib.request.BaseHandler):
+    """Moves a URL's login to a header, which a redirect keeps only for the same origin.
+
+    urllib would take the login for a part of the host's name.
+    """
+
+    handler_order = 0  # The other handlers use the host's name.
+
+    def __init__(self) -> None:
+        self._by_origin: dict[tuple[str, str], list[str]] = {}
+
+    def http_request(self, request: Request) -> Request:
+        parts = urlsplit(request.full_url)
+        login, _, site = parts.netloc.rpartition("@")
+        origin = parts.scheme, site.lower()
+        if login:
+            request.full_url = request.full_url.replace(f"{login}@", "", 1)
+            self._by_origin[origin] = encode_login(login)
+        if origin in self._by_origin:
+            request.add_unredirected_header("Authorization", self._by_origin[origin][0])
+        return request
+
+    https_request = http_request
+
+    def http_error_401(self, request: Request, response: HTTPResponse, *_: object) -> Any:
+        parts = urlsplit(request.full_url)
+        headers = self._by_origin.get((parts.scheme, parts.netloc.lower()), [])
+        if len(headers) < 2:
+            return None
+        del headers[0]
+        response.close()
+        again = Request(request.full_url, request.data, request.headers)  # noqa: S310
+        return self.parent.open(again, timeout=request.timeout)
 
 
 class _Route(urllib.request.HTTPSHandler):

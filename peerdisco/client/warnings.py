@@ -8,12 +8,15 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from peerdisco_common.urls import mask_web_logins
+
 _OWN = __name__.partition(".")[0]
 _deferred: ContextVar[list[str] | None] = ContextVar("deferred_warnings", default=None)
 
 
 def warn(message: str) -> None:
     """Issue a warning that points at the line of the user's code that called into peerdisco."""
+    message = mask_web_logins(message)
     deferred = _deferred.get()
     if deferred is not None:
         deferred.append(message)

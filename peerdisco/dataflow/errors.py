@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import reprlib
 
+from peerdisco_common.urls import mask_web_logins
+
 
 class CorruptRecords(ValueError):
     """A file is damaged, truncated, or not a record stream at all.
@@ -40,6 +42,9 @@ class BadRow(ValueError):
 
     The message names the file, the line and what to do.
     """
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*(mask_web_logins(arg) if type(arg) is str else arg for arg in args))
 
 
 class UnsafeRecord(ValueError):

@@ -75,6 +75,8 @@ def json_problem(error: Exception) -> tuple[str, str]:
         return "not valid UTF-8", (
             "If the text has another encoding, pass it to the job, as in encoding='latin-1'"
         )
+    if isinstance(error, RecursionError):
+        return "the JSON value is nested too deeply to be parsed", "Read the file as plain lines"
     return f"not valid JSON: {error}", (
         "json_reader reads JSON lines, with a whole value on each line; convert an array of "
         "several lines with `jq -c '.[]'`, or read whole documents with file_reader"

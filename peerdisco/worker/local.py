@@ -27,6 +27,7 @@ from hashlib import file_digest
 from pathlib import Path
 from typing import IO, Any
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco import functions as ready
@@ -71,7 +72,7 @@ from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.stages import no_foreign_task, task_for
 from peerdisco.worker.tasks import Task
 from peerdisco_common.rest.bad_records import BadRecordList, BadRecordView
-from peerdisco_common.urls import FILE, RAW, file_path, is_foreign, raw_text
+from peerdisco_common.urls import FILE, RAW, file_path, is_foreign, mask_web_logins, raw_text
 
 MEMORY_BYTES_MAX = 256 << 20
 """Maximum size of the records that a task keeps in memory; the rest is spilled to files."""
@@ -317,7 +318,7 @@ class LocalRunner:
             except StopIteration as end:
                 segments: list[Segment] = end.value
             except Exception as error:
-                error.add_note(_position(request, task, error))
+                error.add_note(mask_web_logins(_position(request, task, error)))
                 raise
             finally:
                 task.entries.close()
@@ -342,7 +343,10 @@ class LocalRunner:
         listed = task.bad_records.listed[: LISTED_MAX - len(self._bad_records)]
         name = request.assignment.stage_name
         number = request.assignment.task
-        self._bad_records += (record.view(name, number) for record in listed)
+        views = (record.view(name, number) for record in listed)
+        self._bad_records += (
+            msgspec.structs.replace(view, file=mask_web_logins(view.file)) for view in views
+        )
         if self._sample_keys:
             self._ranges = context.side_results.url if context.side_results else ""
         elif context.side_results is not None:

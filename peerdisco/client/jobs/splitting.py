@@ -37,7 +37,6 @@ FILES_MAX = 10_000
 """The maximum number of input files to examine. A job with more files has enough tasks."""
 FILES_AT_ONCE = 16
 TIMEOUT_S = 10.0
-PARTIAL_CONTENT = 206
 
 
 class _File(NamedTuple):
@@ -178,15 +177,10 @@ def _open_web_file(url: str) -> _File:
     """
     from peerdisco.client.transport import web  # a job's environment may lack yarl
 
-    def read_at(offset: int, size: int) -> bytes:
-        with web.get(url, TIMEOUT_S, {"Range": f"bytes={offset}-{offset + size - 1}"}) as response:
-            return response.read(size) if response.status == PARTIAL_CONTENT else b""
-
     with web.get(url, TIMEOUT_S, {"Range": "bytes=0-0"}) as response:
         validator = validator_of_headers(response.headers.get)
-        size = response.headers.get("Content-Range", "").rpartition("/")[2]
-        has_ranges = response.status == PARTIAL_CONTENT and size.isdecimal()
-    return _File(int(size) if has_ranges and validator else 0, validator, read_at)
+        size = web.find_ranged_size(response)
+    return _File(size if validator else 0, validator, partial(web.read_range, url, TIMEOUT_S))
 
 
 def _read_nothing(_offset: int, _size: int) -> bytes:

@@ -5,6 +5,7 @@ Imported only where tables are used: it needs pyarrow.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import reduce
 from typing import Any
@@ -60,7 +61,7 @@ def as_table(data: Any) -> pa.Table:
     names = table.column_names
     if not names:
         raise ValueError("the table has no columns")
-    if duplicates := [name for name in names if names.count(name) > 1]:
+    if duplicates := [name for name, count in Counter(names).items() if count > 1]:
         raise ValueError(f"the table has several columns named {duplicates[0]!r}")
     if _is_plain(table.schema):
         return table.replace_schema_metadata()

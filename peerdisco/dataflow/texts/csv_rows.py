@@ -10,6 +10,7 @@ import csv
 import io
 import re
 import warnings
+from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, BinaryIO, TypeVar
@@ -269,7 +270,7 @@ class TableParser:
         names = [field.strip() for field in next(self.rows(), [""])]
         while len(names) > 1 and not names[-1]:
             names.pop()
-        duplicate = next((name for name in names if names.count(name) > 1), None)
+        duplicate = next((name for name, count in Counter(names).items() if count > 1), None)
         if duplicate is not None:
             raise self._bad(
                 f"two columns are named {duplicate!r}; pass the column names yourself, as in "

@@ -135,7 +135,9 @@ class DocumentItems:
                 return None
             self._position = error.pos
             raise self._error(error.msg.removesuffix(" starting at")) from None
-        except (ValueError, RecursionError) as error:
+        except RecursionError:
+            raise self._error("the value is nested too deeply to be parsed") from None
+        except ValueError as error:
             raise self._error(str(error)) from None
         return end if self._is_all_read or end <= certain_end else None
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
 from hashlib import blake2b
+from pickle import PicklingError
 from typing import Any
 
 import msgspec
@@ -26,12 +27,18 @@ from peerdisco.dataset.plan.python_steps import Read, Tabulate
 from peerdisco.dataset.plan.sql_steps import Step
 from peerdisco.dataset.sql.engine import Engine
 from peerdisco.dataset.tables.former_json import settle_results, unify_results
-from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array, shape_and_vectors
+from peerdisco.dataset.tables.json_shapes import (
+    Shape,
+    is_too_deep,
+    shape_and_array,
+    shape_and_vectors,
+)
 from peerdisco.dataset.tables.rows import (
     PICKLES,
     Chunk,
     convert_in_chunks,
     convert_to_schema,
+    describe_deep_nesting,
     pack_objects,
     rows_to_chunk,
     unpickle_rows,
@@ -43,6 +50,7 @@ from peerdisco.dataset.tables.schemas import (
     narrow_schema,
     unify_schemas,
 )
+from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings, report_finding
 from peerdisco.functions.task import Task, put
 from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
@@ -163,7 +171,13 @@ def infer_json_types(node: Operator, records: Iterable[Any]) -> Iterator[pa.Tabl
             columns = _shapes_and_arrays(node, chunk)
         arrays = {name: columns[name][1] for name in sorted(columns)}
         if any(array is None for array in arrays.values()):
-            return pack_objects([chunk], len(chunk))
+            try:
+                return pack_objects([chunk], len(chunk))
+            except (RecursionError, PicklingError):
+                for name, (shape, _) in columns.items():
+                    if is_too_deep(shape):
+                        raise BadQuery(describe_deep_nesting(name)) from None
+                raise
         return pa.table(arrays or {FILLER: pa.nulls(len(chunk))})
 
     if node.inputs[0].gives_rows:

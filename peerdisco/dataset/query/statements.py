@@ -6,7 +6,6 @@ user's mistakes in DuckDB's words, and determines the names and types that the r
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
@@ -18,8 +17,15 @@ import pyarrow as pa
 from peerdisco.dataset.plan.hints import about_parsed_dates
 from peerdisco.dataset.query.grammar import check_syntax, refuse
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
+from peerdisco.dataset.sql.depth import load_tree
 from peerdisco.dataset.sql.engine import planning_engine, quoted
-from peerdisco.dataset.sql.expressions import Sql, Tree, replace_nodes, substitute_parameter
+from peerdisco.dataset.sql.expressions import (
+    Sql,
+    Tree,
+    document_to_sql,
+    replace_nodes,
+    substitute_parameter,
+)
 from peerdisco.dataset.sql.types import from_duckdb_name, to_duckdb_schema
 from peerdisco.dataset.tables.schemas import empty_table, visible_schema
 from peerdisco.errors import BadQuery
@@ -110,13 +116,7 @@ def parse_statement(text: str) -> Statement:
 
 
 def _serialize(text: str) -> Tree:
-    try:
-        parsed: Tree = json.loads(
-            planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0]
-        )
-    except RecursionError:
-        raise BadQuery(TOO_DEEP) from None
-    return parsed
+    return load_tree(planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0])
 
 
 def _extract_statements(text: str) -> list[duckdb.Statement]:
@@ -207,8 +207,7 @@ def _with_values(statement: Statement, parameters: Mapping[str, Any]) -> str:
 
 def query_to_sql(query: Tree) -> str:
     """Convert the syntax tree of a whole query back to SQL."""
-    document = json.dumps({"error": False, "statements": [{"node": query}]})
-    return str(planning_engine().rows("SELECT json_deserialize_sql(?)", document)[0][0])
+    return document_to_sql({"error": False, "statements": [{"node": query}]})
 
 
 @lru_cache(1)

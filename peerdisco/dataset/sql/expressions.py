@@ -6,6 +6,7 @@ evaluate from its own rows, such as subqueries. DuckDB parses and prints the syn
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -16,6 +17,7 @@ from typing import Any, NamedTuple
 import duckdb
 
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
+from peerdisco.dataset.sql.depth import PRINTED_LEVELS_MAX, cut_tree, is_deeper, load_tree
 from peerdisco.dataset.sql.engine import planning_engine, quoted
 from peerdisco.dataset.sql.variances import VARIANCES
 from peerdisco.errors import BadQuery
@@ -410,7 +412,7 @@ def names_a_column(node: Tree) -> bool:
 
 
 def _parse_statement(text: str, shown: str) -> Tree:
-    tree: Tree = json.loads(_serialized(text))
+    tree: Tree = load_tree(_serialized(text))
     if tree["error"] or len(tree["statements"]) != 1 or "\0" in text:
         raise BadQuery(
             f"{shown!r} is not a SQL expression: {tree.get('error_message', 'it has more')}. "
@@ -447,7 +449,25 @@ def tree_to_sql(tree: Tree) -> str:
     """Convert an expression's syntax tree back to SQL."""
     statement = _frame()["statements"][0]
     statement = statement | {"node": statement["node"] | {"select_list": [tree | {"alias": ""}]}}
-    return _deserialized(json.dumps(_frame() | {"statements": [statement]})).removeprefix("SELECT ")
+    return document_to_sql(_frame() | {"statements": [statement]}).removeprefix("SELECT ")
+
+
+def document_to_sql(document: Tree) -> str:
+    """Convert a whole syntax tree, as `json_serialize_sql` returns it, back to SQL."""
+    serialized = json.dumps(document)
+    if not is_deeper(serialized, PRINTED_LEVELS_MAX):
+        return _deserialized(serialized)
+    # DuckDB parses deeper trees than it prints, so the deep parts are printed separately.
+    prefix = f"peerdisco: part {hashlib.sha256(serialized.encode()).hexdigest()}"
+    parts: dict[str, Tree] = {}
+
+    def set_aside(node: Tree) -> Tree:
+        name = f"{prefix} {len(parts)}"
+        parts[quoted(name)] = node
+        return parse_tree(quoted(name)) | {"alias": node["alias"]}
+
+    text = _deserialized(json.dumps(cut_tree(document, set_aside)))
+    return re.sub(f'"{prefix} [0-9]+"', lambda name: tree_to_sql(parts[name[0]]), text)
 
 
 @lru_cache(CACHED_MAX)

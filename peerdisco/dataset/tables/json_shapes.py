@@ -22,9 +22,10 @@ from pyarrow import compute
 from peerdisco.dataflow.columns.json_types import JSON, object_of
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.tables.json_originals import ReturnedJson
-from peerdisco.dataset.tables.rows import infer_array
+from peerdisco.dataset.tables.rows import NESTING_MAX, describe_deep_nesting, infer_array
 from peerdisco.dataset.tables.schemas import common_column_type
 from peerdisco.dataset.tables.tensors import convert_tensors, has_vectors
+from peerdisco.errors import BadQuery
 from peerdisco.native import types_of
 
 KEYS_MAX = 4096
@@ -127,6 +128,8 @@ class Shape(msgspec.Struct, omit_defaults=True):
                 return pa.list_(self.items.type(name))
             case ["object"]:
                 return self._object_type(name)
+            case ["too deep"]:
+                raise BadQuery(describe_deep_nesting(name))
         return JSON
 
     def _object_type(self, name: str) -> pa.DataType:
@@ -183,6 +186,11 @@ def _is_uneven(shape: Shape) -> bool:
     return False
 
 
+def is_too_deep(shape: Shape) -> bool:
+    """Return True if any of the values is nested more than `NESTING_MAX` levels deep."""
+    return "too deep" in shape.kinds or any(map(is_too_deep, _list_inner_shapes(shape)))
+
+
 def _has_others(shape: Shape) -> bool:
     return bool(shape.others) or any(map(_has_others, _list_inner_shapes(shape)))
 
@@ -228,9 +236,15 @@ def shape_and_vectors(name: str, values: Sequence[Any]) -> tuple[Shape, Any]:
     return Shape(others={_encode_type(array.type)}), array
 
 
-def infer_shape(name: str, values: Sequence[Any]) -> Shape:
-    """Summarize the types and structure of the values in the column `name`."""
+def infer_shape(name: str, values: Sequence[Any], depth: int = 0) -> Shape:
+    """Summarize the types and structure of the values in the column `name`.
+
+    `depth` is the number of arrays and objects around the values within their column.
+    """
     classes = types_of(values)
+    if depth >= NESTING_MAX and classes & {list, dict}:
+        # This is no error yet, because a value further out may turn out to need the type JSON.
+        return Shape({"too deep"})
     return merge_shapes(
         _shape_of_class(
             name,
@@ -238,12 +252,13 @@ def infer_shape(name: str, values: Sequence[Any]) -> Shape:
             values
             if len(classes) == 1
             else [value for value in values if type(value) is value_type],
+            depth,
         )
         for value_type in classes - {type(None)}
     )
 
 
-def _shape_of_class(name: str, value_type: type, values: Sequence[Any]) -> Shape:
+def _shape_of_class(name: str, value_type: type, values: Sequence[Any], depth: int) -> Shape:
     if value_type is str:
         return Shape({"text" if _is_unicode(values) else "surrogates"})
     if value_type is int:
@@ -256,11 +271,17 @@ def _shape_of_class(name: str, value_type: type, values: Sequence[Any]) -> Shape
     if value_type in (float, bool):
         return Shape({"float" if value_type is float else "boolean"})
     if value_type is list:
-        return Shape({"array"}, items=infer_shape(name, list(chain.from_iterable(values))))
+        return Shape(
+            {"array"}, items=infer_shape(name, list(chain.from_iterable(values)), depth + 1)
+        )
     if value_type is dict:
         keys = list(chain.from_iterable(values))
         if types_of(keys) <= {str}:
-            return _shape_of_objects(name, values) if _is_unicode(keys) else Shape({"surrogates"})
+            return (
+                _shape_of_objects(name, values, depth + 1)
+                if _is_unicode(keys)
+                else Shape({"surrogates"})
+            )
     if value_type is ReturnedJson:
         return Shape(returned=_summarize_returned(name, values))
     if value_type is np.ndarray and not any(value.dtype.hasobject for value in values):
@@ -281,15 +302,17 @@ def _summarize_returned(name: str, values: Sequence[ReturnedJson]) -> Returned:
     )
 
 
-def _shape_of_objects(name: str, objects: Sequence[dict[str, Any]]) -> Shape:
+def _shape_of_objects(name: str, objects: Sequence[dict[str, Any]], depth: int) -> Shape:
     by_key = defaultdict(list)
     for key, value in chain.from_iterable(map(dict.items, objects)):
         by_key[key].append(value)
     shape = Shape({"object"}, width=max(map(len, objects)), narrowest=min(map(len, objects)))
     if len(by_key) > KEYS_MAX:
-        shape.unnamed = infer_shape(name, list(chain.from_iterable(by_key.values())))
+        shape.unnamed = infer_shape(name, list(chain.from_iterable(by_key.values())), depth)
     else:
-        shape.fields = {key: infer_shape(f"{name}.{key}", values) for key, values in by_key.items()}
+        shape.fields = {
+            key: infer_shape(f"{name}.{key}", values, depth) for key, values in by_key.items()
+        }
     return shape
 
 

@@ -17,7 +17,7 @@ from peerdisco.dataflow.columns import ManyRecords
 from peerdisco.dataflow.columns.arrays import array_of, values_of
 from peerdisco.dataflow.columns.conversion import Misfit, array_as
 from peerdisco.dataflow.columns.json_types import JSON, JsonText
-from peerdisco.dataflow.columns.nesting import is_extension, types_within
+from peerdisco.dataflow.columns.nesting import inner_types, is_extension, types_within
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import take_chunk
@@ -46,6 +46,9 @@ PICKLES = pa.schema([("peerdisco: pickles", pa.large_binary())])
 CELLS_MAX = 1 << 24
 CELLS_RATIO = 100
 """Limits that reject huge, sparse chunks, which arise when dictionary keys are really data."""
+NESTING_MAX = 62
+"""The maximum depth of the lists and structs in a column, which is all that Arrow can exchange."""
+NAME_CHARACTERS_MAX = 40
 
 
 class Chunk(ManyRecords):
@@ -222,6 +225,15 @@ def as_mapping(row: Any) -> Mapping[str, Any]:
     return row._asdict() if hasattr(row, "_fields") else {VALUE: row}
 
 
+def describe_deep_nesting(name: str) -> str:
+    """Return the error message for a column whose values exceed `NESTING_MAX`."""
+    return (
+        f"the column {name[:NAME_CHARACTERS_MAX]!r} has values that are nested more than "
+        f"{NESTING_MAX} levels deep. Leave it out with select, extract what you need with map, or "
+        "read it as text by giving it the type str in schema="
+    )
+
+
 def column_name(key: object) -> str:
     """Return a row's key as a column name, raising BadQuery if it is not a string."""
     if not isinstance(key, str):
@@ -259,7 +271,9 @@ def infer_array(name: str, values: Any) -> Any:
             return array_as(values, JSON)
         if np.ndarray in classes and has_tensors(values):
             return convert_tensors(name, values, partial(infer_array, name))
-        return pa.array(values, pa.string()) if classes == {str} else array_of(values)
+        array = pa.array(values, pa.string()) if classes == {str} else array_of(values)
+    except RecursionError:
+        raise BadQuery(describe_deep_nesting(name)) from None
     except ValueError as error:
         kinds = " and ".join(
             sorted({type(value).__name__ for value in values if value is not None})
@@ -269,6 +283,17 @@ def infer_array(name: str, values: Any) -> Any:
             "its values with map, or name its type in schema=; to produce several columns, return "
             "a dictionary"
         ) from None
+    if _measure_nesting(array.type) > NESTING_MAX:
+        raise BadQuery(describe_deep_nesting(name))
+    return array
+
+
+def _measure_nesting(data_type: pa.DataType) -> int:
+    depth = 0
+    level = [data_type]
+    while level := [inner for outer in level for inner in inner_types(outer)]:
+        depth += 1
+    return depth
 
 
 def pickle_rows(rows: Iterable[Any]) -> Iterator[pa.Table]:

@@ -25,14 +25,16 @@ from peerdisco.node.runner.downloads import OtherVersion
 from peerdisco.node.runner.spool import PIECE_BYTES, Move, SpoolFile
 from peerdisco.spec.input_versions import CHANGED, validator_of_headers, version_of_document
 from peerdisco.spec.shuffle.moves import WebRange
+from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.addresses import format_address
 from peerdisco_common.connection_errors import reason_of
 from peerdisco_common.proxies import proxy_for, to_encoded_url, via_proxy
 from peerdisco_common.rest.errors import BadRequest
 from peerdisco_common.retry_after import parse_retry_after
+from peerdisco_common.web import encode_login
 from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompress_stream
 
-WHOLE, PARTIAL = 200, 206
+WHOLE, PARTIAL, UNAUTHORIZED = 200, 206, 401
 RANGE_STATUSES = (PARTIAL, 400, 416, 501)
 """The statuses with which a server sends or refuses a range. After a refusal, the whole document
 may still be available."""
@@ -270,18 +272,30 @@ async def _follow(
     """
     limits = aiohttp.ClientTimeout(total=None, sock_connect=silence_s, sock_read=silence_s)
     target = _parse_url(url)
+    logins: dict[tuple[str, str], list[str]] = {}  # A redirect keeps a login only for its origin.
     accepted = (WHOLE, *RANGE_STATUSES) if "Range" in headers else (WHOLE,)
     # aiohttp's own decompression does not notice a truncated gzip stream.
     async with aiohttp.ClientSession(
         timeout=limits, auto_decompress=False, headers={"Accept-Encoding": "identity", **headers}
     ) as session:
         for _ in range(1 + REDIRECTS_MAX):
+            login, _, site = target.raw_authority.rpartition("@")
+            origin = target.scheme, site.lower()
+            if login:
+                logins[origin] = encode_login(login)
+                target = URL(str(target).replace(f"{login}@", "", 1), encoded=True)
+            sent = {"Authorization": logins[origin][0]} if origin in logins else {}
             proxy = proxy_for(target)  # aiohttp would use the first URL's proxy for all redirects
             with _translate_errors(target, proxy, silence_s):
-                async with session.get(target, proxy=proxy, allow_redirects=False) as response:
+                async with session.get(
+                    target, headers=sent, proxy=proxy, allow_redirects=False
+                ) as response:
                     if response.status in accepted:
                         yield response
                         return
+                    if response.status == UNAUTHORIZED and logins.get(origin, [])[1:]:
+                        del logins[origin][0]
+                        continue
                     if response.status not in REDIRECTS or "Location" not in response.headers:
                         raise _make_status_error(response)
             target = target.join(_parse_url(response.headers["Location"]))
@@ -294,7 +308,7 @@ def _translate_errors(target: URL, proxy: URL | None, silence_s: float) -> Itera
     try:
         yield
     except (aiohttp.InvalidURL, UnicodeError) as error:  # a host like a..b raises UnicodeError
-        raise NoDocument(f"{target} is not a valid URL") from error
+        raise NoDocument(f"{shown(str(target))} is not a valid URL") from error
     except BadResponse as error:
         raise type(error)(str(error) + via_proxy(proxy), error.wait_s) from error
     except (TimeoutError, aiohttp.ClientError, ValueError, BadRequest) as error:
@@ -391,7 +405,7 @@ def _parse_url(url: str) -> URL:
     try:
         return to_encoded_url(url)
     except ValueError as error:
-        raise NoDocument(f"{url} is not a valid URL") from error
+        raise NoDocument(f"{shown(url)} is not a valid URL") from error
 
 
 def _describe_error(error: Exception, silence_s: float) -> str:

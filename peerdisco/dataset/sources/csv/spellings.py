@@ -34,6 +34,8 @@ DATES_MAX = 1 << 14
 """The number of parsed dates that each process caches."""
 FLOAT_DIGITS = 15
 """The number of decimal digits that a 64-bit float always preserves."""
+MATCHED_CHARACTERS_MAX = 1000
+"""A longer string is not compared with the many patterns of dates and similar values."""
 PROBES = 20
 """The number of values on which a format is tested before it is tried on all values."""
 
@@ -312,7 +314,7 @@ def _guessed_pattern(name: str) -> Spelling:
 
 
 def _if_matching(pattern: str, parse: Callable[[str], Any], text: str) -> Any:
-    if not re.fullmatch(pattern, text):
+    if len(text) > MATCHED_CHARACTERS_MAX or not re.fullmatch(pattern, text):
         raise ValueError(text)
     return parse(text)
 

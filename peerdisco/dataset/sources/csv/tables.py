@@ -85,14 +85,12 @@ class TableReader:
         self._may_widen = updates is None
         self._guess = guess if updates is None else guess.widen(updates)
         self.header = _match_header(self._file, header, self._guess)
-        present = [column for column in self._guess.columns if column.name in self.header.names]
-        self._wanted = [
-            column.name for column in present if columns is None or column.name in columns
-        ]
+        names = frozenset(self.header.names)
+        present = [column for column in self._guess.columns if column.name in names]
+        wanted = names if columns is None else frozenset(columns)
+        self._wanted = [column.name for column in present if column.name in wanted]
         # If bad records are skipped, check all columns, so that every query skips the same rows.
-        self.checked = [
-            column for column in present if self._watcher or column.name in self._wanted
-        ]
+        self.checked = [column for column in present if self._watcher or column.name in wanted]
 
     def read(self, blocks: Iterator[Block], *, is_exact: bool = False) -> Iterator[pa.RecordBatch]:
         """Convert blocks of strings to typed record batches.

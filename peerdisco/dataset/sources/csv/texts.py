@@ -47,8 +47,9 @@ def build_header(fields: Sequence[str]) -> Header:
     least = max((index for index, field in enumerate(fields, 1) if field), default=len(fields))
     by_position = number_columns(len(fields))
     names: dict[str, str] = {}
+    unnamed_count = fields[:least].count("")
     for index, field in enumerate(fields):
-        is_alone = index < least and fields[:least].count("") == 1
+        is_alone = index < least and unnamed_count == 1
         stem = field or (UNNAMED if is_alone else by_position[index])
         name = stem
         number = 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, dropwhile, islice
 from typing import BinaryIO
 
@@ -18,6 +18,8 @@ from peerdisco.dataset.sources.options import SEVERAL_SHEETS
 
 EXTENT_ROWS = 1000
 """The number of rows, starting at the header, that decide which columns belong to the table."""
+EMPTY_COLUMNS_MAX = 1000
+"""If more columns are empty, as before a stray cell in column XFD, the table omits them."""
 SHOWN_SHEETS_MAX = 20
 SHOWN_CHARACTERS_MAX = 80
 """The number of characters per cell that the search for the header sees."""
@@ -37,18 +39,19 @@ class Sheet:
         self.has_data_model = book.has_data_model
         self.merges: list[Merge] = []
         self.rows = _read_rows(book, name, _choose_sheet(book, name, choice), self.merges)
-        self.positions = range(0)
+        self.positions: Sequence[int] = ()
 
     def preview(self) -> str:
         """Return the first rows of the sheet as CSV text, with exactly one line for each row."""
         rows = self._peek(SAMPLE_ROWS)
-        width = max((max(row.cells) + 1 for row in rows), default=0)
+        filled = {index for row in rows for index in row.cells}
+        positions = _choose_columns(range(max(filled, default=-1) + 1), filled)
         text = io.StringIO()
         writer = csv.writer(text, lineterminator="\n")
         previous = 0
         for row in rows:
             text.write("\n" * (row.number - previous - 1))
-            fields = _list_fields(row, range(width))
+            fields = _list_fields(row, positions)
             writer.writerow(" ".join(field[:SHOWN_CHARACTERS_MAX].split()) for field in fields)
             previous = row.number
         return text.getvalue()
@@ -60,14 +63,17 @@ class Sheet:
         filled = {index for row in rows for index, cell in row.cells.items() if cell.text.strip()}
         if not filled:
             return None
-        self.positions = range(min(filled), max(filled) + 1)
-        if header is True:
-            fields = _list_fields(next(self.rows), self.positions)
-            return build_header([field.strip() for field in fields])
+        if not isinstance(header, bool) and header:
+            self.positions = range(len(header))
+            return build_header(header)
         # Without a header, an empty first column cannot be told from a margin, so it stays.
-        names = header or number_columns(self.positions.stop)
-        self.positions = range(len(names))
-        return build_header(names)
+        extent = range(min(filled) if header else 0, max(filled) + 1)
+        fields = _list_fields(next(self.rows), extent) if header else number_columns(len(extent))
+        whole = build_header([field.strip() for field in fields])
+        self.positions = _choose_columns(extent, filled)
+        indexes = [position - extent.start for position in self.positions]
+        least = sum(index < whole.least for index in indexes)
+        return Header([whole.names[index] for index in indexes], least)
 
     def _peek(self, count: int) -> list[Row]:
         rows = list(islice(self.rows, count))
@@ -75,7 +81,11 @@ class Sheet:
         return rows
 
 
-def _list_fields(row: Row, positions: range) -> list[str]:
+def _choose_columns(extent: range, filled: Collection[int]) -> Sequence[int]:
+    return sorted(filled) if len(extent) - len(filled) > EMPTY_COLUMNS_MAX else extent
+
+
+def _list_fields(row: Row, positions: Sequence[int]) -> list[str]:
     cells = map(row.cells.get, positions)
     return [cell.text if cell and cell.kind is not Kind.NO_RESULT else "" for cell in cells]
 

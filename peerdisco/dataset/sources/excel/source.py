@@ -149,7 +149,7 @@ def _sample_sheet(
     undeclared = [column for column in stored_as_text if column.lower() not in declared]
     warnings += _warn_of_text(name, {column: texts[column] for column in undeclared})
     if is_whole and len(rows) > 1:
-        warnings += _warn_of_last_row(name, rows, sheet.positions.start)
+        warnings += _warn_of_last_row(name, rows, sheet.positions[0])
     return Sample(
         name, (SHEET, skip), pa.table(texts), is_whole, stored_as_text, warnings, "", types
     )
