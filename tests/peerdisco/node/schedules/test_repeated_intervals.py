@@ -259,7 +259,7 @@ def test_a_snapshot_may_shrink_and_can_be_restored(cluster, add, command, nodes,
 @pytest.mark.parametrize("reason", ["folder", "empty", "contains", "failure", "rerun"])
 def test_any_other_smaller_snapshot_is_refused(cluster, add, tmp_path, reason):
     kind = "where" if reason in ("empty", "contains") else reason
-    declared = """with_columns(t=peerdisco.sql("$t", t=peerdisco.run_time()))"""
+    declared = """with_columns(t=peerdisco.sql("$t", t=peerdisco.run_interval().start))"""
     declared += ".filter(peerdisco.run_interval().contains('t'))"
     program = SNAPSHOT.replace('select("id")', declared) if reason == "contains" else SNAPSHOT
     rebuild_snapshot(cluster, add, tmp_path, kind, program)
