@@ -90,7 +90,9 @@ def _convert_batches(result: ArrowResult, declared: Declared) -> Iterator[pa.Tab
 
 
 def _convert_column(name: str, array: pa.Array, declared: Declared) -> Any:
-    if not any(map(_changes_in_python, types_within(array.type))):
+    kinds = list(types_within(array.type))
+    has_nested_uuids = bool(array.type.num_fields) and pa.uuid() in kinds  # Rows cannot hold them.
+    if not (has_nested_uuids or any(map(_changes_in_python, kinds))):
         with suppress(OverflowError):  # Python has no dates before the year 1 or after 9999.
             return _build_column(name, array.to_pylist(), declared)
     field = pa.field(name, declared.get(name) or common_column_type(name, [array.type]))

@@ -61,7 +61,7 @@ def check_types(checks: Checks, schema: pa.Schema, statement: Statement) -> None
                 raise BadQuery(doubt.problem)
 
 
-def check_validity(name: str, column: pa.Array) -> None:
+def check_validity(name: str, column: pa.Array, advice: str = "") -> None:
     """Raise BadQuery for a value that its Arrow type forbids, such as the time 24:00."""
     try:
         column.validate(full=True)
@@ -69,7 +69,8 @@ def check_validity(name: str, column: pa.Array) -> None:
         problem = f"a value that is invalid in Arrow ({error})"
         if "precision" in str(error):  # such as DuckDB's largest `hugeint`s
             problem = f"a number with too many digits for {column.type}"
-        raise BadQuery(f"the column {name!r} has {problem}. {suggest_cast(name)}") from None
+        advice = advice or suggest_cast(name)
+        raise BadQuery(f"the column {name!r} has {problem}. {advice}") from None
 
 
 def doubt_untested(name: str, type_name: str, delivered: pa.DataType) -> Doubt:

@@ -60,9 +60,7 @@ class PostgresChecks(Checks):
     """Accepts the tested types, enums, and composite types that consist of these."""
 
     def find_doubts(self, field: pa.Field) -> Iterator[Doubt]:
-        for inner in reversed(list(fields_within(field))):  # `schema=` cannot rescue bad items.
-            if doubt := _find_doubt(field, inner):
-                yield doubt
+        return _find_doubts_within(field, field)
 
     def check_values(self, field: pa.Field, column: pa.Array, _rows_before: int) -> None:
         check_validity(field.name, column)
@@ -92,6 +90,28 @@ class PostgresChecks(Checks):
             f"the driver cannot convert a value in the column {names}: {message}. Cast the column "
             "to varchar in the statement"
         )
+
+
+def _find_doubts_within(column: pa.Field, field: pa.Field) -> Iterator[Doubt]:
+    """Yield the doubts about a field's members first, because `schema=` may not overrule them."""
+    for number in range(field.type.num_fields):
+        member = field.type.field(number)
+        for doubt in _find_doubts_within(column, member):
+            yield _apply_to_member(doubt, member.name)
+    if own_doubt := _find_doubt(column, field):
+        yield own_doubt
+
+
+def _apply_to_member(doubt: Doubt, name: str) -> Doubt:
+    """Return a doubt that judges only the declared type of a list's items or a struct's member."""
+
+    def accepts(declared: pa.DataType) -> bool:
+        if pa.types.is_struct(declared):
+            members = (member for member in declared if member.name.lower() == name.lower())
+            return all(doubt.accepts(member.type) for member in members)
+        return doubt.accepts(declared.value_type if is_list(declared) else declared)
+
+    return Doubt(doubt.problem, accepts)
 
 
 def _find_doubt(column: pa.Field, field: pa.Field) -> Doubt | None:

@@ -87,7 +87,15 @@ class ArrowResult:
             return self._reader.read_next_batch()
         except StopIteration:
             return None
-        except (OSError, pa.ArrowInvalid) as error:
+        except Exception as error:
+            if not _is_unspecific(error):
+                raise
             if explanation := self._checks.explain_error(str(error).strip(), self.schema):
                 raise BadQuery(explanation) from None
             raise
+
+
+def _is_unspecific(error: Exception) -> bool:
+    """Return True for the classes that stand for an outage as well as for a mismatch of types."""
+    is_operational = type(error).__name__ == "OperationalError"  # ADBC may not be installed.
+    return is_operational or isinstance(error, OSError | pa.ArrowInvalid)

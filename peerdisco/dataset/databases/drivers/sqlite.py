@@ -21,7 +21,7 @@ class SqliteChecks(Checks):
     """Refuses the numbers that the driver may have rounded to give a column a single type."""
 
     def check_values(self, field: pa.Field, column: pa.Array, rows_before: int) -> None:
-        check_validity(field.name, column)
+        check_validity(field.name, column, _ADVICE)
         if pa.types.is_floating(column.type):
             sizes = compute.abs(column)
             large = sizes.filter(compute.greater_equal(sizes, 2.0**53))

@@ -86,7 +86,8 @@ def connect_with_old_driver():
 def shop(database):
     database.run(
         "create type mood as enum ('sad'); create domain cash as money;"
-        "create type visit as (n bigint, m mood, day date); create type bill as (total money)"
+        "create type visit as (n bigint, m mood, day date); create type bill as (total money);"
+        "create type sale as (price cash, n int); create type item as (id uuid, price numeric)"
     )
     return database
 
@@ -107,6 +108,9 @@ def test_exact_types_of_postgres_are_accepted(shop, arrow):
         assert fetch(f"select {value} as x", connect_to_shop, arrow).to_pylist() == expected
     visit = fetch("select row(1, 'sad', null)::visit as x", connect_to_shop, arrow)
     assert visit.to_pylist() == [{"n": 1, "m": "sad", "day": None}]
+    declared = {"x": "struct(id varchar, price varchar)"} if arrow else {}
+    item = fetch("select row(md5(''), 1.5)::item as x", connect_to_shop, arrow, **declared)
+    assert item.to_pylist() == [{"id": shop.psql("select md5('')::uuid"), "price": "1.5"}]
 
 
 @pytest.mark.ci
@@ -140,7 +144,10 @@ def test_schema_accepts_a_doubtful_type_but_cannot_reinterpret_it(shop, arrow):
 
     assert fetch_as("macaddr '41:41:41:41:41:41'", bytes) == b"AAAAAA"
     assert fetch_as("xml '<a/>'", str) == "<a/>"
+    assert fetch_as("row(12.34, 1)::sale", "struct(price int, n int)") == {"price": 1234, "n": 1}
     for value, kind in (
+        ("row(12.34, 1)::sale", "struct(price decimal(9, 2), n int)"),
+        ("array[row(12.34, 1)::sale]", "struct(price double, n int)[]"),
         ("macaddr '41:41:41:41:41:41'", str),
         ("12.34::money", "decimal(9, 2)"),
         ("array[12.34::cash]", "decimal(9, 2)[]"),
@@ -170,6 +177,8 @@ def test_only_a_mismatch_of_postgres_is_kept_from_being_retried(shop):
     for value in ("('x' || n)::int", "interval '3000000 hours'"):
         with pytest.raises(BadQuery, match="convert a value"):
             fetch(late.format(value), connect_to_shop, True)
+    with pytest.raises(BadQuery, match="column 'x'"):
+        fetch(late.format("interval '3000000 hours'"), connect_to_shop, False)
     for arrow, kind in ((True, OSError), (False, adbc_postgres.OperationalError)):
         with pytest.raises(kind):
             fetch(late.format("pg_terminate_backend(pg_backend_pid())"), connect_to_shop, arrow)
@@ -242,6 +251,8 @@ def test_sqlite_is_checked_but_an_unknown_driver_is_not(arrow):
         fetch(rounded, adbc_sqlite.connect, arrow)
     with pytest.raises(BadQuery, match="column 'x' does not fit"):
         fetch(numbers + "select n, iif(n < 1100, null, 'a') x from t", adbc_sqlite.connect, arrow)
+    with pytest.raises(BadQuery, match=r"'x' has a value that is invalid.*Connect with sqlite3"):
+        fetch(numbers + "select iif(n < 1100, 'a', x'ff') x from t", adbc_sqlite.connect, arrow)
     info = {"vendor_name": "SQLite", "driver_name": "ADBC Flight SQL Driver"}
     connection = Disguised(adbc_sqlite.connect(), adbc_get_info=lambda: info)
     assert len(fetch(rounded, lambda: connection, arrow)) == 1100
