@@ -9,6 +9,7 @@ worker's side is in `worker/bad_records.py`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import asdict
@@ -23,6 +24,8 @@ from peerdisco_common.rest.bad_records import TOO_MANY, BadRecordView
 COUNTER = f"{INTERNAL}bad records"
 LISTED_MAX = 1000
 """The maximum number of bad records that are listed for a task, and for a job."""
+_SHARE = re.compile(rf"{TOO_MANY}: ([\d,]+) of ([\d,]+) ")
+"""Matches the message of `over_share`, which is all that a failed job keeps of its fraction."""
 
 Tally = dict[str | None, tuple[int, int]]
 """A stage's (bad records, total records) for each named input. The key None covers the rest."""
@@ -83,6 +86,17 @@ def over_share(spec: JobSpec, complete: Sequence[Tally], wire: int = WIRE) -> st
                 f"max_bad_records is {limit:g}"
             )
     return ""
+
+
+def is_known_to_accept(limit: float, bad: int, failure: str) -> bool:
+    """Return True if a limit allows the `bad` records of a job that failed with this message."""
+    if not 0 < limit < 1:
+        return bad <= limit
+    counts = _SHARE.match(failure)
+    if counts is None:  # The job exceeded a count, so it may not have read all its records.
+        return False
+    skipped, read = (int(count.replace(",", "")) for count in counts.groups())
+    return skipped / max(read, skipped, 1) <= limit
 
 
 def _count_by_scope(stages: Sequence[StageSpec], complete: Sequence[Tally]) -> Tally:

@@ -21,7 +21,7 @@ from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, JobSpec, Reuse
-from peerdisco.spec.bad_records import over_count
+from peerdisco.spec.bad_records import is_known_to_accept
 from peerdisco.spec.calls.call_marks import TIMED_OUT
 from peerdisco.spec.earlier_queries import (
     OF_READ_OPTIONS,
@@ -120,8 +120,9 @@ class ResumedJob:
         """
         before = self.spec.options.max_bad_records
         is_as_strict = limit <= before and (limit < 1) == (before < 1)
-        would_fail = is_as_strict or over_count(limit, self._view.bad_records)
-        if has_too_many_bad_records(self._view) and would_fail:
+        failure = self._view.error.message if self._view.error else ""
+        may_fail = is_as_strict or not is_known_to_accept(limit, self._view.bad_records, failure)
+        if has_too_many_bad_records(self._view) and may_fail:
             return True
         if not self._view.bad_records or supports(self._view.wire, Feature.TIMED_CALLS):
             return False

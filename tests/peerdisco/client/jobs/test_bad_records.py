@@ -284,6 +284,8 @@ def test_reused_tasks_bring_their_bad_records_along(cluster):
     failed, _ = run(max_bad_records=0.1)
     assert (fine, 1, 0) == run(resume=failed, map=whole, max_bad_records=None)[1]
     assert (fine, 1, 0) == run(resume=failed, map=whole, max_bad_records=0.1)[1]
+    assert (fine, 1, 0) == run(resume=failed, map=whole, max_bad_records=0.4)[1]
+    assert (fine, 2, 1) == run(resume=failed, max_bad_records=0.5)[1]
 
 
 @pytest.mark.quick
