@@ -34,6 +34,7 @@ from peerdisco.spec.option_checks import SCRIPT
 from peerdisco.spec.shuffle.sampling import STAGE_NAMES
 from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import duration, size, span
+from peerdisco_common.urls import mask_web_logins
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Printer
@@ -331,7 +332,7 @@ def tasks(
         (
             task.task,
             "reused" if task.made_by else task.state.value,
-            task.input,
+            mask_web_logins(task.input),
             size(task.bytes_in or -1),
             task.node,
             span(task.finished_at - task.started_at) if task.finished_at else "",
@@ -390,7 +391,9 @@ def events(name: str, offset: int, cluster: Cluster, output: Printer) -> None:
     from peerdisco_common.display import moment
 
     history = cluster.events(resolve_job(cluster, name), after=offset)
-    lines = (f"{moment(event.at)}\t{event.node}\t{event.text}" for event in history)
+    lines = (
+        f"{moment(event.at)}\t{event.node}\t{mask_web_logins(event.text)}" for event in history
+    )
     output.value(history, "\n".join(lines))
 
 

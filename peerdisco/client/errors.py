@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from peerdisco.errors import CommError, NoCluster, PeerdiscoError, TimedOut
 from peerdisco_common.terminal import escape_text
+from peerdisco_common.urls import mask_web_logins
 
 if TYPE_CHECKING:
     from peerdisco.client.backup.reports import Report
@@ -36,8 +37,12 @@ class JobError(PeerdiscoError):
     def __init__(self, job: str, message: str, error: ErrorView | None = None) -> None:
         super().__init__(job, message, error)
         self.job = job
-        self.message = message
+        self.message = mask_web_logins(message)
         self.error = error
+
+    def __repr__(self) -> str:
+        """Hide the login of the input's URL, which `error` keeps for programs."""
+        return mask_web_logins(super().__repr__())
 
     def __str__(self) -> str:
         """Return the message with the user's traceback from the node, escaped for a terminal."""
@@ -95,7 +100,7 @@ class JobError(PeerdiscoError):
             lines += [f"  at {error.place}", *[f"  (the task was {at})"] * with_input]
         elif error.input or record:
             lines.append(f"  {at}")
-        return lines
+        return list(map(mask_web_logins, lines))
 
 
 class StillRunning(TimedOut, TimeoutError):

@@ -20,6 +20,7 @@ from peerdisco.spec.reports.counters import INTERNAL
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import Message
 from peerdisco_common.rest.bad_records import TOO_MANY, BadRecordView
+from peerdisco_common.urls import mask_web_logins
 
 COUNTER = f"{INTERNAL}bad records"
 LISTED_MAX = 1000
@@ -49,7 +50,8 @@ class SetAside(Message, frozen=True, array_like=True):
     error: str
 
     def view(self, stage: str, task: int) -> BadRecordView:
-        return BadRecordView(**asdict(self), stage=stage, task=task)
+        fields = asdict(self) | {"file": mask_web_logins(self.file)}
+        return BadRecordView(**fields, stage=stage, task=task)
 
 
 def bad_records_in(counters: Iterable[tuple[str, int]]) -> int:

@@ -27,7 +27,6 @@ from hashlib import file_digest
 from pathlib import Path
 from typing import IO, Any
 
-import msgspec
 from msgspec.structs import replace
 
 from peerdisco import functions as ready
@@ -343,10 +342,7 @@ class LocalRunner:
         listed = task.bad_records.listed[: LISTED_MAX - len(self._bad_records)]
         name = request.assignment.stage_name
         number = request.assignment.task
-        views = (record.view(name, number) for record in listed)
-        self._bad_records += (
-            msgspec.structs.replace(view, file=mask_web_logins(view.file)) for view in views
-        )
+        self._bad_records += (record.view(name, number) for record in listed)
         if self._sample_keys:
             self._ranges = context.side_results.url if context.side_results else ""
         elif context.side_results is not None:

@@ -26,6 +26,7 @@ from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
 from peerdisco_common.terminal import escape_line, escape_text, for_stream
 from peerdisco_common.units import span
+from peerdisco_common.urls import mask_web_logins
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
@@ -158,6 +159,7 @@ def show_new(job: str, warnings: Iterable[str], shown: Container[str]) -> None:
         if text in shown or (rows and all(row in _shown_differences for row in rows)):
             continue
         _shown_differences.update(dict.fromkeys(rows))
+        text = mask_web_logins(text)
         sys.stderr.write(f"peerdisco: job {job}: {(escape_text if rows else escape_line)(text)}\n")
         sys.stderr.flush()
 

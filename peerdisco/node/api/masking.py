@@ -12,7 +12,6 @@ from collections.abc import Callable
 
 from aiohttp import web
 
-from peerdisco_common.urls import mask_web_logins
 from peerdisco_webui.http.security import may_write
 
 Mask = Callable[[str], str]
@@ -48,10 +47,10 @@ def mask_credentials(text: str) -> str:
 def choose_mask(request: web.Request) -> Mask:
     """Return a function that masks credentials in strings, as needed for a request's sender.
 
-    For a sender with write access, the function hides only the logins of web URLs, which would end
-    up in logs. That sender could read all credentials in the serialized job anyway.
+    For a sender with write access, the function hides nothing. That sender could read the
+    credentials in the serialized job anyway.
     """
-    return mask_web_logins if may_write(request) else mask_credentials
+    return str if may_write(request) else mask_credentials
 
 
 def _mask_query(match: re.Match[str]) -> str:

@@ -191,6 +191,13 @@ def test_a_sound_file_is_read_and_its_login_stays_with_its_server(peer, site, ma
     assert site.other.logins == ({None} if manner == "away" else set())
 
 
+@pytest.mark.filterwarnings("ignore:.*bad record")
+def test_a_bad_record_shows_no_password(peer, site):
+    rows = read(f"{site.url}/plain/bad.csv", peer=peer).collect(max_bad_records=1)
+    (record,) = rows.jobs[0].bad_records()
+    assert record.file.startswith("http://***@127.0.0.1")
+
+
 def test_a_server_may_expect_a_login_in_latin_1(peer, site):
     site.pair = site.pair.decode().encode("latin-1")
     assert read(f"{site.url}/plain/a.csv", peer=peer).count() == 2
