@@ -63,8 +63,10 @@ def add(outbox: Outbox, reports: Iterable[Report], now: float) -> Outbox:
     """
     numbered = enumerate(reports, outbox.count + 1)
     # The sides of a split cluster have the same prefix and count, so the time tells them apart.
-    prefix = f"{outbox.prefix}-{round(now * 1000):x}"
-    new = [replace(report, id=f"{prefix}-{number}", time=now) for number, report in numbered]
+    new = [
+        replace(report, id=f"{outbox.prefix}-{number}-{round(now * 1000):x}", time=now)
+        for number, report in numbered
+    ]
     waiting = (*outbox.waiting, *new)
     by_importance = sorted(waiting, key=lambda report: report.event != Event.SUCCEEDED)
     excess = by_importance[: max(0, len(waiting) - WAITING_MAX)]
