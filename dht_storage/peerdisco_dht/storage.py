@@ -133,6 +133,9 @@ class Storage:
         throttle = partial(_make_throttle, traffic, config)
         verifier = Verifier(self._blob_store, throttle())
         sender = Sender(context, self._blob_store)
+        self._repair = Repair(
+            context, self._blob_store, sender, throttle(), replica_sets, self.kademlia
+        )
         BlobService(
             context,
             self._blob_store,
@@ -141,9 +144,7 @@ class Storage:
             disk_space.explain_refusal,
             traffic,
             throttle(),
-        )
-        self._repair = Repair(
-            context, self._blob_store, sender, throttle(), replica_sets, self.kademlia
+            self._repair.on_received,
         )
         writable = WritableMembers(context.me, context.members, disk_space)
         putter = Putter(context, self._blob_store, sender, writable, self._repair.check_soon)

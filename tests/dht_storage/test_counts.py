@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco_dht import Durability
+from peerdisco_dht import Durability, RemoveNodes
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_dht.blobs.putting import PutOptions
 from peerdisco_dht.repair import lost, missing, repair, shortages
@@ -145,7 +145,9 @@ async def test_a_blob_that_is_purged_and_stored_again_raises_no_alarm(cluster):
 
 
 @in_cluster(4, config=UNSCANNED)
-async def test_the_replicas_complete_an_upload_whose_writer_has_vanished(cluster):
+async def test_the_replicas_complete_an_upload_whose_diskless_writer_has_vanished(cluster):
+    cluster.change(RemoveNodes((cluster[0].id,)))
+    await cluster.hand_over()
     data = b"orphan"
     store = cluster[0].storage._blob_store
     whole = store.whole_copy(data, cluster[0].storage.blobs._putter._make_pins(PutOptions()))

@@ -123,13 +123,11 @@ async def test_a_cache_restores_replicas_that_have_lost_their_disks(cluster):
 @in_cluster(10, config=UNWALKED)
 async def test_while_a_replica_has_a_copy_no_other_node_is_asked_for_one(cluster):
     blob, _, replicas = await put_with_a_cache(cluster, SIZES[0])
-    await asyncio.sleep(5.0)  # The replicas confirm their new copies.
     corrupt(replicas[0], blob)
     cluster.network.calls.pop(CHECK.name, None)
     await scrubbed(cluster, replicas[0])
     await cluster.eventually(lambda: is_in_place(blob, replicas), 30.0)
-    # The other replicas are asked for the copy and later to confirm it, and one of them must send.
-    assert cluster.network.calls[CHECK.name] <= 2 * len(replicas) - 1
+    assert cluster.network.calls[CHECK.name] <= len(replicas), "the others, and the sender"
 
 
 @in_cluster(5, config=UNWALKED)

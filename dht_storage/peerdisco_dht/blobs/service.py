@@ -80,6 +80,7 @@ class BlobService:
             or an empty string.
         traffic: Records that the node is busy while it serves foreground transfers.
         throttle: Limits how fast background transfers are received.
+        on_received: Called with the sender and the blob's ID after a new copy has been stored.
     """
 
     def __init__(
@@ -91,7 +92,9 @@ class BlobService:
         refusal: Callable[[bool], Awaitable[str]],
         traffic: Traffic,
         throttle: Throttle,
+        on_received: Callable[[NodeId, str], None],
     ) -> None:
+        self._on_received = on_received
         self._context = context
         self._blob_store = blob_store
         self._verifier = verifier
@@ -175,7 +178,7 @@ class BlobService:
             if not self._arriving[blob]:
                 del self._arriving[blob]
 
-    async def _keep(self, _peer: NodeId, request: Keep) -> Stored:
+    async def _keep(self, peer: NodeId, request: Keep) -> Stored:
         try:
             _check(len(request.data) <= INLINE_BYTES_MAX, "blob too large for this call")
             _check(chunk_list_of(request.data).id == request.id, "hash mismatch")
@@ -184,7 +187,9 @@ class BlobService:
                 if self._blob_store.holds(request.id)
                 else await self._refuse_if_full(vital=request.vital)
             )
-            return full or await self._blob_store.keep_inline(
+            if full:
+                return full
+            stored = await self._blob_store.keep_inline(
                 request.id,
                 request.data,
                 request.pins,
@@ -194,6 +199,8 @@ class BlobService:
             )
         except (BadMessage, OSError) as error:
             return Stored(Copy.FAILED, reason=str(error))
+        self._on_received(peer, request.id)
+        return stored
 
     async def _release(self, _peer: NodeId, request: Release) -> Stored:
         try:
@@ -233,6 +240,7 @@ class BlobService:
                     stored = await self._blob_store.keep_file(
                         spool.path, chunks, offer.pins, Role.REPLICA, offer.lease, offer.replicas
                     )
+                self._on_received(peer, offer.id)
         except (BadMessage, OSError) as error:
             stored = Stored(Copy.FAILED, reason=str(error))
         yield encode(stored)

@@ -15,12 +15,15 @@ scans again. Caches are checked too, since one may be the only copy left (`missi
 
 A blob that lacks a copy is checked again every few seconds until it has all copies, whatever the
 reason for the shortage was (`shortages.py`). So neither a missing copy nor a false alarm waits for
-the next scan. An upload is acknowledged with two copies, and its writer may die before it sends the
-third, so each replica also confirms a new blob with the others a moment later.
+the next scan.
 
-In a cluster that must survive several simultaneous failures, a blob with one copy left gets a
-second on a *stand-in*, a node outside its replica set, without waiting for the layout to drop the
-dead replicas.
+An upload is acknowledged with two copies, and its writer may die before it sends the third. A
+storage node scans when it returns, and its replacement causes a scan too. If the writer stores no
+data, each replica instead confirms the new blob with the others a moment later.
+
+A cluster that must survive several simultaneous failures confirms every new blob. And a blob with
+one copy left gets a second on a *stand-in*, a node outside its replica set, without waiting for the
+layout to drop the dead replicas.
 
 A node outside the replica set gives up its copy once all replicas have theirs (`excess.py`). A
 copy whose pins were all released elsewhere is deleted, and so is a misplaced copy of a blob that
@@ -192,7 +195,19 @@ class Repair:
         else:
             self._survives_several.clear()
 
+    def on_received(self, sender: NodeId, blob: str) -> None:
+        """Confirm a new copy later, unless the sender's failure would cause a scan anyway."""
+        if (
+            self._context.layouts.layout.node(sender) is None
+            and not self._survives_several.is_set()
+        ):
+            self._confirm_later(blob)
+
     def _on_stored(self, blob: str) -> None:
+        if self._survives_several.is_set():
+            self._confirm_later(blob)
+
+    def _confirm_later(self, blob: str) -> None:
         if len(self._new) >= URGENT_MAX:
             self.scan_soon()
         else:
