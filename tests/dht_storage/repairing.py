@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 from peerdisco_dht import Durability
+from peerdisco_dht.blobs.messages import Role
 
 LARGE = 100_000
 """Just more than fits into the index."""
@@ -19,6 +20,20 @@ async def fill(cluster, count, size=LARGE):
         info = await node.storage.blobs.put_bytes(draws.randbytes(size), durability=Durability.ALL)
         blobs.append(info.id)
     return blobs
+
+
+async def put_with_a_cache(cluster, size):
+    """A fully replicated blob, its writer with a cache, and its replicas."""
+    writer, draws = cluster[0], random.Random(9)
+    while True:
+        blobs = writer.storage.blobs
+        blob = (await blobs.put_bytes(draws.randbytes(size), durability=Durability.ALL)).id
+        replica_set = blobs.replica_set(blob)
+        if writer.id not in replica_set:
+            row = writer.storage._blob_store.row(blob)
+            assert row
+            assert row.role is Role.CACHE
+            return blob, writer, [cluster.by_id(node) for node in replica_set]
 
 
 def replica_set_of(cluster, blob):

@@ -12,7 +12,7 @@ from peerdisco_dht.repair import lost, missing, repair, shortages
 from peerdisco_dht.tags.head import segments
 from tests.dht_storage.collecting import collect
 from tests.dht_storage.conftest import CONFIG, in_cluster
-from tests.dht_storage.repairing import LARGE, all_in_place, fill
+from tests.dht_storage.repairing import LARGE, all_in_place, fill, put_with_a_cache
 
 pytestmark = pytest.mark.ci
 
@@ -155,6 +155,15 @@ async def test_the_replicas_complete_an_upload_whose_diskless_writer_has_vanishe
     for replica in cluster[0].storage.blobs.replica_set(whole.id)[:2]:
         await cluster[0].storage._repair._sender.send_whole(replica, whole)
     await cluster.eventually(lambda: all_in_place(cluster, [whole.id]), 10.0)
+
+
+@in_cluster(4, config=UNSCANNED)
+async def test_a_restarted_writer_does_not_count_its_cache_as_the_third_copy(cluster):
+    await asyncio.sleep(5.0)
+    blob, writer, replicas = await put_with_a_cache(cluster, 300)
+    await replicas[0].storage._blob_store.drop(blob)  # The writer has failed before sending it.
+    await restart(cluster, writer.name)
+    await cluster.eventually(lambda: all_in_place(cluster, [blob]), 10.0)
 
 
 @in_cluster(1, config=UNSCANNED)

@@ -8,29 +8,15 @@ import pytest
 
 from peerdisco_dht import Durability
 from peerdisco_dht.blobs.blob_store import ROWS, file_path
-from peerdisco_dht.blobs.messages import Role
 from peerdisco_dht.repair.missing import CHECK
 from tests.dht_storage.conftest import CONFIG, in_cluster
 from tests.dht_storage.corruption import corrupt, scrubbed
+from tests.dht_storage.repairing import put_with_a_cache
 
 pytestmark = pytest.mark.ci
 
 UNWALKED = replace(CONFIG, repair_interval_s=36_000.0)
 SIZES = (300, 100_000)
-
-
-async def put_with_a_cache(cluster, size):
-    """A fully replicated blob, its writer with a cache, and its replicas."""
-    writer, draws = cluster[0], random.Random(9)
-    while True:
-        blobs = writer.storage.blobs
-        blob = (await blobs.put_bytes(draws.randbytes(size), durability=Durability.ALL)).id
-        replica_set = blobs.replica_set(blob)
-        if writer.id not in replica_set:
-            row = writer.storage._blob_store.row(blob)
-            assert row
-            assert row.role is Role.CACHE
-            return blob, writer, [cluster.by_id(node) for node in replica_set]
 
 
 def is_in_place(blob, replicas):

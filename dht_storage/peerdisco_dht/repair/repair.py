@@ -385,7 +385,7 @@ class Repair:
     ) -> None:
         """Ask the replicas of some blobs whether they have them, and queue any missing copies.
 
-        During a full scan (`scanning`), a cached copy is skipped if its blob has enough replicas.
+        During a full scan (`scanning`), a cached copy is skipped if its blob has all its replicas.
         With `take_over`, this node sends the missing copies even if that is another node's turn.
         """
         repairable = {
@@ -416,7 +416,7 @@ class Repair:
                 self._forget(blob)  # The other nodes have deleted their copies on purpose.
             elif counter := self._record_holders(blob, row, holders):
                 others.setdefault(counter, {})[blob] = None
-            is_safe = not self._coverage.is_at_risk(blob)
+            is_safe = len(holders) >= len(state) and not self._coverage.is_at_risk(blob)
             if scanning and holding and row.role is Role.CACHE and is_safe:
                 continue
             if (
@@ -470,10 +470,15 @@ class Repair:
         self._coverage.note_zones(blob, len(zones), wanted)
         known = self._shortages.get(blob)
         self._shortages.discard(blob)
-        if 1 + len(holders) >= len(nodes):
-            return None
         me = self._context.me
-        counter = min((me, *holders), key=lambda node: (node not in nodes, rank(blob, node)))
+        # A cache may be evicted, so it counts only if it is the last copy.
+        is_spare = row.role is Role.CACHE and bool(holders)
+        counted = holders if is_spare else (me, *holders)
+        if len(counted) >= len(nodes):
+            return None
+        counter = min(counted, key=lambda node: (node not in nodes, rank(blob, node)))
+        if is_spare:
+            return counter
         if not self._shortages.add(blob, Shortage(tuple(holders), is_counted=counter == me)):
             self._note_overflow()
         return None if known and known.holders == tuple(holders) else counter
