@@ -16,7 +16,12 @@ from peerdisco_sim.run.targets import SELECTORS
 
 pytestmark = pytest.mark.slow
 
-NEEDS_WORK = (*(kind for kind in FAULTS if kind.startswith("worker_")), "bit_rot", "reclaim")
+NEEDS_WORK = (
+    *(kind for kind in FAULTS if kind.startswith("worker_")),
+    "bit_rot",
+    "file_loss",
+    "reclaim",
+)
 ELSEWHERE = ("kill", "power_cut", "partition", "pause", "disk_loss", "clock_jump")
 """Other tests see these happen."""
 PARAMS: dict[str, dict[str, Value]] = {
@@ -76,6 +81,11 @@ def test_corruption_spares_the_last_good_copy():
     faults = [Fault(3.0 + number, "bit_rot", "all", {"files": 3}) for number in range(3)]
     outcome = run(*faults, work=work)
     assert outcome.fired.get("bit_rot", 0) + outcome.missed.get("bit_rot", 0) == 3
+
+
+def test_files_vanish_while_their_node_is_stopped():
+    work = (WorkloadSpec("blobs", {"sets_replicas": False}),)
+    assert {"file_loss": 1} == run(Fault(5.0, "file_loss", "n2"), work=work).fired
 
 
 class Lonely:

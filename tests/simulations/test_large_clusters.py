@@ -165,7 +165,7 @@ def test_the_status_names_a_blob_with_two_copies_and_then_its_loss(world):
     assert 1 == large.verdict.can_lose
     large.kill(*holders)
     large.until(lambda: f"without a copy: {blob} in new" in large.verdict.detail)
-    assert "some files are on no responding node" in large.verdict.headline
+    assert "1 file in 1 tag is on no responding node" in large.verdict.headline
     for name in holders:
         large.boot(name)
     large.until(lambda: (large.verdict.level, large.verdict.can_lose) == (Level.GOOD, 2), 60.0)
@@ -178,7 +178,7 @@ def test_a_lost_blob_stays_in_the_status_after_repair_and_a_restart_of_its_repor
     blob, *holders, _ = put_without_third_copy(large)
     large.kill(*holders)
     large.until(lambda: len(large.storage.layout.nodes) == 5, 2 * DEAD_AFTER_S)
-    large.boot(next(name for name in large.up if large.node(name).storage.lost_blobs.found))
+    large.boot(next(name for name in large.up if large.node(name).storage.lost_blobs.findings))
     world.run_for(15.0)
     assert f"without a copy: {blob} in new" in large.verdict.detail
     large.do(large.storage.tags.delete("new"))
@@ -280,6 +280,6 @@ def test_two_new_nodes_that_first_seed_each_other_still_find_the_cluster(world):
     large.cluster.degrade(Conditions(latency_s_min=0.03, latency_s_max=0.03))
     large.add_node("n4")
     large.add_node("n5")
-    world.run_for(5.0)
+    world.run_for(1.5)
     assert 3 == len(large.up), "they have met only each other"
     large.until(lambda: len(large.up) == 5, 20.0)

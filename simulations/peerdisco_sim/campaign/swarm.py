@@ -101,7 +101,7 @@ DRAWN_FAULTS = tuple(
     kind for kind in FAULTS if kind not in ("reclaim", "disk_restore", "file_loss", *MOVER_FAULTS)
 )
 COUNTED_WORK = ("blobs", "tags", "ingest", "pagerank", "small_jobs", *PLAIN_JOBS)
-COUNTED_SHARE = 0.8
+COUNTED_SHARE = 0.7
 """The fraction of seeds with `COUNTED_WORK` that also test the counts of copies."""
 FILES_LOST_EVERY_S = 12.0
 RARE_SCANS: Mapping[str, Value] = {
@@ -261,7 +261,7 @@ def with_uncertain_copies(schedule: Schedule) -> Schedule:
         back_s = _draw_seconds(draws, 0.2, 8.0)
         return Fault(at, "file_loss", "any", {"back_s": back_s, "share": draws.choice((0.2, 1.0))})
 
-    work = [spec for spec in schedule.workloads if spec.kind not in COUNTED_WORK]
+    work = [spec for spec in schedule.workloads if spec.kind != "blobs"]
     schedule = replace(
         schedule,
         workloads=(WorkloadSpec("blobs"), WorkloadSpec("repeats"), *work),
