@@ -26,7 +26,7 @@ from peerdisco.spec.running_task import RUNNING, TaskFacts
 from peerdisco.spec.shuffle.contributions import MARK
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.worker.call_warnings import reported_in
-from peerdisco.worker.failure import note_missing_integer
+from peerdisco.worker.failure import note_missing_integer, note_pickled_image
 from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, Observed, RunTask
@@ -143,6 +143,9 @@ class TaskContext:
                 yield
         except TypeError as error:
             note_missing_integer(error)
+            raise
+        except AttributeError as error:
+            note_pickled_image(error)
             raise
         finally:
             steps.close()

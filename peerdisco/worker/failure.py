@@ -11,6 +11,7 @@ import os
 import pickle
 import socket
 import struct
+import sys
 import sysconfig
 import traceback
 import zlib
@@ -173,6 +174,16 @@ def note_missing_integer(error: TypeError) -> None:
         )
 
 
+def note_pickled_image(error: AttributeError) -> None:
+    """Add advice to the AttributeError that Pillow raises for the frames of a pickled image."""
+    if _needs_file_of_pickled_image(error):
+        add_note(
+            error,
+            "This image was pickled on its way here, and Pillow keeps only the current frame, "
+            "without the file. Pass the file's bytes, and open the image in this function.",
+        )
+
+
 def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:
     """Format the end of an exception's traceback, with source lines from `sources`.
 
@@ -221,6 +232,8 @@ def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) 
         return True
     if type(error).__name__ in BAD_CONTENT or is_damaged_image(error):
         return not isinstance(error, retry_on)
+    if _needs_file_of_pickled_image(error):
+        return False
     of_job = ImportError | BadFunctions | OverLimit | TooManyBadRecords
     if isinstance(error, of_job | DataError | TimedOut) or _follows_outage(error):
         return False
@@ -239,12 +252,28 @@ def is_damaged_image(error: BaseException) -> bool:
     """
     if not isinstance(error, DECODING_ERRORS) or _follows_outage(error):
         return False
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-    if not frames or not str(frames[-1].f_globals.get("__name__")).startswith("PIL."):
+    if not _is_raised_by_pillow(error):
         return False
     numbers = {getattr(each, "errno", None) for each in (error, error.__context__)}
     is_of_program = any(words in str(error) for words in ("out of memory", "closed "))
     return numbers <= {None, errno.EINVAL} and not is_of_program
+
+
+def _needs_file_of_pickled_image(error: BaseException) -> bool:
+    """Return True if an image lacks an attribute because pickling has separated it from its file.
+
+    The image itself is good, so it must not be skipped as a bad record.
+    """
+    image_class = getattr(sys.modules.get("PIL.ImageFile"), "ImageFile", ())
+    if not isinstance(error, AttributeError) or not isinstance(error.obj, image_class):
+        return False
+    is_pickled = "fp" not in vars(error.obj)
+    return is_pickled and (error.name in ("n_frames", "is_animated") or _is_raised_by_pillow(error))
+
+
+def _is_raised_by_pillow(error: BaseException) -> bool:
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return bool(frames) and str(frames[-1].f_globals.get("__name__")).startswith("PIL.")
 
 
 def _follows_outage(error: BaseException) -> bool:

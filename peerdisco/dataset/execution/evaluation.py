@@ -21,6 +21,7 @@ import pyarrow as pa
 from peerdisco.dataset.execution import totals
 from peerdisco.dataset.execution.direct_scans import DirectScan, open_direct_scan
 from peerdisco.dataset.execution.dividing import pickle_each_row
+from peerdisco.dataset.execution.image_frames import warn_of_lost_frames
 from peerdisco.dataset.execution.inference import (
     Bindings,
     apply_inferred_schema,
@@ -147,6 +148,8 @@ class Evaluation:
         (node,) = exchange.inputs
         is_divided = isinstance(exchange.step, Divide)
         tables = self._read(node)
+        if node.gives_rows:
+            tables = warn_of_lost_frames(tables, node.step)
         if node.gives_rows and is_divided:
             locate = partial(self._row_places.of_output, node)
             tables = pickle_each_row(tables, locate, node.step, partial(self._reject, node))
@@ -204,7 +207,9 @@ class Evaluation:
         if node not in self._held:
             self._held.add(node)
             output = self._compute_timed(node)
-            for table in pickle_rows(output) if node.gives_rows else output:
+            if node.gives_rows:
+                output = pickle_rows(warn_of_lost_frames(output, node.step))
+            for table in output:
                 self._spools.add(node, table)
         return (
             unpickle_rows(self._spools.read(node)) if node.gives_rows else self._spools.read(node)

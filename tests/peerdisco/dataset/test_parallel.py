@@ -1,5 +1,6 @@
 """`parallel=True` changes where a function is called, and nothing that its query returns."""
 
+import errno
 import gzip
 import io
 import json
@@ -299,6 +300,42 @@ def test_every_truncated_image_file_is_a_bad_record(form):
     assert errors
     assert all(is_damaged_image(error) and not is_transient(error, ()) for error in errors)
     assert all(is_fault_of_record(error, ()) for error in errors)
+
+
+def test_a_seek_to_a_damaged_offset_is_a_bad_record():
+    images = pytest.importorskip("PIL.Image")
+    images.new("L", (8, 8)).save("a.pcx")
+    # Pillow seeks to the palette, 769 bytes before the end, which is now before the start.
+    Path("a.pcx").write_bytes(Path("a.pcx").read_bytes()[:200])
+    with pytest.raises(OSError) as raised:
+        images.open("a.pcx")
+    assert raised.value.errno == errno.EINVAL
+    assert is_fault_of_record(raised.value, ())
+    assert not is_transient(raised.value, ())
+
+
+@pytest.mark.parametrize("form", ["TIFF", "GIF"])
+def test_frames_that_pickling_drops_cause_a_warning_and_no_bad_record(form):
+    images = pytest.importorskip("PIL.Image")
+
+    def open_image(frames):
+        first, *others = (images.new("L", (8, 8), 50 * n) for n in range(frames))
+        first.save(file := io.BytesIO(), form, save_all=True, append_images=others)
+        image = images.open(file)
+        image.thumbnail((4, 4))
+        return {"image": image}
+
+    def apply(function, frames):
+        opened = from_items(frames, tasks=1).map(open_image)
+        results = opened.map(lambda row: function(row["image"]), parallel=True)
+        return list(results.collect(max_bad_records=2, **INLINE))
+
+    assert apply(lambda image: image.width, [1, 1]) == [4, 4]
+    with pytest.warns(UserWarning, match="only its current frame") as caught:
+        assert apply(lambda image: image.width, [3, 3]) == [4, 4]
+    assert len(caught) == 1
+    with pytest.raises(AttributeError, match="open the image in this function"):
+        apply(lambda image: image.seek(0), [1, 1])
 
 
 def test_a_closed_image_is_a_mistake_of_the_program():

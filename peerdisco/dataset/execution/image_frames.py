@@ -1,0 +1,66 @@
+"""Warns when an image with several frames is about to be pickled.
+
+Pillow pickles only the current frame, and the copy then claims to have no others. That is no error,
+because many functions need only the current frame.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from types import FunctionType, ModuleType
+from typing import Any
+
+from peerdisco.dataset.plan.sql_steps import Step
+from peerdisco.dataset.task_warnings import warn_in_task
+from peerdisco.native import types_of
+
+DEPTH_MAX = 4
+"""How many levels of containers and attributes are searched in a row. This also ends cycles."""
+_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+_DEFINITIONS = (type, FunctionType, ModuleType)
+"""These are not searched, because they can refer to whole libraries."""
+
+
+def warn_of_lost_frames(rows: Iterable[Any], step: Step) -> Iterator[Any]:
+    """Pass on the rows of `step`, and warn at the first image that has several frames."""
+    remaining = iter(rows)
+    for row in remaining:
+        # The step may import Pillow at any row, and other jobs should not pay for a search.
+        image_class = getattr(sys.modules.get("PIL.ImageFile"), "ImageFile", None)
+        if image_class and any(map(_has_several_frames, _find_instances([row], image_class))):
+            warn_in_task(
+                f"the step '{step}' returns an image with several frames or pages, but later steps "
+                "receive only its current frame, because Pillow pickles no others. To use all "
+                "frames, pass the file's bytes and open the image in the step that needs them. To "
+                "confirm that one frame is enough, return image.copy()"
+            )
+            yield row
+            break
+        yield row
+    yield from remaining
+
+
+def _find_instances(values: Any, kind: type, depth: int = DEPTH_MAX) -> Iterator[Any]:
+    """Yield the instances of `kind` among `values`, including nested ones."""
+    if depth < 0 or _SCALARS.issuperset(types_of(values)):
+        return
+    for value in values:
+        if isinstance(value, kind):
+            yield value
+        elif isinstance(value, list | tuple):
+            yield from _find_instances(list(value), kind, depth - 1)
+        elif isinstance(value, dict):
+            yield from _find_instances(list(value.values()), kind, depth - 1)
+        elif hasattr(value, "__dict__") and not isinstance(value, _DEFINITIONS):
+            yield from _find_instances(list(vars(value).values()), kind, depth - 1)
+
+
+def _has_several_frames(image: Any) -> bool:
+    # A GIF answers by seeking, which would discard the changes that the user has made to it.
+    probe = object.__new__(type(image))
+    vars(probe).update(vars(image), info=dict(image.info))
+    try:
+        return bool(getattr(probe, "is_animated", False))
+    except Exception:  # The file is closed or damaged, so it may have more frames.
+        return True
