@@ -24,6 +24,9 @@ T = TypeVar("T")
 RUN_VARIABLE = "PEERDISCO_RUN"
 INTERVAL_FILE = ".peerdisco-interval"
 """A child process cannot write the journal, so it creates this file when it uses the interval."""
+CONTAINS_FILE = ".peerdisco-contains"
+"""A child process creates this file when it calls the interval's `contains`."""
+_MARKER_FILES = {run_logs.INTERVAL_USED: INTERVAL_FILE, run_logs.CONTAINS_USED: CONTAINS_FILE}
 
 Parts = Mapping[str, str]
 """The named parts of a request. A restarted program must make a request with equal parts."""
@@ -85,6 +88,13 @@ def has_interval() -> bool:
     """Return True if this process belongs to a run that covers a specific time interval."""
     attempt = current_attempt()
     return attempt is not None and bool(attempt.schedule or attempt.since)
+
+
+def has_called_contains() -> bool:
+    """Return True if a scheduled run, or a child process, has called the interval's `contains`."""
+    attempt = current_attempt()
+    is_called_by_child = attempt is not None and Path(attempt.folder, CONTAINS_FILE).exists()
+    return is_called_by_child or Steps.current.has_marker(run_logs.CONTAINS_USED)
 
 
 _is_peeking = ContextVar("is_peeking", default=False)
@@ -241,8 +251,8 @@ class Steps:
         `run_logs.py` defines the markers.
         """
         attempt = current_attempt()
-        if attempt is not None and attempt.schedule and marker == run_logs.INTERVAL_USED:
-            Path(attempt.folder, INTERVAL_FILE).touch()
+        if attempt is not None and attempt.schedule and marker in _MARKER_FILES:
+            Path(attempt.folder, _MARKER_FILES[marker]).touch()
 
     def has_marker(self, marker: str) -> bool:
         """Return True if the journal of a scheduled run contains a marker."""

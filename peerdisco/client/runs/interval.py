@@ -39,6 +39,7 @@ class Interval(NamedTuple):
         Returns:
             A string, which you can combine with other SQL, as in `f"{night} and shop = 7"`.
         """
+        Steps.current.add_marker(run_logs.CONTAINS_USED)
         return build_condition(column, self.start, self.end, zone)
 
 

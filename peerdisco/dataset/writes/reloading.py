@@ -21,6 +21,7 @@ from peerdisco.client.runs.current import (
     Steps,
     current_attempt,
     current_run,
+    has_called_contains,
     has_interval,
     is_scheduled,
 )
@@ -123,7 +124,9 @@ def check_earlier_load_is_kept(
         return Removal(old["all"])
     replaced = plural(old["rows"], "row")
     is_regular = attempt is not None and attempt.follows_success
-    if is_regular and load.is_inferred and request.target.is_tag and new["all"]:
+    # The query does not show a `contains` that precedes `persist`, or that a database evaluates.
+    is_inferred = load.is_inferred and not has_called_contains()
+    if is_regular and is_inferred and request.target.is_tag and new["all"]:
         counts = f"had {replaced} to replace up to {old['newest']}, and now has {new['rows']:,}"
         return Removal(old["all"], f"{request.target} {counts}")
     Steps.current.add_marker(f"{run_logs.SHRINK}{request.target}")

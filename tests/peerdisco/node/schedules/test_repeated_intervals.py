@@ -256,12 +256,13 @@ def test_a_snapshot_may_shrink_and_can_be_restored(cluster, add, command, nodes,
         assert column(cluster, "open", "id") == [1, 2, 3]
 
 
-@pytest.mark.parametrize("reason", ["folder", "empty", "contains", "failure", "rerun"])
+@pytest.mark.parametrize("reason", ["folder", "empty", "contains", "persist", "failure", "rerun"])
 def test_any_other_smaller_snapshot_is_refused(cluster, add, tmp_path, reason):
     kind = "where" if reason in ("empty", "contains") else reason
     declared = """with_columns(t=peerdisco.sql("$t", t=peerdisco.run_interval().start))"""
     declared += ".filter(peerdisco.run_interval().contains('t'))"
-    program = SNAPSHOT.replace('select("id")', declared) if reason == "contains" else SNAPSHOT
+    steps = {"contains": declared, "persist": f"{declared}.persist()"}
+    program = SNAPSHOT.replace('select("id")', steps[reason]) if reason in steps else SNAPSHOT
     rebuild_snapshot(cluster, add, tmp_path, kind, program)
     if reason == "empty":
         export(tmp_path)
