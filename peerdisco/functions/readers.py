@@ -20,6 +20,7 @@ from peerdisco.dataflow.formats import RECORD_STREAM, TABLE_STREAM, detect, text
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.dataflow.texts.json_documents import TOO_DEEP
 from peerdisco.dataflow.texts.streams import peek
 from peerdisco.functions.streams import utf8_lines
 from peerdisco.functions.task import Task
@@ -76,7 +77,7 @@ def json_problem(error: Exception) -> tuple[str, str]:
             "If the text has another encoding, pass it to the job, as in encoding='latin-1'"
         )
     if isinstance(error, RecursionError):
-        return "the JSON value is nested too deeply to be parsed", "Read the file as plain lines"
+        return TOO_DEEP, "To skip it, pass max_bad_records"
     return f"not valid JSON: {error}", (
         "json_reader reads JSON lines, with a whole value on each line; convert an array of "
         "several lines with `jq -c '.[]'`, or read whole documents with file_reader"

@@ -22,6 +22,10 @@ FIRST_LINE_BYTES_MAX = 1 << 24
 ITEM_CHARACTERS_MAX = 1 << 28
 TOKEN_CHARACTERS_MAX = 16
 """This close to the end of the buffer, a number, a keyword or an escape may be incomplete."""
+NESTING_MAX = 62
+"""The maximum depth of the lists and structs in a column, which is all that Arrow can exchange."""
+TOO_DEEP = f"the value is nested more than {NESTING_MAX} levels deep"
+"""Describes JSON that is too deep even to be parsed."""
 
 _DOCUMENT_START = re.compile(rb"\s*(\[|\{[ \t]*[\r\n])")
 _NOT_SPACE = re.compile(r"[^ \t\r\n]")
@@ -136,7 +140,7 @@ class DocumentItems:
             self._position = error.pos
             raise self._error(error.msg.removesuffix(" starting at")) from None
         except RecursionError:
-            raise self._error("the value is nested too deeply to be parsed") from None
+            raise self._error(TOO_DEEP) from None
         except ValueError as error:
             raise self._error(str(error)) from None
         return end if self._is_all_read or end <= certain_end else None

@@ -27,7 +27,7 @@ from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.json_documents import DocumentItems
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.tables.rows import NESTING_MAX, Chunk, convert_to_schema, rows_to_chunk
+from peerdisco.dataset.tables.rows import Chunk, convert_to_schema, rows_to_chunk
 from peerdisco.dataset.tables.schemas import (
     RequiredColumns,
     conformed,
@@ -163,10 +163,7 @@ def _problem(error: Exception, name: str) -> tuple[str, str]:
     if isinstance(error, UnicodeDecodeError):
         return problem, "If the text has another encoding, pass it to read, as in encoding='cp1252'"
     if isinstance(error, RecursionError):
-        return (
-            f"the value is nested more than {NESTING_MAX} levels deep",
-            "To skip it, pass max_bad_records",
-        )
+        return problem, remedy
     remedy = "In JSON lines, each line must contain one complete value"
     is_detected = ".json." in f"{name.lower()}."  # Such a file already has the format 'json'.
     return problem, remedy if is_detected else f"{remedy}; the format 'json' also reads an array"

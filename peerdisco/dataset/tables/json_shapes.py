@@ -21,8 +21,9 @@ from pyarrow import compute
 
 from peerdisco.dataflow.columns.json_types import JSON, object_of
 from peerdisco.dataflow.columns.nesting import types_within
+from peerdisco.dataflow.texts.json_documents import NESTING_MAX
 from peerdisco.dataset.tables.json_originals import ReturnedJson
-from peerdisco.dataset.tables.rows import NESTING_MAX, describe_deep_nesting, infer_array
+from peerdisco.dataset.tables.rows import describe_deep_nesting, infer_array
 from peerdisco.dataset.tables.schemas import common_column_type
 from peerdisco.dataset.tables.tensors import convert_tensors, has_vectors
 from peerdisco.errors import BadQuery

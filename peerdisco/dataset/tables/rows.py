@@ -21,6 +21,7 @@ from peerdisco.dataflow.columns.nesting import inner_types, is_extension, types_
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import take_chunk
+from peerdisco.dataflow.texts.json_documents import NESTING_MAX
 from peerdisco.dataflow.values.models import as_plain, is_model, without_models
 from peerdisco.dataset.sql.engine import batch_rows
 from peerdisco.dataset.tables.json_originals import resolve_returned
@@ -46,8 +47,6 @@ PICKLES = pa.schema([("peerdisco: pickles", pa.large_binary())])
 CELLS_MAX = 1 << 24
 CELLS_RATIO = 100
 """Limits that reject huge, sparse chunks, which arise when dictionary keys are really data."""
-NESTING_MAX = 62
-"""The maximum depth of the lists and structs in a column, which is all that Arrow can exchange."""
 NAME_CHARACTERS_MAX = 40
 
 

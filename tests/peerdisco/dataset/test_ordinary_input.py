@@ -20,9 +20,9 @@ from pyarrow import parquet  # noqa: E402
 
 from peerdisco import BadQuery, from_items, query, read  # noqa: E402
 from peerdisco.dataflow.errors import BadRow  # noqa: E402
+from peerdisco.dataflow.texts.json_documents import NESTING_MAX  # noqa: E402
 from peerdisco.dataset.sources.csv import spellings  # noqa: E402
 from peerdisco.dataset.sql.depth import DEPTH_MAX  # noqa: E402
-from peerdisco.dataset.tables.rows import NESTING_MAX  # noqa: E402
 from peerdisco.errors import PeerdiscoError  # noqa: E402
 
 INLINE = {"runner": "inline"}
@@ -78,10 +78,14 @@ def test_json_is_read_up_to_its_limit(tmp_path, brackets):
 def test_deeper_json_is_refused_with_its_limit(tmp_path, name, depth):
     path = write_nested(tmp_path / name, depth)
     for step in (lambda rows: rows, lambda rows: rows.map(dict)):
-        with pytest.raises(
-            (PeerdiscoError, BadRow), match=r"nested (more than 62 levels|too deeply)"
-        ):
+        with pytest.raises((PeerdiscoError, BadRow), match="nested more than 62 levels"):
             step(read(path)).filter("x is not null").collect(**INLINE)
+
+
+def test_json_that_cannot_be_parsed_is_refused_with_the_same_limit(tmp_path):
+    path = write_nested(tmp_path / "a.jsonl", 100_000)
+    with pytest.raises(BadRow, match=r"line 1: .* more than 62 levels deep.* max_bad_records"):
+        read(path).take(1, **INLINE)
 
 
 @pytest.mark.parametrize("depth", [NESTING_MAX + 1, 200])
