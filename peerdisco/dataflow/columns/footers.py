@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import io
 from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any, BinaryIO
 
 import pyarrow as pa
 from pyarrow import parquet
 
+from peerdisco.dataflow.columns.nesting import PARQUET_LIMIT
 from peerdisco.spec.inputs.splits import MAGIC, TRAILER_BYTES, footer_size
 from peerdisco_common.range_file import reading_at
 
@@ -28,6 +30,24 @@ _PAGE_SIZE, _DICTIONARY_HEADER = 2, 7
 """The numbers of two fields of a `PageHeader`."""
 _ANNOTATIONS = (6, 7, 8, 10)
 """The fields of a `SchemaElement` that make a decimal of an integer."""
+
+
+class SchemaTooDeep(pa.ArrowInvalid):  # type: ignore[misc]  # pyarrow has no types
+    """Arrow refuses to read a Parquet file, because a column is nested too deeply."""
+
+
+@contextmanager
+def refusing_deep_schema() -> Iterator[None]:
+    """Raise SchemaTooDeep instead of Arrow's OSError, which would be retried as an outage."""
+    try:
+        yield
+    except OSError as error:
+        if "schema too deeply nested" not in str(error):
+            raise
+        raise SchemaTooDeep(
+            f"a column is nested too deeply for Arrow. {PARQUET_LIMIT}. Write the file again with "
+            "that column as a string"
+        ) from None
 
 
 def is_local(fd: BinaryIO) -> bool:
@@ -58,7 +78,8 @@ def parse_footer(footer: bytes) -> Any:
 
 def metadata_of(fd: BinaryIO) -> Any:
     """Return the metadata of a Parquet file. Raises ArrowInvalid."""
-    return parse_footer(footer) if (footer := footer_of(fd)) else parquet.read_metadata(fd)
+    with refusing_deep_schema():
+        return parse_footer(footer) if (footer := footer_of(fd)) else parquet.read_metadata(fd)
 
 
 def without_annotations(footer: bytes, columns: Collection[int]) -> bytes:

@@ -9,6 +9,10 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import compute
 
+PARQUET_LEVELS_MAX = 98
+"""Arrow reads Parquet schemas of 100 levels, which include the root and the innermost values."""
+PARQUET_LIMIT = f"The limit is {PARQUET_LEVELS_MAX} levels, and each list or map counts as two"
+
 _LISTS = (
     pa.ListType,
     pa.LargeListType,
@@ -55,6 +59,15 @@ def types_within(kind: pa.DataType) -> Iterator[Any]:
     yield kind
     for inner in [kind.storage_type] if is_extension(kind) else inner_types(kind):
         yield from types_within(inner)
+
+
+def count_parquet_levels(kind: pa.DataType) -> int:
+    """Return how many levels of a Parquet schema enclose the innermost values of an Arrow type."""
+    if is_extension(kind):
+        return count_parquet_levels(kind.storage_type)
+    if not (inner := inner_types(kind)):
+        return 0
+    return (1 if pa.types.is_struct(kind) else 2) + max(map(count_parquet_levels, inner))
 
 
 def inner_arrays(array: pa.Array) -> list[Any]:

@@ -16,7 +16,14 @@ import pyarrow as pa
 
 from peerdisco.dataflow.columns.compact import CompactFile
 from peerdisco.dataflow.columns.folders import written_columns
-from peerdisco.dataflow.columns.footers import footer_of, is_local, metadata_of, parse_footer
+from peerdisco.dataflow.columns.footers import (
+    SchemaTooDeep,
+    footer_of,
+    is_local,
+    metadata_of,
+    parse_footer,
+    refusing_deep_schema,
+)
 from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.columns.parquet_file import ParquetFile
 from peerdisco.dataflow.columns.range_index import range_index, with_index
@@ -61,7 +68,10 @@ def read_parquet(
     """
     opened = partial(ParquetFile, fd, pre_buffer=not is_local(fd))  # there, small reads cost less
     try:
-        file: Any = opened(metadata=parse_footer(footer) if (footer := footer_of(fd)) else None)
+        with refusing_deep_schema():
+            file: Any = opened(metadata=parse_footer(footer) if (footer := footer_of(fd)) else None)
+    except SchemaTooDeep as error:
+        raise BadRow(f"cannot read {name}: {error}") from None
     except pa.ArrowInvalid as error:
         raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
     on_footer(file.metadata)

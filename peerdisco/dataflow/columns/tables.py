@@ -31,7 +31,13 @@ from peerdisco.dataflow.columns.frames import (
     with_pandas_types,
 )
 from peerdisco.dataflow.columns.json_types import NO_KEYS
-from peerdisco.dataflow.columns.nesting import inner_types, with_inner_types
+from peerdisco.dataflow.columns.nesting import (
+    PARQUET_LEVELS_MAX,
+    PARQUET_LIMIT,
+    count_parquet_levels,
+    inner_types,
+    with_inner_types,
+)
 from peerdisco.dataflow.columns.widening import NoCommonType, common_type
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch
@@ -310,6 +316,11 @@ def for_parquet(table: pa.Table) -> pa.Table:
             table = table.set_column(place, field.name, decode_dictionary(table[place]))
         elif (kind := _without_empty_structs(field.type)) != field.type:
             table = table.set_column(place, field.name, converted(table[place], kind))
+        if count_parquet_levels(table.field(place).type) > PARQUET_LEVELS_MAX:
+            raise ValueError(
+                f"the column {field.name!r} is nested too deeply to be read back from Parquet. "
+                f"{PARQUET_LIMIT}. Write JSON instead, or convert the column to a string"
+            )
     return with_pandas_metadata(table)
 
 

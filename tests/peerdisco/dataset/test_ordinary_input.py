@@ -9,6 +9,7 @@ import json
 import sys
 import threading
 import traceback
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -19,7 +20,7 @@ import pyarrow as pa  # noqa: E402
 from pyarrow import parquet  # noqa: E402
 
 from peerdisco import BadQuery, from_items, query, read  # noqa: E402
-from peerdisco.dataflow.errors import BadRow  # noqa: E402
+from peerdisco.dataflow.errors import BadRecord, BadRow  # noqa: E402
 from peerdisco.dataflow.texts.json_documents import NESTING_MAX  # noqa: E402
 from peerdisco.dataset.sources.csv import spellings  # noqa: E402
 from peerdisco.dataset.sql.depth import DEPTH_MAX  # noqa: E402
@@ -93,6 +94,24 @@ def test_a_deep_result_of_a_function_is_refused_too(depth):
     rows = from_items([1]).map(lambda _: functools.reduce(lambda x, _: [x], range(depth), 1))
     with pytest.raises(BadQuery, match="nested more than 62 levels"):
         rows.collect(**INLINE)
+
+
+def test_parquet_that_cannot_be_read_back_is_not_written(tmp_path):
+    target = tmp_path / "a.parquet"
+    read(write_nested(tmp_path / "a.jsonl", 49)).write(target, **INLINE)
+    with pytest.raises((PeerdiscoError, BadRecord), match=r"'x' is nested too deeply .* 98 levels"):
+        read(write_nested(tmp_path / "b.jsonl", 50)).write(target, **INLINE)
+    assert read(target).take(1, **INLINE) == [json.loads((tmp_path / "a.jsonl").read_text())]
+
+
+def test_parquet_that_is_too_deep_is_not_an_outage(tmp_path):
+    value = functools.reduce(lambda x, _: [x], range(50), 1)
+    parquet.write_table(pa.table({"x": [value]}), path := tmp_path / "a.parquet")
+    with suppress(OSError):
+        parquet.read_metadata(path)
+        pytest.skip("this version of pyarrow has no limit")
+    with pytest.raises((PeerdiscoError, BadRow), match=r"a\.parquet: a column .* 98 levels"):
+        read(path).take(1, **INLINE)
 
 
 def test_the_advice_for_deep_json_works(tmp_path):
