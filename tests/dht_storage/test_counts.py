@@ -166,6 +166,15 @@ async def test_a_restarted_writer_does_not_count_its_cache_as_the_third_copy(clu
     await cluster.eventually(lambda: all_in_place(cluster, [blob]), 10.0)
 
 
+@in_cluster(3, config=UNSCANNED)
+async def test_the_survivors_complete_an_upload_whose_writer_stays_down(cluster):
+    await asyncio.sleep(5.0)
+    (blob,) = await fill(cluster, 1)
+    await cluster[2].storage._blob_store.drop(blob)  # The writer has failed before sending it.
+    await cluster.crash("n0")
+    await cluster.eventually(lambda: cluster[2].holds(blob), 30.0)
+
+
 @in_cluster(1, config=UNSCANNED)
 async def test_lost_blobs_are_counted_in_more_tags_than_are_remembered(cluster, monkeypatch):
     monkeypatch.setattr(lost, "TAGS_MAX", 2)

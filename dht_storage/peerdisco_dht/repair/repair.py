@@ -18,8 +18,8 @@ reason for the shortage was (`shortages.py`). So neither a missing copy nor a fa
 the next scan.
 
 An upload is acknowledged with two copies, and its writer may die before it sends the third. A
-storage node scans when it returns, and its replacement causes a scan too. If the writer stores no
-data, each replica instead confirms the new blob with the others a moment later.
+storage node scans when it returns, and the other nodes scan if it stays down. If the writer stores
+no data, each replica instead confirms the new blob with the others a moment later.
 
 A cluster that must survive several simultaneous failures confirms every new blob. And a blob with
 one copy left gets a second on a *stand-in*, a node outside its replica set, without waiting for the
@@ -89,6 +89,8 @@ RECOUNT_PAUSE = 10
 """That pause as a multiple of a check's duration, because a shortage may last for days."""
 RECOUNT_S_MAX = 20.0
 """The longest pause before any unsettled blob is checked again."""
+ABSENCE_S = 10.0
+"""A node that is down for less than this, as for an upgrade, causes no scan on the other nodes."""
 TAKEN_OVER = 4
 """How many blobs an idle node takes over from other senders at a time."""
 
@@ -180,6 +182,7 @@ class Repair:
             group.create_task(self._check_reported())
             group.create_task(self._confirm_new())
             group.create_task(self._follow_members())
+            group.create_task(self._scan_after_failures())
             group.create_task(self.missing.run())
             group.create_task(self._excess.run())
             for _ in range(self._context.config.repair_concurrency):
@@ -342,6 +345,19 @@ class Repair:
                     self._scan_due.set()
                 for rows in self._read_in_batches(self._coverage.list_at_risk()):
                     await self._check(rows)
+
+    async def _scan_after_failures(self) -> None:
+        """Scan once a node has stayed down, because it may have known of shortages alone."""
+        before: set[NodeId] = set()
+        scanned: set[NodeId] = set()
+        while True:
+            await asyncio.sleep(ABSENCE_S)
+            down = {*self._context.layouts.list_down_nodes(self._context.members.alive())}
+            lasting = down & before
+            if not lasting <= scanned:
+                self._scan_due.set()
+            before = down
+            scanned = lasting
 
     async def _wait_for_news(self, seconds: float) -> bool:
         """Wait up to `seconds` for a blob to be reported for repair.

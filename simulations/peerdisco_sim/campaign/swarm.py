@@ -105,10 +105,10 @@ COUNTED_SHARE = 0.7
 """The fraction of seeds with `COUNTED_WORK` that also test the counts of copies."""
 FILES_LOST_EVERY_S = 12.0
 RARE_SCANS: Mapping[str, Value] = {
-    "storage.repair_interval_s": 600.0,
+    "storage.repair_interval_s": 200.0,
     "storage.scrub_period_s": 14 * 86400.0,
 }
-"""These defaults keep a periodic scan from correcting a wrong count during a run."""
+"""No periodic scan may correct a wrong count, but a late scan must move the stand-ins' copies."""
 RESTORE_SHARE = 0.08
 RESTORE_UNTIL_S = 14.0
 """Other faults wait until a restore is over, because only a reachable node can detect a restore."""
