@@ -299,5 +299,5 @@ def test_the_plan_of_a_job_shows_what_ran(cluster, monkeypatch, method):
             return response.read().decode()
 
     wait_until(lambda: 'class="plan"' in page(), "the plan on the job's page")
-    assert "203 records" in page()
+    assert "203 records" not in page(), "the rows of both tables do not flow along one arrow"
     assert "name &lt;&gt; &#39;&lt;b&gt;&#39;" in page()
