@@ -57,8 +57,8 @@ def _list_joining_steps(join_file: str | None, *, has_secret_file: bool) -> list
         return [start]
     if join_file and join_file != "-":
         return [
-            "On that machine, create a join token:\n       peerdisco token join > join",
-            f"On this machine, replace the contents of {join_file} with that file's contents.",
+            "On that machine, create a join token:\n       peerdisco token join",
+            f"On this machine, replace the contents of {join_file} with the printed line.",
             start,
         ]
     start = (
