@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any
@@ -11,6 +10,7 @@ import pyarrow as pa
 
 from peerdisco.dataflow.columns.conversion import array_as
 from peerdisco.dataflow.columns.nesting import types_within
+from peerdisco.dataset.databases.drivers.duckdb import ROW_CHANGES, list_keywords
 from peerdisco.dataset.databases.drivers.result import ArrowResult, choose_adbc_checks
 from peerdisco.dataset.databases.statement import BATCH_BYTES, Statement
 from peerdisco.dataset.tables.rows import chunk_to_table, rows_to_chunk
@@ -29,8 +29,6 @@ BATCH_ROWS_MAX = 16_384
 
 DUCKDB_READ_ONLY = "BEGIN TRANSACTION READ ONLY"
 """DuckDB commits automatically, so a retried task would lose the rows of `DELETE ... RETURNING`."""
-_DUCKDB_ROW_CHANGES = frozenset({"INSERT", "UPDATE", "DELETE", "TRUNCATE"})
-_WORD = re.compile(rb"\w+")
 
 
 def read_rows(
@@ -128,16 +126,8 @@ def _may_change_stored_rows(connection: Any, statement: Statement) -> bool:
 
     Other statements may create views or fill tables in memory, so they need to write.
     """
-    import duckdb
-
-    # The type of a statement is not enough, because a SELECT can contain a DELETE.
-    text = statement.text.encode().upper()
-    keywords = {
-        word[0].decode()
-        for offset, kind in duckdb.tokenize(statement.text)
-        if kind == duckdb.token_type.keyword and (word := _WORD.match(text, offset))
-    }
-    if keywords.isdisjoint(_DUCKDB_ROW_CHANGES):
+    keywords = list_keywords(statement.text)
+    if keywords.isdisjoint(ROW_CHANGES):
         return False
     files = connection.execute("FROM duckdb_databases() WHERE path IS NOT NULL AND NOT readonly")
     return bool(files.fetchall()) or "ATTACH" in keywords

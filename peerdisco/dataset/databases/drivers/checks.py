@@ -7,6 +7,7 @@ column with a doubtful type is refused, unless `schema=` names it and so accepts
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -36,11 +37,18 @@ class Checks:
         """Run the statement, and find out what the driver knows about the result's types."""
         statement.execute(cursor)
 
+    def translating_errors(self) -> AbstractContextManager[None]:
+        """Return a context that raises BadQuery if a check that `execute` has added fails."""
+        return nullcontext()
+
     def find_doubts(self, field: pa.Field) -> Iterator[Doubt]:
         """Yield the reasons why a column's values may differ from those in the database."""
         for kind in types_within(field.type):
             if isinstance(kind, pa.OpaqueType) and not pa.types.is_string(kind.storage_type):
                 yield doubt_untested(field.name, kind.type_name, kind)
+
+    def check_source(self, _cursor: Any, _statement: Statement, _schema: pa.Schema) -> None:
+        """Raise BadQuery if the database has values that the driver changes without a trace."""
 
     def check_values(self, field: pa.Field, column: pa.Array, _rows_before: int) -> None:
         """Raise BadQuery if a batch's values show that the driver has changed them."""

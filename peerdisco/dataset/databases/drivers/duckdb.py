@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
@@ -19,6 +20,7 @@ from peerdisco.dataset.databases.drivers.checks import (
     suggest_cast,
 )
 from peerdisco.dataset.databases.statement import Statement
+from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.types import has_infinite_nanoseconds
 from peerdisco.errors import BadQuery
 
@@ -36,19 +38,49 @@ NESTED_TYPES = frozenset({"list", "array", "struct", "tuple", "map", "union"})
 """The types that are exact if all types within them are."""
 CHANGED_TYPES = frozenset({"uhugeint", "bit", "time with time zone", "variant", "bignum"})
 """No `schema=` restores these types. They wrap around, lose their offset or are internal bytes."""
+ROW_CHANGES = frozenset({"INSERT", "UPDATE", "DELETE", "TRUNCATE"})
+"""The type of a statement does not reveal these keywords, because a SELECT can contain a DELETE."""
 
+_WORD = re.compile(rb"\w+")
 _MISMATCH = re.compile(r"(Conversion|Mismatch Type|Out of Range) Error")
+_OVERFLOWING_HOURS = r"\d{9}:\d\d:\d\d"
+"""Matches the intervals whose nanoseconds can wrap around to a valid value in Arrow."""
+_OVERFLOW = "has an interval with too many hours for Arrow"
 
 
-class DuckdbChecks(Checks):
-    """Accepts the tested types, which the cursor of DuckDB's own driver names."""
+class AdbcDuckdbChecks(Checks):
+    """Accepts the tested types. ADBC does not pass them on, so `DESCRIBE` finds them."""
 
     def __init__(self) -> None:
         self._types: dict[str, Any] = {}
+        self._guarded: list[str] = []
 
     def execute(self, cursor: Any, statement: Statement) -> None:
-        statement.execute(cursor)
-        self._types = {name: kind for name, kind, *_ in cursor.description or ()}
+        earlier, last = _split_off_last(statement.text)
+        if earlier:  # They may create what the last statement reads.
+            cursor.execute(earlier)
+        if _can_describe(last):
+            replace(statement, text=f"DESCRIBE {last}").execute(cursor)
+            columns = cursor.fetchall()
+            statement.check_columns([name for name, *_ in columns])
+            self._types = {name: _parse_type(kind) for name, kind, *_ in columns}
+            self._guarded = list(filter(self._has_intervals, self._types))
+        replace(statement, text=_guard_intervals(last, self._guarded)).execute(cursor)
+
+    def _has_intervals(self, name: str) -> bool:
+        kind = self._types[name]
+        return kind is not None and "interval" in _list_plain_types(kind)
+
+    @contextmanager
+    def translating_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            found = re.search(rf"Error: column (\d+) {_OVERFLOW}", str(error))
+            if found is None:
+                raise
+            name = self._guarded[int(found[1])]
+            raise BadQuery(f"the column {name!r} {_OVERFLOW}. {suggest_cast(name)}") from None
 
     def find_doubts(self, field: pa.Field) -> Iterator[Doubt]:
         name = field.name
@@ -73,6 +105,12 @@ class DuckdbChecks(Checks):
                 )
             elif type_name not in EXACT_TYPES:
                 yield doubt_untested(name, type_name.upper(), field.type)
+            elif type_name == "interval" and name not in self._guarded:
+                yield Doubt(
+                    f"the intervals in the column {name!r} can be checked only in a query. Use "
+                    "SELECT, or name the column's type in schema=",
+                    lambda _: True,
+                )
 
     def check_values(self, field: pa.Field, column: pa.Array, _rows_before: int) -> None:
         check_validity(field.name, column)
@@ -87,17 +125,27 @@ class DuckdbChecks(Checks):
         return f"the statement has failed to convert a value: {message}" if is_mismatch else ""
 
 
-class AdbcDuckdbChecks(DuckdbChecks):
-    """Asks DuckDB for the result's types, which ADBC does not pass on."""
+class DuckdbChecks(AdbcDuckdbChecks):
+    """DuckDB's own cursor also names the types of a statement that cannot be described."""
 
     def execute(self, cursor: Any, statement: Statement) -> None:
-        earlier, last = _split_off_last(statement.text)
-        if earlier:  # They may create what the last statement reads.
-            cursor.execute(earlier)
-        if _can_describe(last):
-            replace(statement, text=f"DESCRIBE {last}").execute(cursor)
-            self._types = {name: _parse_type(kind) for name, kind, *_ in cursor.fetchall()}
-        replace(statement, text=last).execute(cursor)
+        super().execute(cursor, statement)
+        self._types = {name: kind for name, kind, *_ in cursor.description or ()}
+
+
+def _guard_intervals(query: str, names: Sequence[str]) -> str:
+    """Return a query that fails if one of the named columns has an interval that would wrap around.
+
+    The Arrow batches cannot reveal that: the largest interval arrives as minus one microsecond.
+    """
+    if not names:
+        return query
+    cases = (
+        f"WHEN regexp_matches({quoted(name)}::varchar, '{_OVERFLOWING_HOURS}') "
+        f"THEN error('column {number} {_OVERFLOW}')"
+        for number, name in enumerate(names)
+    )
+    return f"FROM ({query}\n) WHERE CASE {' '.join(cases)} ELSE true END"
 
 
 def _list_plain_types(kind: Any) -> Iterator[str]:
@@ -111,21 +159,34 @@ def _list_plain_types(kind: Any) -> Iterator[str]:
 
 
 def _split_off_last(text: str) -> tuple[str, str]:
-    """Split SQL into all statements but the last, which may be none, and the last statement."""
+    """Split SQL into all statements but the last, and the last statement without its semicolon."""
     encoded = text.encode()
     start = 0
-    is_after_semicolon = False
+    end = None
     for offset, kind in duckdb.tokenize(text):
         if kind == duckdb.token_type.comment:
             continue
-        is_semicolon = encoded.startswith(b";", offset)
-        if is_after_semicolon and not is_semicolon:
+        if encoded.startswith(b";", offset):
+            end = offset if end is None else end
+        elif end is not None:
             start = offset
-        is_after_semicolon = is_semicolon
-    return encoded[:start].decode(), encoded[start:].decode()
+            end = None
+    return encoded[:start].decode(), encoded[start:end].decode()
+
+
+def list_keywords(text: str) -> set[str]:
+    """Return the keywords in SQL, in uppercase."""
+    encoded = text.encode().upper()
+    return {
+        word[0].decode()
+        for offset, kind in duckdb.tokenize(text)
+        if kind == duckdb.token_type.keyword and (word := _WORD.match(encoded, offset))
+    }
 
 
 def _can_describe(text: str) -> bool:
+    if not list_keywords(text).isdisjoint(ROW_CHANGES):
+        return False
     try:
         return bool(duckdb.extract_statements(f"DESCRIBE {text}"))
     except duckdb.Error:

@@ -61,10 +61,11 @@ class ArrowResult:
                 f"the driver {type(cursor).__module__} offers no Arrow batches: use an ADBC "
                 "driver, or leave out arrow=True"
             )
-        checks.execute(cursor, statement)
-        with warnings.catch_warnings():  # DuckDB advises an API that the user cannot choose.
-            warnings.filterwarnings("ignore", "Arrow output on a DB-API result")
-            self._reader = getattr(cursor, method)()
+        with checks.translating_errors():
+            checks.execute(cursor, statement)
+            with warnings.catch_warnings():  # DuckDB advises an API that the user cannot choose.
+                warnings.filterwarnings("ignore", "Arrow output on a DB-API result")
+                self._reader = getattr(cursor, method)()
         if keeps_error_types:  # ADBC has no public way to this wrapper of the same reader.
             self._reader = getattr(getattr(cursor, "_results", None), "reader", self._reader)
         self.schema: pa.Schema = self._reader.schema
@@ -72,6 +73,7 @@ class ArrowResult:
         self._checks = PostgresChecks() if is_postgres else checks
         statement.check_columns(self.schema.names)
         check_types(self._checks, self.schema, statement)
+        self._checks.check_source(cursor, statement, self.schema)
 
     def read_batches(self) -> Iterator[pa.RecordBatch]:
         """Yield the driver's batches, each after its values have been checked."""
@@ -84,7 +86,8 @@ class ArrowResult:
 
     def _fetch(self) -> pa.RecordBatch | None:
         try:
-            return self._reader.read_next_batch()
+            with self._checks.translating_errors():
+                return self._reader.read_next_batch()
         except StopIteration:
             return None
         except Exception as error:

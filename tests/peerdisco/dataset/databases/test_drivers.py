@@ -243,6 +243,45 @@ def test_values_of_duckdb_that_do_not_convert_are_errors():
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize("connect", [duckdb.connect, adbc_duckdb.connect], ids=["own", "adbc"])
+def test_intervals_of_duckdb_that_wrap_around_to_valid_values_are_refused(connect):
+    largest = f"to_microseconds({2**63 - 1})"
+    late = f"if(range = 300_000, to_microseconds({-(2**61)}), to_seconds(1))"
+    for value in (largest, f"[{{a: {largest}}}]", late):
+        statement = f"select interval 1 day, {value} as x from range(300_001); -- end"
+        with pytest.raises(BadQuery, match="'x' has an interval with too many hours"):
+            fetch(statement, connect, True)
+    assert follow_advice(largest, connect, True).as_py() == "2562047788:00:54.775807"
+    ordered = fetch("select to_days(range) x from range(5000) order by x desc;", connect, True)
+    assert [value.days for value in ordered.to_pylist()] == list(range(4999, -1, -1))
+    with pytest.raises(BadQuery, match="the column"):
+        fetch(f"call repeat_row({largest}, num_rows = 1)", connect, True)
+
+
+@pytest.mark.ci
+def test_describing_a_query_does_not_consume_a_registered_stream():
+    def connect():
+        connection = duckdb.connect()
+        connection.register("numbers", pa.table({"n": [1, 2]}).to_reader())
+        return connection
+
+    assert len(fetch("select to_days(n::int) from numbers", connect, True)) == 2
+
+
+@pytest.mark.ci
+@both_paths
+def test_a_mixed_column_of_sqlite_is_refused_unless_schema_names_it(arrow):
+    numbers = "with recursive t(n) as (select 1 union all select n + 1 from t where n < 1100) "
+    read = partial(fetch, connect=adbc_sqlite.connect, arrow=arrow)
+    for value in ("iif(n = 2, 7, ';')", "iif(n = 1100, 0.1, 'a')", "iif(n = 9, 'a', x'61')"):
+        with pytest.raises(BadQuery, match="'x' may mix several types"):
+            read(f"{numbers} select 'a', {value} as x from t; -- the end;")
+    assert read(numbers + "select iif(n = 2, 7, 'a') x from t", x=str)[1].as_py() == "7"
+    assert read(numbers + "select iif(n = 2, null, '7') x from t")[0].as_py() == "7"
+    assert "BINARY" in read("pragma collation_list").to_pylist()
+
+
+@pytest.mark.ci
 @both_paths
 def test_sqlite_is_checked_but_an_unknown_driver_is_not(arrow):
     numbers = "with recursive t(n) as (select 1 union all select n + 1 from t where n < 1100) "
@@ -252,7 +291,9 @@ def test_sqlite_is_checked_but_an_unknown_driver_is_not(arrow):
     with pytest.raises(BadQuery, match="column 'x' does not fit"):
         fetch(numbers + "select n, iif(n < 1100, null, 'a') x from t", adbc_sqlite.connect, arrow)
     with pytest.raises(BadQuery, match=r"'x' has a value that is invalid.*Connect with sqlite3"):
-        fetch(numbers + "select iif(n < 1100, 'a', x'ff') x from t", adbc_sqlite.connect, arrow)
+        fetch(
+            numbers + "select iif(n < 1100, 'a', x'ff') x from t", adbc_sqlite.connect, arrow, x=str
+        )
     info = {"vendor_name": "SQLite", "driver_name": "ADBC Flight SQL Driver"}
     connection = Disguised(adbc_sqlite.connect(), adbc_get_info=lambda: info)
     assert len(fetch(rounded, lambda: connection, arrow)) == 1100
