@@ -11,7 +11,7 @@ may already have consumed part of the original.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -21,7 +21,7 @@ from peerdisco.messages import Input
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco.node.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
-from peerdisco.node.coordination.leader_client import LeaderClient
+from peerdisco.node.coordination.leader_client import LeaderClient, Route
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.kept_outputs import (
@@ -69,9 +69,15 @@ CONTRIBUTIONS_MAX = 64
 
 
 class OutputReader:
-    """Locates jobs' outputs for the attempts on this node, and reads values stored with `put`."""
+    """Locates jobs' outputs for the attempts on this node, and reads values stored with `put`.
 
-    def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
+    `route_of` returns what this node knows about a job's coordinator, which saves a quorum read.
+    """
+
+    def __init__(
+        self, ports: Ports, config: CoordinationConfig, route_of: Callable[[str], Route]
+    ) -> None:
+        self._route_of = route_of
         self._execution = ports.execution
         self._blobs = ports.blobs
         self._archive = Archive(ports.blobs, ports.tags, 0)
@@ -174,7 +180,7 @@ class OutputReader:
         """
         with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
             request = BundleRequest(job, stage, bundle)
-            contents = await self._leader_client.call(calls.BUNDLE, request)
+            contents = await self._leader_client.call(calls.BUNDLE, request, self._route_of(job))
             if contents.members:
                 return contents
         return None
@@ -229,10 +235,11 @@ class OutputReader:
     async def _find_side_result_urls(self, assignment: Assignment, key: str) -> tuple[str, ...]:
         job = assignment.job
         stage = assignment.stage
+        route = self._route_of(job)
         if supports(assignment.wire, Feature.SIDE_RESULT_LOOKUPS):
             request = SideResultsRequest(job, stage, key)
-            return (await self._leader_client.call(calls.SIDE_RESULTS, request)).urls
-        status = await self._leader_client.call(calls.STATUS, StatusRequest(job))
+            return (await self._leader_client.call(calls.SIDE_RESULTS, request, route)).urls
+        status = await self._leader_client.call(calls.STATUS, StatusRequest(job), route)
         return select_urls(status.side_results, stage, key)
 
     async def _read_all(self, urls: Sequence[str]) -> bytes:

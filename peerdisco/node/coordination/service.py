@@ -30,8 +30,8 @@ class Coordination:
 
     def __init__(self, ports: Ports, config: CoordinationConfig | None = None) -> None:
         config = config or CoordinationConfig()
-        self.outputs = OutputReader(ports, config)
-        self.agent = Agent(ports, config, self.outputs)
+        self.outputs = OutputReader(ports, config, lambda job: self.agent.route_of(job))
+        self.agent: Agent = Agent(ports, config, self.outputs)
         self.groups = JobGroups(
             ports, config, self.agent.over, lambda *ended: self.jobs.folders.ended(*ended)
         )

@@ -5,12 +5,13 @@ sends bytes and returns bytes, `fetch` returns a stream, and `push` sends a stre
 matching `serve` method that registers a handler. `Peers.links` provides one long-lived, ordered
 stream of frames to each peer.
 
-Small calls to a peer share one connection (`calls.py`). Every other exchange is a separate HTTP
-request. This package knows no application protocol: a method is a name, and a body is bytes.
+Small calls to a peer share one lasting connection (`calls.py`), and fetches share another
+(`fetches.py`). Pushes and long calls are separate HTTP requests. This package knows no application
+protocol: a method is a name, and a body is bytes.
 Movers, the processes that copy large ranges of files, use the same port (`peerdisco/machine.py`).
 """
 
-from peerdisco.node.peers.calls import NotServed
+from peerdisco.node.peers.connections import NotServed
 from peerdisco.node.peers.links import Links
 from peerdisco.node.peers.service import Peers
 

@@ -7,7 +7,7 @@ therefore sent as frames on a WebSocket that the caller opens. Responses may ret
 and are matched to requests by number. Calls with long bodies use separate HTTP requests (see
 `service.py`), so that they do not delay other calls.
 
-The stream is opened by the first call and closed when it is idle. The frames are:
+The connection is kept between calls (`connections.py`). The frames are:
 
     request   number (8 bytes) | length of method (2) | method | body
     response  number (8 bytes) | outcome (1) | body
@@ -20,28 +20,19 @@ import contextlib
 import enum
 import logging
 import struct
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator
 
-import aiohttp
-
+from peerdisco.node.peers.connections import Connection, Connections, NotServed
 from peerdisco.node.peers.handlers import CallHandler, Handlers
+from peerdisco.node.peers.links import Connect
 
 logger = logging.getLogger(__name__)
 
 PENDING_MAX = 4096
 """Maximum number of pending calls to one peer."""
-IDLE_S = 60.0
-"""A stream without calls for that long is closed."""
-
-Connect = Callable[[str], AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]]
 
 _REQUEST = struct.Struct(">QH")
 _RESPONSE = struct.Struct(">QB")
-
-
-class NotServed(ConnectionError):
-    """Raised when a peer does not know the called method, because it runs an earlier release."""
 
 
 class CallOutcome(enum.IntEnum):
@@ -75,19 +66,18 @@ def encode_response(number: int, outcome: CallOutcome, body: bytes) -> bytes:
     return _RESPONSE.pack(number, outcome) + body
 
 
-class _Stream:
-    """The connection to one peer, which may still be opening, and its pending calls."""
+class _CallConnection(Connection):
+    """The caller's end of a connection for calls."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-        self.opened: asyncio.Future[aiohttp.ClientWebSocketResponse] = loop.create_future()
+    def __init__(self) -> None:
+        super().__init__()
         self.pending: dict[int, asyncio.Future[bytes]] = {}
-        self.received_at = loop.time()
-        self.task: asyncio.Task[None] | None = None
+
+    @property
+    def is_used(self) -> bool:
+        return bool(self.pending)
 
     def deliver(self, frame: bytes) -> None:
-        """Deliver a response to its caller, if the caller is still waiting."""
-        self.received_at = self._loop.time()
         if len(frame) < _RESPONSE.size:
             return
         number, outcome = _RESPONSE.unpack_from(frame)
@@ -102,43 +92,24 @@ class _Stream:
             future.set_exception(ConnectionResetError("the peer failed to handle the call"))
 
     def fail(self, error: Exception) -> None:
-        """Fail all pending calls because the connection was lost. The peer may have run them."""
-        if not self.opened.done():
-            self.opened.set_exception(error)
-            # Mark the exception as retrieved. If the caller is gone, asyncio would log it.
-            self.opened.exception()
+        super().fail(error)
         pending, self.pending = self.pending, {}
         for future in pending.values():
             if not future.done():
                 future.set_exception(ConnectionResetError(f"connection lost: {error}"))
-                future.exception()  # mark it as retrieved, as above
+                future.exception()  # If the caller is gone, asyncio would log it otherwise.
 
 
-class Calls:
-    """Sends this node's remote calls, over one WebSocket stream for each peer."""
+class Calls(Connections[_CallConnection]):
+    """Sends this node's remote calls, over one WebSocket for each peer."""
 
     def __init__(self, connect: Connect) -> None:
-        self._connect = connect
-        self._streams: dict[str, _Stream] = {}
-        self._tasks: asyncio.TaskGroup | None = None
+        super().__init__(connect, _CallConnection)
         self._number = 0
-
-    @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        """Allow calls to peers within the `with` block, and then close all connections."""
-        async with asyncio.TaskGroup() as self._tasks:
-            try:
-                yield
-            finally:
-                self._tasks = None
-                streams = list(self._streams.values())
-                for stream in streams:
-                    assert stream.task is not None
-                    stream.task.cancel()
 
     async def call(self, peer: str, method: str, body: bytes, timeout: float) -> bytes:
         """Call a peer and return its response. Raises the same errors as `Peers.call`."""
-        stream = self._streams.get(peer) or self._open(peer)
+        stream = self.get(peer)
         if len(stream.pending) >= PENDING_MAX:
             raise ConnectionError(f"too many pending calls to {peer} (limit {PENDING_MAX})")
         loop = asyncio.get_running_loop()
@@ -146,10 +117,7 @@ class Calls:
         self._number = number = self._number + 1
         try:
             async with asyncio.timeout(timeout):
-                if not stream.opened.done():
-                    # On Python 3.14, `asyncio.shield` would log a failure after a cancelled wait.
-                    await asyncio.wait([stream.opened])
-                socket = stream.opened.result()
+                socket = await stream.wait_until_open()
                 response: asyncio.Future[bytes] = loop.create_future()
                 stream.pending[number] = response
                 await socket.send_bytes(encode_request(number, method, body))
@@ -158,59 +126,11 @@ class Calls:
             # Nothing at all has arrived since this call began, so the connection may be dead. After
             # a partition, reconnecting is faster than waiting for TCP to recover.
             if stream.opened.done() and stream.received_at < began:
-                self._give_up(peer, stream)
+                self.retire(peer, stream)
+                stream.task.cancel()
             raise
         finally:
             stream.pending.pop(number, None)
-
-    def _open(self, peer: str) -> _Stream:
-        if self._tasks is None:
-            raise ConnectionError("this node is stopping")
-        stream = self._streams[peer] = _Stream(asyncio.get_running_loop())
-        stream.task = self._tasks.create_task(self._keep(peer, stream))
-        # A task that is cancelled before its first step runs no `finally`.
-        stream.task.add_done_callback(lambda _: self._forget(peer, stream))
-        return stream
-
-    def _give_up(self, peer: str, stream: _Stream) -> None:
-        """Abandon the connection to a peer, so that the next call opens a new one."""
-        if self._streams.get(peer) is stream:
-            del self._streams[peer]
-        if stream.task is not None:
-            stream.task.cancel()
-
-    def _forget(self, peer: str, stream: _Stream) -> None:
-        if self._streams.get(peer) is stream:
-            del self._streams[peer]
-        stream.fail(ConnectionError("this node closed the connection"))
-
-    async def _keep(self, peer: str, stream: _Stream) -> None:
-        """Open a stream to a peer, and pass responses to their callers until the stream ends."""
-        try:
-            async with self._connect(peer) as socket:
-                if not stream.opened.done():
-                    stream.opened.set_result(socket)
-                while await self._receive(stream, socket):
-                    pass
-                # From here on a new call opens a new stream.
-                self._forget(peer, stream)
-        except OSError as error:
-            logger.debug("connection_lost peer=%s error=%r", peer, error)
-            stream.fail(error)
-
-    async def _receive(self, stream: _Stream, socket: aiohttp.ClientWebSocketResponse) -> bool:
-        """Receive one response from a peer, and deliver it to its caller.
-
-        Returns False if the connection has ended or is idle.
-        """
-        try:
-            message = await socket.receive(IDLE_S)
-        except TimeoutError:
-            return bool(stream.pending)
-        if message.type is aiohttp.WSMsgType.BINARY:
-            stream.deliver(message.data)
-            return True
-        return False
 
 
 class OwnCalls:

@@ -13,6 +13,13 @@ FetchHandler = Callable[[str, bytes], AsyncIterator[bytes]]
 PushHandler = Callable[[str, bytes, AsyncIterator[bytes]], Awaitable[bytes]]
 
 
+async def close_stream(pieces: AsyncIterator[bytes]) -> None:
+    """Close the stream that a fetch's handler has returned, if it is a generator."""
+    close = getattr(pieces, "aclose", None)
+    if close is not None:
+        await close()
+
+
 class Handlers:
     """Maps method names to handlers, separately for calls, streamed downloads and uploads."""
 

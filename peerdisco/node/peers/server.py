@@ -13,7 +13,8 @@ from aiohttp.typedefs import Handler
 
 from peerdisco.machine import Movers, TransportSecurity
 from peerdisco.node.peers.calls import PENDING_MAX, CallOutcome, decode_request, encode_response
-from peerdisco.node.peers.handlers import Handlers
+from peerdisco.node.peers.fetches import FetchServer
+from peerdisco.node.peers.handlers import Handlers, close_stream
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections
 from peerdisco_webui.http.wire import slices
 
@@ -27,9 +28,9 @@ ARGUMENT_BYTES_MAX = 4 * 1024 * 1024
 
 PIECE_BYTES = 1 << 20
 LINK_HEARTBEAT_S = 10.0
-CALLS_HEARTBEAT_S = 90.0
-"""An idle call stream is pinged after this time. Callers close idle streams sooner, so only streams
-whose caller has vanished are pinged."""
+CALLER_SILENCE_S = 90.0
+"""A silent connection for calls or fetches is pinged after this time. Callers ping sooner, so this
+only finds the connections whose caller has vanished."""
 H = TypeVar("H")
 SENDER = web.RequestKey("sender", str)
 
@@ -80,6 +81,7 @@ def peer_app(
     app.router.add_post("/push/{method:.+}", server.push)
     app.router.add_get("/link", server.link)
     app.router.add_get("/calls", server.calls)
+    app.router.add_get("/fetches", server.fetches)
     app.router.add_get("/mover", partial(_hand_over, movers))
     app.on_shutdown.append(server.close_streams)
     return app
@@ -100,6 +102,7 @@ class _Server:
         return await self._respond(request, handler(request[SENDER], await request.read()))
 
     async def fetch(self, request: web.Request) -> web.StreamResponse:
+        """Serve one fetch as its own HTTP request, as releases before 0.9.0 send it."""
         handler = _find(self._handlers.fetches, request)
         pieces = handler(request[SENDER], await request.read())
         response = web.StreamResponse()
@@ -115,7 +118,7 @@ class _Server:
             if request.transport is not None:
                 request.transport.abort()
         finally:
-            await _close(pieces)
+            await close_stream(pieces)
         return response
 
     async def push(self, request: web.Request) -> web.Response:
@@ -166,9 +169,21 @@ class _Server:
             running += 1
             group.create_task(respond(number, method, body))
 
-        socket = _socket(CALLS_HEARTBEAT_S)
+        socket = _socket(CALLER_SILENCE_S)
         async with asyncio.TaskGroup() as group:
             return await self._listen(request, receive, socket)
+
+    async def fetches(self, request: web.Request) -> web.StreamResponse:
+        """Accept a peer's connection for fetches, and stream their responses concurrently."""
+        socket = _socket(CALLER_SILENCE_S)
+        async with asyncio.TaskGroup() as group:
+            server = FetchServer(request[SENDER], self._handlers, group)
+            sending = group.create_task(server.outbox.run(socket.send_bytes))
+            try:
+                return await self._listen(request, server.receive, socket)
+            finally:
+                server.close()
+                sending.cancel()  # It may be waiting for a peer that has stopped reading.
 
     async def _outcome(self, method: str, sender: str, body: bytes) -> tuple[CallOutcome, bytes]:
         handler = self._handlers.calls.get(method)
@@ -257,9 +272,3 @@ async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
             yield piece
     except (ClientError, web.HTTPException) as error:
         raise ConnectionResetError(f"the sender aborted: {error}") from error
-
-
-async def _close(pieces: AsyncIterator[bytes]) -> None:
-    close = getattr(pieces, "aclose", None)
-    if close is not None:
-        await close()

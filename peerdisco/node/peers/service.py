@@ -13,6 +13,8 @@ from aiohttp import web
 
 from peerdisco.machine import Movers, NoMovers, PeerPort, TransportSecurity
 from peerdisco.node.peers.calls import Calls, OwnCalls
+from peerdisco.node.peers.connections import PING_S, NotServed
+from peerdisco.node.peers.fetches import FETCHES_PER_PEER_MAX, Fetches
 from peerdisco.node.peers.handlers import CallHandler, FetchHandler, Handlers, PushHandler
 from peerdisco.node.peers.links import CONNECT_TIMEOUT_S, Links
 from peerdisco.node.peers.server import (
@@ -25,16 +27,18 @@ from peerdisco.node.peers.server import (
 from peerdisco.security.certificates import host_name
 from peerdisco.security.names import ANY_NODE
 from peerdisco_common.addresses import Address, format_address
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.connection_errors import reason_of
 from peerdisco_webui.http.listener import UNAUTHENTICATED, listening
 from peerdisco_webui.http.wire import slices
 
 logger = logging.getLogger(__name__)
 
-FETCHES_PER_PEER_MAX = 64
-"""The maximum number of concurrent fetches from one peer; further fetches wait. Calls, links and
-pushes use a separate connection pool, so fetches cannot starve them."""
 KEEP_ALIVE_S = 60.0
+"""How long an unused connection for separate HTTP requests is kept."""
+EARLIER_RELEASE_S = 60.0
+"""How long a peer that offers no shared connection for fetches is not asked for one again."""
+EARLIER_PEERS_MAX = 1000
 STREAMED_BODY_BYTES_MAX = 256 << 10
 """A call with a longer body is sent as its own HTTP request, so that it delays no other calls."""
 CLOSE_TIMEOUT_S = 1.0
@@ -78,9 +82,11 @@ class Peers:
         self._on_frame = on_frame
         self._handlers = Handlers()
         self._session: aiohttp.ClientSession | None = None
-        self._fetches: aiohttp.ClientSession | None = None
+        self._fetch_session: aiohttp.ClientSession | None = None
+        self._earlier_until: BoundedDict[str, float] = BoundedDict(EARLIER_PEERS_MAX)
         self.links = Links(lambda peer: self._socket(peer, "/link", LINK_HEARTBEAT_S), link_lost)
-        self._calls = Calls(lambda peer: self._socket(peer, "/calls", None))
+        self._calls = Calls(lambda peer: self._socket(peer, "/calls", PING_S))
+        self._fetches = Fetches(lambda peer: self._socket(peer, "/fetches", PING_S))
         self._own_calls = OwnCalls(me, self._handlers, failures)
         self.movers = movers(self)
 
@@ -128,9 +134,10 @@ class Peers:
             async with (
                 listening(runner, app[UNAUTHENTICATED], hosts, port, context),
                 _new_session() as self._session,
-                _new_session(FETCHES_PER_PEER_MAX) as self._fetches,
+                _new_session(FETCHES_PER_PEER_MAX) as self._fetch_session,
                 self.links.running(),
                 self._calls.running(),
+                self._fetches.running(),
                 self._own_calls.running(),
                 self.movers.running(),
             ):
@@ -167,11 +174,29 @@ class Peers:
             async with contextlib.aclosing(self._handlers.fetches[method](self.me, body)) as own:  # type: ignore[type-var]  # handlers are async generators
                 yield own
             return
+        now = asyncio.get_running_loop().time()
+        async with contextlib.AsyncExitStack() as stack:
+            pieces = None
+            if now >= self._earlier_until.get(peer, now):
+                try:
+                    shared = self._fetches.fetch(peer, method, body, timeout)
+                    pieces = await stack.enter_async_context(shared)
+                except NotServed:
+                    self._earlier_until.put(peer, now + EARLIER_RELEASE_S)
+            yield pieces or await stack.enter_async_context(
+                self._fetch_separately(peer, method, body, timeout)
+            )
+
+    @contextlib.asynccontextmanager
+    async def _fetch_separately(
+        self, peer: str, method: str, body: bytes, timeout: float
+    ) -> AsyncIterator[AsyncIterator[bytes]]:
+        """Send a fetch as its own HTTP request, to a peer with a release before 0.9.0."""
         base, name = self._target(peer)
         limits = aiohttp.ClientTimeout(sock_connect=CONNECT_TIMEOUT_S, sock_read=timeout)
         with _as_os_errors():
             async with self._post(
-                self._fetches, f"{base}/fetch/{method}", name, body, limits
+                self._fetch_session, f"{base}/fetch/{method}", name, body, limits
             ) as response:
                 _refuse_failure(response)
                 yield _pieces(response)
@@ -246,7 +271,7 @@ class Peers:
 
     @contextlib.asynccontextmanager
     async def _socket(
-        self, peer: str, path: str, heartbeat_s: float | None
+        self, peer: str, path: str, heartbeat_s: float
     ) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
         assert self._session is not None, "used outside `listening`"
         if self._session.closed:
@@ -324,4 +349,6 @@ def _as_os_errors() -> Iterator[None]:
     except OSError:
         raise
     except aiohttp.ClientError as error:
+        if isinstance(error, aiohttp.WSServerHandshakeError) and error.status == 404:
+            raise NotServed("the peer does not offer this kind of connection") from error
         raise ConnectionResetError(f"the peer closed the connection: {error!r}") from error

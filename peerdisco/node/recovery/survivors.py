@@ -17,8 +17,7 @@ from peerdisco.machine import Disk, MetadataStore
 from peerdisco.node.coordination.ports import STORAGE_ERRORS
 from peerdisco.node.joining.bootstrap import WHO
 from peerdisco.node.joining.seed_joiner import known_addresses
-from peerdisco.node.peers import Peers
-from peerdisco.node.peers.calls import NotServed
+from peerdisco.node.peers import NotServed, Peers
 from peerdisco.node.schedules import requests
 from peerdisco.node.schedules.store import ScheduleStore
 from peerdisco_common.addresses import Address

@@ -131,6 +131,11 @@ class Agent:
         """Return the number of attempts on this node, including those waiting for a slot."""
         return sum(len(job.running) for job in self._jobs.values())
 
+    def route_of(self, name: str) -> Route:
+        """Return a copy of the route to a job's coordinator, which is empty for an unknown job."""
+        job = self._jobs.get(name)
+        return Route() if job is None else Route(job.route.leader, job.route.voters)
+
     def needed_by(self) -> list[str]:
         """Return the names of the unfinished jobs that still need this node.
 

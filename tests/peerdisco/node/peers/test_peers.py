@@ -65,7 +65,7 @@ class Pair:
 
     def streams(self):
         """The streams for calls from the first to the second."""
-        return list(self.peers[0]._calls._streams.values())
+        return list(self.peers[0]._calls.current.values())
 
     def _on_frame(self, sender, frame):
         self.frames.append((sender, frame))
@@ -313,7 +313,7 @@ async def test_a_silent_stream_is_closed():
 
 @pytest.mark.ci
 async def test_an_invalid_frame_ends_the_stream():
-    async with Pair() as pair, pair.peers[0]._socket(IDS[1], "/calls", None) as socket:
+    async with Pair() as pair, pair.peers[0]._socket(IDS[1], "/calls", 60) as socket:
         await socket.send_bytes(b"nonsense")
         message = await socket.receive(5)
         assert message.type is aiohttp.WSMsgType.CLOSE
