@@ -80,6 +80,9 @@ class Disk(Protocol):
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
         """Read up to `size` bytes starting at `offset`, or to the end if `size` is None."""
 
+    async def read_ranges(self, ranges: Sequence[FileRange]) -> bytes:
+        """Concatenate what `read` returns for each range. One call costs less than many reads."""
+
     async def write(self, path: str, data: bytes) -> None:
         """Create or replace a small file atomically, so that it survives a power cut."""
 

@@ -57,6 +57,10 @@ class HostDisk:
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
         return await self.run_in_thread(_read, self._resolve(path), offset, size)
 
+    async def read_ranges(self, ranges: Sequence[tuple[str, int, int]]) -> bytes:
+        resolved = [(f"{self._root}/{_checked(path)}", start, size) for path, start, size in ranges]
+        return await self.run_in_thread(_read_ranges, resolved)
+
     async def write(self, path: str, data: bytes) -> None:
         await self.run_in_thread(self._write, self._resolve(path), data)
 
@@ -122,10 +126,7 @@ class HostDisk:
 
     def _resolve(self, path: str) -> Path:
         """Join a relative path to the root. Raises ValueError unless it lies below the root."""
-        parts = {*path.split("/")}
-        if path.startswith("/") or ".." in parts or "\0" in path or parts <= {"", "."}:
-            raise ValueError(f"path outside the data directory: {path!r}")
-        return self._root / path
+        return self._root / _checked(path)
 
     def run_in_thread(self, function: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
         """Call a blocking function in one of the disk's threads."""
@@ -280,6 +281,24 @@ def _read(path: Path, offset: int, size: int | None) -> bytes:
     with path.open("rb") as file:
         file.seek(offset)
         return file.read(-1 if size is None else size)
+
+
+def _read_ranges(ranges: Sequence[tuple[str, int, int]]) -> bytes:
+    parts = []
+    for path, offset, size in ranges:
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            parts.append(os.pread(descriptor, size, offset))
+        finally:
+            os.close(descriptor)
+    return b"".join(parts)
+
+
+def _checked(path: str) -> str:
+    parts = {*path.split("/")}
+    if path.startswith("/") or ".." in parts or "\0" in path or parts <= {"", "."}:
+        raise ValueError(f"path outside the data directory: {path!r}")
+    return path
 
 
 def _write_durably(directories: _DurableDirectories, path: Path, data: bytes) -> None:

@@ -89,6 +89,9 @@ class SimDisk:
 
         return await self.call(_after(("read", check_path(path), size or 0), read))
 
+    async def read_ranges(self, ranges: Sequence[tuple[str, int, int]]) -> bytes:
+        return b"".join([await self.read(*file_range) for file_range in ranges])
+
     async def write(self, path: str, data: bytes) -> None:
         await self.call(self._write(check_path(path), data))
 

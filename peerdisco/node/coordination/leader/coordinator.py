@@ -91,6 +91,9 @@ PACED_ATTEMPTS = 20
 """Attempts that wait for inputs are updated once per `status_pace_s` if this many attempts run."""
 OWN_STEPS_MAX = 50
 """The number of event loop iterations for which a new job waits for this node's own heartbeat."""
+SUM_WAIT_S = 0.05
+"""How long heartbeats wait for a finished stage's output sizes, so that the next stage's tasks are
+assigned in the commit that opens the stage. Slower sizes cost another round of offers."""
 
 
 class Deposed(Exception):
@@ -572,8 +575,9 @@ class Coordinator:
         wall = self._ports.wall_time()
         self._refresh_eligibility(core, alive, now)
         decisions = core.turn(alive, now, wall, self._eligibility)
-        self._summer.update(core, spawn)
-        for node in decisions.offers:
+        summing = self._summer.update(core, spawn)
+        holders = [node for node in alive if node in core.draft.segments_on] if summing else []
+        for node in dict.fromkeys((*decisions.offers, *holders[: self._config.offers_max])):
             # Offers need not wait for the commit: the next turn processes their responses anyway.
             spawn(self._offer(node, self._group.voters, core))
         for node in decisions.faulty_nodes:
@@ -593,6 +597,8 @@ class Coordinator:
                     waiter.set_result(None)
         for response in decisions.responses:
             self._respond(response)
+        if summing is not None:
+            await asyncio.wait([summing], timeout=SUM_WAIT_S)
         return decisions
 
     async def _offer(self, node: str, voters: tuple[str, ...], core: CoordinatorCore) -> None:

@@ -48,21 +48,26 @@ class StageSummer:
         """The number and the `changes` counter of the stage that is being summed, and the nodes
         with outputs. Standbys can replace a dead node's outputs without changing the counter."""
 
-    def update(self, core: CoordinatorCore, spawn: Spawn) -> None:
-        """Start collecting a stage's output sizes if needed, and cancel an outdated collection."""
+    def update(self, core: CoordinatorCore, spawn: Spawn) -> asyncio.Future[None] | None:
+        """Start collecting a stage's output sizes if needed, and cancel an outdated collection.
+
+        Returns the task of a collection that this call has started.
+        """
         number = core.outputs.find_stage_to_sum()
         wanted = None
         if number is not None:
             wanted = (number, core.draft.stages[number].changes, list(core.draft.segments_on))
         if wanted == self._current:
-            return
+            return None
         if self._task is not None:
             self._task.cancel()
         self._current = wanted
-        if number is not None:
-            stage = core.draft.stages[number]
-            frozen_stage = replace(stage, tasks=list(stage.tasks))  # The draft keeps changing.
-            self._task = spawn(self._sum_stage(core, number, frozen_stage))
+        if number is None:
+            return None
+        stage = core.draft.stages[number]
+        frozen_stage = replace(stage, tasks=list(stage.tasks))  # The draft keeps changing.
+        self._task = spawn(self._sum_stage(core, number, frozen_stage))
+        return self._task
 
     async def _sum_stage(self, core: CoordinatorCore, number: int, stage: StageState) -> None:
         summing = _SummingRound(self._ports, self._config)

@@ -8,6 +8,7 @@ merges their outputs if they are tiny (`merging.py`).
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
@@ -36,7 +37,7 @@ from peerdisco.node.runner.shuffle.messages import (
     Summed,
     SumRequest,
 )
-from peerdisco.node.runner.spool import PIECE_BYTES, read_file
+from peerdisco.node.runner.spool import PIECE_BYTES
 from peerdisco.spec.messages.bundle_messages import BundleContents, Member, Sums
 from peerdisco.spec.shuffle.moves import FileRange
 from peerdisco.spec.shuffle.output_index import (
@@ -58,6 +59,8 @@ logger = logging.getLogger(__name__)
 
 BUNDLES_MAX = 1000
 """How many bundles a node caches. It asks the coordinator again for a bundle that was evicted."""
+RANGES_PER_READ_MAX = 32
+"""How many file ranges one disk call reads. The reader sees progress after each call."""
 
 FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
 """Takes a job, the reading stage and a bundle id, and asks the job's coordinator for the bundle.
@@ -196,23 +199,22 @@ class ShuffleServer:
         if request.bulk_bytes and head.size >= max(request.bulk_bytes, self._movers.bytes_min):
             yield _frame(replace(head, extents=tuple(selected.extents)))
             return
-        pieces = [_frame(head)]
-        buffered_bytes = 0
+        unsent = _frame(head)
         stop = min(head.size, request.offset + request.size)
         try:
-            for path, start, size in ranges_in(selected.extents, request.offset, stop):
-                async with aclosing(read_file(self._disk, path, start, start + size)) as parts:
-                    async for part in parts:
-                        pieces.append(part)
-                        buffered_bytes += len(part)
-                        if buffered_bytes >= PIECE_BYTES // 4:
-                            yield b"".join(pieces)
-                            pieces = []
-                            buffered_bytes = 0
+            for ranges in _group_reads(ranges_in(selected.extents, request.offset, stop)):
+                yield unsent + await self._read_ranges(ranges)
+                unsent = b""
         except OSError:
             self._unmerge(request.selection)
             raise
-        yield b"".join(pieces)
+        yield unsent
+
+    async def _read_ranges(self, ranges: Sequence[FileRange]) -> bytes:
+        data = await self._disk.read_ranges(ranges)
+        if len(data) < sum(size for *_, size in ranges):
+            raise OSError(errno.EIO, "a task's output was truncated while it was being read")
+        return data
 
     async def _serve_sum(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
         totals: dict[bytes, list[int]] = {}
@@ -434,6 +436,23 @@ def _select_share(part: IndexPart, producer: int, share: Share | None) -> Iterat
         if share.includes(producer, label_of(key)):
             entry = IndexPart.of(part.entries, range(position, position + 1))
             yield entry._replace(start=part.start + position)
+
+
+def _group_reads(ranges: Sequence[FileRange]) -> Iterator[list[FileRange]]:
+    """Cut and group file ranges, so that each group suits one disk call."""
+    group: list[FileRange] = []
+    group_bytes = 0
+    for path, offset, size in ranges:
+        for start in range(0, size, PIECE_BYTES):
+            length = min(PIECE_BYTES, size - start)
+            if group_bytes + length > PIECE_BYTES or len(group) == RANGES_PER_READ_MAX:
+                yield group
+                group = []
+                group_bytes = 0
+            group.append((path, offset + start, length))
+            group_bytes += length
+    if group:
+        yield group
 
 
 def _frame(message: Head | Summed) -> bytes:
