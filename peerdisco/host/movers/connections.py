@@ -28,9 +28,13 @@ REQUEST = b"GET /mover HTTP/1.1\r\nHost: peer\r\n\r\n"
 ACCEPTED = b"HTTP/1.1 101 "
 RESPONSE_BYTES_MAX = 4096
 MESSAGE_BYTES_MAX = 64 << 20
-IDLE_S = 30.0
-"""How long an unused connection is kept. The serving side waits twice as long."""
+IDLE_S = 200.0
+"""How long an unused connection is kept. Some firewalls forget one after four minutes."""
 IDLE_MAX = 128
+SHARED_MAX = 4
+"""Short transfers from one node take turns on this many connections, which saves handshakes."""
+SHORT_S = 0.25
+"""A transfer no longer counts as short after this time, and no transfer waits longer for a turn."""
 OPENING_MAX = 2
 """The maximum number of concurrent handshakes with one node. A node allows 50 handshakes from all
 movers together, and drops the oldest if there are more."""
@@ -43,6 +47,9 @@ class Connections:
         self._context = context
         self._timeout_s = timeout_s
         self._lock = threading.Lock()
+        self._returned = threading.Condition(self._lock)
+        self._transfers: dict[object, tuple[Source, float]] = {}
+        """The source and the start time of each running transfer."""
         self._opening: WeakValueDictionary[Source, threading.Semaphore] = WeakValueDictionary()
         self._idle: dict[ssl.SSLSocket, tuple[Source, float]] = {}
         """The destination of each idle connection and the time of its last use, oldest first."""
@@ -53,13 +60,33 @@ class Connections:
 
         The connection returns to the pool afterwards, unless the block raises an exception.
         """
-        connection = self._take_idle(source) or self._open(source)
-        with ExitStack() as on_failure:
-            yield on_failure.enter_context(connection)
-            on_failure.pop_all()
-        with self._lock:
-            self._idle[connection] = source, time.monotonic()
+        with self._turn(source):
+            connection = self._take_idle(source) or self._open(source)
+            with ExitStack() as on_failure:
+                yield on_failure.enter_context(connection)
+                on_failure.pop_all()
+            with self._lock:
+                self._idle[connection] = source, time.monotonic()
         self.close_idle()
+
+    @contextmanager
+    def _turn(self, source: Source) -> Iterator[None]:
+        """Wait briefly while `SHARED_MAX` short transfers from `source` are running."""
+
+        def has_room() -> bool:
+            starts = (since for other, since in self._transfers.values() if other == source)
+            return sum(time.monotonic() - since < SHORT_S for since in starts) < SHARED_MAX
+
+        transfer = object()
+        with self._returned:
+            self._returned.wait_for(has_room, SHORT_S)
+            self._transfers[transfer] = source, time.monotonic()
+        try:
+            yield
+        finally:
+            with self._returned:
+                del self._transfers[transfer]
+                self._returned.notify_all()
 
     def close_idle(self) -> None:
         """Close the connections that have been idle for `IDLE_S`.

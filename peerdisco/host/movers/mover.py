@@ -49,6 +49,8 @@ from peerdisco_common.codec import BadMessage
 REPORT_BYTES = 32 << 20
 REPORT_S = 0.5
 """Progress is reported only after this many bytes or seconds, as each report wakes the daemon."""
+STALL_S = 30.0
+"""How long a client may stall. Another node may stall twice as long."""
 SWITCH_S = 0.0002
 """Python's thread switch interval. It is short so that a merge does not starve the transfers, which
 need the GIL for every 16 KiB of TLS."""
@@ -101,10 +103,13 @@ class Mover:
         The requesting process reports any failure.
         """
         with suppress(OSError, BadMessage), socket.socket(fileno=descriptor) as plain:
-            plain.settimeout(2 * IDLE_S)
+            plain.settimeout(2 * STALL_S)
             with self._peer_context.wrap_socket(plain, server_side=True) as peer:
                 while True:
-                    self._send_ranges(peer, receive(peer, tuple[FileRange, ...]))
+                    peer.settimeout(IDLE_S + STALL_S)  # The requesting side closes first.
+                    ranges = receive(peer, tuple[FileRange, ...])
+                    peer.settimeout(2 * STALL_S)
+                    self._send_ranges(peer, ranges)
         with suppress(ConnectionError):
             self._daemon.sendall(SERVE)
 
@@ -114,7 +119,7 @@ class Mover:
             socket.socket(fileno=client) as client_socket,
             socket.socket(fileno=daemon) as daemon_socket,
         ):
-            client_socket.settimeout(IDLE_S)
+            client_socket.settimeout(STALL_S)
             with self._relay_context.wrap_socket(client_socket, server_side=True) as tls_socket:
                 relay(tls_socket, daemon_socket)
         with suppress(ConnectionError):

@@ -36,6 +36,10 @@ WINDOW_BYTES = 1 << 20
 PART_BYTES = 64 << 10
 MESSAGE_BYTES = 256 << 10
 """A message that has reached this size is full: further parts wait for the next message."""
+BACKLOG_BYTES = 16 << 20
+"""The most that can arrive before a response has its turn, including the sockets' buffers."""
+TIMEOUTS_MAX = 4
+"""How many times its timeout a fetch may wait behind such a backlog."""
 
 _FRAME = struct.Struct(">QBI")
 _SIZE = struct.Struct(">I")
@@ -139,7 +143,7 @@ class _FetchConnection(Connection):
         self.places = asyncio.Semaphore(FETCHES_PER_PEER_MAX)
         self.fetches: dict[int, _Fetch] = {}
         """All fetches on this connection, including those that wait for a place."""
-        self.full_messages = 0
+        self._received_bytes = 0
 
     @property
     def is_used(self) -> bool:
@@ -150,7 +154,7 @@ class _FetchConnection(Connection):
         spawn(self.outbox.run(socket.send_bytes))
 
     def deliver(self, message: bytes) -> None:
-        self.full_messages += len(message) >= MESSAGE_BYTES
+        self._received_bytes += len(message)
         for number, kind, payload in split_frames(message):
             if (fetch := self.fetches.get(number)) is None:
                 continue
@@ -174,17 +178,17 @@ class _FetchConnection(Connection):
         """Wait until more of a response arrives. Return False after `timeout` seconds.
 
         On a slow network, the turns of the other fetches may take longer than that. The wait is
-        therefore extended while full messages arrive, until every fetch must have had its turn.
+        therefore extended while their parts arrive, until every fetch must have had its turn.
         """
         fetch.changed.clear()
-        first = self.full_messages
-        while True:
-            before = self.full_messages
+        backlog_end = self._received_bytes + BACKLOG_BYTES
+        for _ in range(TIMEOUTS_MAX):
+            before = self._received_bytes
             await set_within(fetch.changed, timeout)
-            if fetch.changed.is_set():
-                return True
-            if not before < self.full_messages <= first + FETCHES_PER_PEER_MAX:
-                return False
+            is_backlogged = before + PART_BYTES <= self._received_bytes < backlog_end
+            if fetch.changed.is_set() or not is_backlogged:
+                break
+        return fetch.changed.is_set()
 
 
 class Fetches(Connections[_FetchConnection]):

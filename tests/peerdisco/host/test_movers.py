@@ -10,6 +10,9 @@ import random
 import signal
 import socket
 import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import aiohttp
@@ -22,7 +25,8 @@ from yarl import URL
 
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware.meter import ProcessTree
-from peerdisco.host.movers import pool
+from peerdisco.host.movers import connections, pool
+from peerdisco.host.movers.messages import Source
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import NoMovers
@@ -358,3 +362,24 @@ async def test_on_macos_a_sent_socket_stays_open_until_the_mover_has_it_or_dies(
         assert is_open_here()
         os.kill(mover, ending)
         await until(lambda: not is_open_here())
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("short_s", "opened"), [(60.0, connections.SHARED_MAX), (0.01, 12)])
+def test_short_transfers_share_connections_and_long_ones_hold_up_no_other(
+    monkeypatch, short_s, opened
+):
+    monkeypatch.setattr(connections, "SHORT_S", short_s)
+    shared = connections.Connections(None, 30.0)
+    monkeypatch.setattr(shared, "_is_open", lambda _: True)
+    monkeypatch.setattr(shared, "_connect", lambda _: contextlib.nullcontext())
+    all_in_use = threading.Barrier(opened, timeout=30)
+
+    def transfer(_):
+        with shared.borrow(Source("127.0.0.1", 1, "node")):
+            all_in_use.wait()
+            time.sleep(0.05)
+
+    with ThreadPoolExecutor(12) as threads:
+        list(threads.map(transfer, range(12)))
+    assert len(shared._idle) == opened
