@@ -17,6 +17,7 @@ import contextlib
 import enum
 import logging
 import struct
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 
@@ -80,8 +81,8 @@ class Outbox:
         self._frames: list[bytes | memoryview] = []
         self._size = 0
         self._has_frames = asyncio.Event()
-        self._was_taken = asyncio.Event()
-        self._turn = asyncio.Lock()
+        self._waiting: deque[tuple[int, memoryview, asyncio.Event]] = deque()
+        """The parts that did not fit in the next message, at most one of each response."""
         self._is_closed = False
 
     def put(self, number: int, kind: Kind, payload: bytes | memoryview = b"") -> None:
@@ -93,27 +94,34 @@ class Outbox:
 
     async def put_part(self, number: int, part: memoryview) -> None:
         """Add a part of a response once there is room. Waiting responses take turns."""
-        async with self._turn:
-            while self._size >= MESSAGE_BYTES and not self._is_closed:
-                self._was_taken.clear()
-                await self._was_taken.wait()
+        if self._size < MESSAGE_BYTES:
             self.put(number, Kind.PART, part)
+        else:
+            was_added = asyncio.Event()
+            self._waiting.append((number, part, was_added))
+            await was_added.wait()
+
+    def _begin_message(self) -> None:
+        self._frames = []
+        self._size = 0
+        while self._waiting and self._size < MESSAGE_BYTES:
+            number, part, was_added = self._waiting.popleft()
+            self.put(number, Kind.PART, part)
+            was_added.set()
 
     def close(self) -> None:
         """Discard all further frames, and make `run` return."""
         self._is_closed = True
         self._has_frames.set()
-        self._was_taken.set()
+        self._begin_message()
 
     async def run(self, send: Callable[[bytes], Awaitable[None]]) -> None:
         """Send messages until the outbox is closed, or the connection breaks."""
         with contextlib.suppress(OSError, aiohttp.ClientError):  # The receiving task notices, too.
             while await self._has_frames.wait() and not self._is_closed:
                 message = b"".join(self._frames)
-                self._frames = []
-                self._size = 0
                 self._has_frames.clear()
-                self._was_taken.set()
+                self._begin_message()
                 await send(message)
         self.close()
 

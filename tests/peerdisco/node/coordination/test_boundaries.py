@@ -1,5 +1,7 @@
 """What a job waits for between a wide stage and the next one."""
 
+import asyncio
+
 import pytest
 
 from peerdisco.node.coordination.catalog.job_records import JobRecords
@@ -7,6 +9,7 @@ from peerdisco.node.coordination.leader.coordinator import Coordinator
 from peerdisco.node.coordination.state.bundles import TASKS_LISTED_MAX
 from peerdisco.node.coordination.state.log_events import Assigned, OutputsSummed
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from tests.peerdisco.node.coordination.attempts import Attempts
 
 pytestmark = pytest.mark.ci
 
@@ -18,7 +21,7 @@ async def test_a_wide_boundary_takes_one_commit_and_no_read_of_the_job_record(
     world, pack, monkeypatch
 ):
     commits, readers = [], []
-    commit, read = Coordinator._commit, JobRecords.read
+    commit, read, add_up = Coordinator._commit, JobRecords.read, Attempts.sum
 
     def note_commit(self, decisions):
         commits.append({type(event) for event in decisions.events})
@@ -29,6 +32,11 @@ async def test_a_wide_boundary_takes_one_commit_and_no_read_of_the_job_record(
             readers.append(self)
         return read(self, job)
 
+    async def add_up_remotely(self, node, members):
+        await asyncio.sleep(0.02)
+        return await add_up(self, node, members)
+
+    monkeypatch.setattr(Attempts, "sum", add_up_remotely)
     monkeypatch.setattr(Coordinator, "_commit", note_commit)
     monkeypatch.setattr(JobRecords, "read", note_read)
     await world.start("a", "b", "c", slots=8)
