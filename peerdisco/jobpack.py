@@ -37,6 +37,7 @@ from peerdisco.program.libraries import Imports, imports_of, libraries_of, merge
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import Contents, pickle_named
 from peerdisco.program.pickling import Unpicklable as Unpicklable
+from peerdisco.program.plain_sql import is_plain_sql
 from peerdisco.spec import limits
 from peerdisco.spec.inputs.splits import SPLITS_MAX
 from peerdisco.spec.inputs.stage_inputs import problems, wire_of_plan
@@ -210,7 +211,11 @@ def build(
             warn(contents.generator_warning())
         if libraries := libraries_of(merge_imports(imports or {}, imports_of(contents)), functions):
             spec = msgspec.structs.replace(spec, libraries=libraries)
-    spec = msgspec.structs.replace(spec, wire=_required_wire(spec, functions, pickles))
+    spec = msgspec.structs.replace(
+        spec,
+        wire=_required_wire(spec, functions, pickles),
+        is_plain_sql=is_plain_sql(spec, functions, contents),
+    )
     header = encode(PackHeader(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
 

@@ -206,6 +206,9 @@ class Process(Protocol):
     def ran_out_of_memory(self) -> bool:
         """Return True if the operating system killed the process because memory ran out."""
 
+    def end_job(self) -> None:
+        """Make the idle process forget its job, so that it can run the tasks of another job."""
+
     def memory_bytes(self) -> int:
         """Return the current memory usage of the process and its descendants, or 0 if unknown."""
 

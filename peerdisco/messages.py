@@ -415,6 +415,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         wire: The lowest wire version that supports all features that the job uses.
         environment: The environment for the workers, or None for each node's own installation.
         libraries: The libraries that the job's functions import.
+        is_plain_sql: True if the job contains no code of the user; see `program/plain_sql.py`.
     Results:
         save_results: True if the results are also tagged as `disco:results:<name>`.
         temporary: True if the results stay on the nodes that made them, until the job is purged.
@@ -469,6 +470,13 @@ class JobSpec(Message, frozen=True, array_like=True):
     file_groups: tuple[FileGroups, ...] = ()
     parent_has_interval: bool = False
     surplus_splits: int = 0
+    is_plain_sql: bool = False
+
+    @property
+    def shares_workers(self) -> bool:
+        """Whether the job's worker processes may also serve other jobs with this property."""
+        has_variables = self.options.env or self.options.secrets
+        return self.is_plain_sql and not has_variables and self.environment is None
 
     @property
     def calls(self) -> dict[int, CallLimits]:

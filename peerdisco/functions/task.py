@@ -141,3 +141,8 @@ def values_with(prefix: str) -> tuple[bytes, ...]:
         values = tuple(sorted({results[key] for key in results if key.startswith(prefix)}))
         _known_values[version] = values
     return values
+
+
+def forget_values() -> None:
+    """Empty the cache of `values_with`, before this process serves another job."""
+    _known_values.clear()

@@ -18,6 +18,7 @@ from pathlib import Path
 from peerdisco.worker.process.children import die_with_parent
 from peerdisco.worker.process.parent import TASK_ROLE, Parent
 from peerdisco.worker.process.program import ProgramCache
+from peerdisco.worker.process.search_path import SearchPath
 from peerdisco.worker.process.task import run_tasks
 
 
@@ -36,6 +37,7 @@ def main(arguments: list[str]) -> None:
     if is_task:
         frames, output, stacks = map(int, arguments[1:4])
         functions = ProgramCache(root)
+        SearchPath()  # A process that serves several jobs must notice later installations.
         slower = f"tasks start in new interpreters, which is slower: {arguments[4]}"
         run_tasks(root, functions, frames, output, stacks, *([slower] if arguments[4] else []))
     # A node of 0.8.0 passes no niceness, and may still be running after its files were upgraded.

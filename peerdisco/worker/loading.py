@@ -211,6 +211,10 @@ class FunctionCache:
         self._own_classes = frozenset(CLASSES)
         self._prepared: dict[tuple[str, str], Functions] = {}
 
+    def clear(self) -> None:
+        self._packs.clear()
+        self._prepared = {}
+
     def prepare(self, pack_id: str, path: str) -> Functions | None:
         """Unpickle a job's functions in advance, so that a later `load` is fast.
 

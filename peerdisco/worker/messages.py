@@ -288,6 +288,10 @@ InterimResponse = Progress | Waiting | SideResultWanted | InputsWanted | ExtentW
 Response = InterimResponse | Completed
 
 
+END_OF_JOB = encode("end of job")
+"""The frame that tells an idle process to forget its job, because other jobs may follow."""
+
+
 def decode_request(frame: bytes) -> RunTask:
     """Decode a node's request from a frame. Raises BadMessage."""
     return decode(frame, RunTask)
@@ -310,6 +314,7 @@ def escape_surrogates(text: str) -> str:
 
 __all__ = [
     "RunTask",
+    "END_OF_JOB",
     "Check",
     "Observed",
     "IN_FOLDER",

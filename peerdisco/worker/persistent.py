@@ -38,6 +38,8 @@ class Persistent:
         Returns None if the process must not be kept alive for later tasks.
         """
         task = request.assignment
+        if task.shares_workers:
+            return cls(task.job, None, functions, request.work_directory)
         may_last = functions.options.isolated in (False, UNLESS_PERSISTENT)
         if not may_last or not (task.batch or functions.objects):
             return None

@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from peerdisco import jobpack
 from peerdisco.client.runs.current import Attempt, JobCluster, Parts, Steps
@@ -30,7 +30,9 @@ def submit_in_run(
 
     def describe() -> Parts:
         same = replace(spec, name="", submitted_at=0.0, temporary_tag="")
-        digest = hashlib.sha256(encode(same) + data[pack.payload_offset :]).hexdigest()
+        # The fields after those of 0.8.0 are left out, so that earlier journals still match.
+        fields = astuple(same)[: same.__struct_fields__.index("is_plain_sql")]
+        digest = hashlib.sha256(encode(fields) + data[pack.payload_offset :]).hexdigest()
         return {"the ready-made job pack": f"hash {digest:.20}"}
 
     def perform() -> str:

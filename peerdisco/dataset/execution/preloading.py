@@ -8,8 +8,8 @@ from importlib import import_module
 
 import pyarrow as pa
 
-from peerdisco.dataset.execution.session import unused_engine
-from peerdisco.dataset.sql.engine import Query, Stream
+from peerdisco.dataset.execution.session import unused_engines
+from peerdisco.dataset.sql.engine import Engine, Query, Stream
 
 MODULES = ("execution.tasks", "sources.reading")
 """Importing these modules loads every module that a pickled query refers to, or runs."""
@@ -20,4 +20,6 @@ for _name in MODULES:
 # Building the first array from a list makes Arrow import pandas, if it is installed.
 _table = pa.table({"x": [1]})
 _streams = {"t": Stream(_table.schema, [_table])}
-list(unused_engine().run(Query(_table.schema, "SELECT x FROM t WHERE x > 0 GROUP BY x", _streams)))
+_query = Query(_table.schema, "SELECT x FROM t WHERE x > 0 GROUP BY x", _streams)
+unused_engines.append(Engine())
+list(unused_engines[0].run(_query))

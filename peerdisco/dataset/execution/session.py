@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Hashable
-from functools import lru_cache
+from contextlib import suppress
 from typing import Any, TypeVar
+
+import duckdb
 
 from peerdisco.dataset.sql.engine import Engine, sql_bytes
 from peerdisco.functions.contributions import contributions_version
@@ -13,11 +15,8 @@ from peerdisco.spec.running_task import RUNNING
 
 T = TypeVar("T")
 
-
-@lru_cache(1)
-def unused_engine() -> Engine:
-    """Return the DuckDB engine that the next `Session` will use, opening it if necessary."""
-    return Engine()
+unused_engines: list[Engine] = []
+"""Holds the DuckDB engine that the next `Session` will use, if one is open already."""
 
 
 class Session:
@@ -31,15 +30,20 @@ class Session:
         self._made: dict[str, Any] = {}
 
     def __call__(self, memory_bytes: int, reserved_bytes: int = 0) -> Session:
-        if not hasattr(self, "engine"):
-            self.engine = unused_engine()
-            unused_engine.cache_clear()
-            self._folder = os.path.abspath(os.path.join(RUNNING.temporary_folder, "spill"))
         limit = sql_bytes(memory_bytes, reserved_bytes)
+        if not hasattr(self, "engine"):
+            self._folder = os.path.abspath(os.path.join(RUNNING.temporary_folder, "spill"))
+            self.engine = _take_engine(limit, self._folder)
+            self._limit = limit
         if limit != self._limit:
             self._limit = limit
             self.engine.limit(limit, self._folder)
         return self
+
+    def close(self) -> None:
+        """Release the job's data, and leave the engine to the next session."""
+        self._made = {}
+        unused_engines.append(self.engine)
 
     def get_or_compute(self, name: str, make: Callable[[], T]) -> T:
         """Return a cached value that is derived from data published by earlier stages.
@@ -54,3 +58,14 @@ class Session:
             self._made[name] = make()
         value: T = self._made[name]
         return value
+
+
+def _take_engine(memory_bytes: int, folder: str) -> Engine:
+    """Return an engine with the given memory limit and spill folder."""
+    with suppress(IndexError, duckdb.Error):  # An engine that has spilled refuses a new folder.
+        engine = unused_engines.pop()
+        engine.limit(memory_bytes, folder)
+        return engine
+    engine = Engine()
+    engine.limit(memory_bytes, folder)
+    return engine

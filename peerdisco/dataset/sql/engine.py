@@ -205,9 +205,10 @@ class Engine:
 
     def limit(self, memory_bytes: int, folder: str) -> None:
         """Set DuckDB's memory limit and spill folder. The folder cannot change after first use."""
-        self._limit_bytes = memory_bytes
-        self._rows_max = max(1, min(BATCH_ROWS, memory_bytes // LIMIT_BYTES_PER_ROW))
-        self._database.execute(f"SET memory_limit = '{memory_bytes}B'")
+        if memory_bytes != self._limit_bytes:  # DuckDB would release its warm memory.
+            self._limit_bytes = memory_bytes
+            self._rows_max = max(1, min(BATCH_ROWS, memory_bytes // LIMIT_BYTES_PER_ROW))
+            self._database.execute(f"SET memory_limit = '{memory_bytes}B'")
         if folder != self._folder:
             self._folder = folder
             self._database.execute("SET temp_directory = ?", [folder])

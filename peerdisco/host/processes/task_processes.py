@@ -29,6 +29,7 @@ from peerdisco.host.processes.variables import worker_variables
 from peerdisco.machine import PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
+from peerdisco.worker.messages import END_OF_JOB
 from peerdisco.worker.process.handover import SYSTEM_CANNOT_FORK, Descriptors, ProcessRequest, send
 from peerdisco.worker.process.stacks import ASK, INSIST, LISTENER, send_request
 
@@ -301,6 +302,12 @@ class HostProcess:
             return None
         finally:
             self._read_output()  # whatever was printed before the frame must be delivered first
+
+    def end_job(self) -> None:
+        try:  # An idle process has read all earlier frames, so this one fits into the buffer.
+            self._frames.sendall(len(END_OF_JOB).to_bytes(4, "big") + END_OF_JOB)
+        except OSError:
+            self.kill()
 
     def kill(self) -> None:
         # If the process ID is not known yet, `_read_status` kills the process when it arrives.

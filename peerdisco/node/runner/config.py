@@ -24,6 +24,8 @@ class ExecutionConfig:
         lasting_idle_s: How long an idle persistent process (see `per_process`) is kept while its
             stage is not complete.
         lasting_idle_max: How many idle persistent processes a node keeps for each slot.
+        shared_idle_s: How long a worker process that has run only SQL is kept for later queries.
+            With 0, every job gets new processes.
         slot_wait_s: How long an attempt waits for a slot before it fails.
         start_timeout_s: How long a worker process may take to start.
         end_timeout_s: How long an ended worker may take to be reaped.
@@ -62,6 +64,7 @@ class ExecutionConfig:
     worker_tasks_max: int = 64
     lasting_idle_s: float = 600.0
     lasting_idle_max: int = 2
+    shared_idle_s: float = 180.0
     slot_wait_s: float = 60.0
     start_timeout_s: float = 30.0
     end_timeout_s: float = 5.0

@@ -1,10 +1,10 @@
 """Keeps a node's tasks from exhausting its memory.
 
-There are two thresholds. While memory is *short*, the node asks for fewer tasks (see `Intake`).
-When memory and swap are *spent*, the node ends its idle processes, and then kills its largest task
-that has no `memory=` option. Otherwise, in a container, the kernel would kill the node together
-with the task. The task's error reports how much to reserve for the next attempt (see
-`coordination/state/parts/reservations.py`).
+There are two thresholds. While memory is *short*, the node ends the processes that it keeps for
+later queries, and then asks for fewer tasks (see `Intake`). When memory and swap are *spent*, the
+node ends its idle processes, and then kills its largest task that has no `memory=` option.
+Otherwise, in a container, the kernel would kill the node together with the task. The task's error
+reports how much to reserve for the next attempt (see `coordination/state/parts/reservations.py`).
 
 A node kills processes only if they hold more than half of the memory in use. Its tasks are
 therefore not killed for what other programs use, and of several nodes on one machine, at most one
@@ -112,6 +112,8 @@ class MemoryWatch:
         short = [
             level for level in levels if level.free_bytes < max(wanted, self._short_bytes(level))
         ]
+        if short and pool.end_jobless():
+            return POLL_S_MIN
         # Waiting for a run to end is useless, because the run may be waiting for its own jobs.
         self._set_intake(short, is_busy=pool.has_tasks_besides_runs)
         spent = [level for level in levels if self._left_bytes(level) < 0]

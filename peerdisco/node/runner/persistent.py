@@ -20,6 +20,7 @@ class Allocation:
     """The resources and environment variables that a task's worker process receives.
 
     A worker process that stays alive between tasks accepts only tasks with the same allocation.
+    If that allocation `is_shared`, the process may later serve other jobs.
     """
 
     job: str
@@ -29,6 +30,7 @@ class Allocation:
     variables: Variables = ()
     memory_limit: int = 0
     inherited: Variables = ()
+    is_shared: bool = False
 
     def is_like(self, other: Allocation) -> bool:
         """Return True if `other` has the same resources, GPUs and memory limit as this allocation.

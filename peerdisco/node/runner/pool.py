@@ -8,6 +8,9 @@ A *persistent* process runs any number of tasks of one stage, however long they 
 started in advance. It ends with its stage, or when another task needs its resources (see
 `persistent.py`). A persistent process that has run only the SQL of a query may serve other stages
 too.
+
+If the whole job is such a query (`Assignment.shares_workers`), its processes outlive it. They wait
+without a job for the next such query, until `shared_idle_s` has passed or memory is short.
 """
 
 from __future__ import annotations
@@ -89,10 +92,12 @@ class NoSlot(Exception):
 
 @dataclass(slots=True, eq=False)
 class PooledWorker:
-    """A worker process in the pool, which runs the tasks of only one job.
+    """A worker process in the pool, which runs the tasks of one job at a time.
 
     Attributes:
-        pack: The ID of that job's serialized code and options.
+        pack: The ID of that job's serialized code and options, or "" between two jobs.
+        origin: The pack for which the process was started. Forgetting that pack in `Processes`
+            would kill the process.
         allocation: The resources and environment variables of the process's latest task.
         spans_stages: True if the process may run tasks of other stages. A persistent process is
             normally limited to one stage.
@@ -101,6 +106,7 @@ class PooledWorker:
     process: Process
     pack: str
     allocation: Allocation
+    origin: str = ""
     is_persistent: bool = False
     tasks: int = 0
     idle_since: float = 0.0
@@ -142,6 +148,8 @@ class WorkerPool:
         self._slots = asyncio.Semaphore(config.slots)
         self._slots_max = config.slots
         self._idle: list[PooledWorker] = []
+        self._jobless: list[PooledWorker] = []
+        """The processes that wait for another job, the most recently used last."""
         self._busy: list[PooledWorker] = []
         self._ended: list[PooledWorker] = []
         self._tasks: Counter[str] = Counter()
@@ -156,7 +164,7 @@ class WorkerPool:
         self._starters: dict[str, Processes] = {}
         """The starter of each job's processes, by the job's pack."""
         self._forgotten: dict[str, Processes] = {}
-        """The starters of ended jobs, kept until their processes have closed their objects."""
+        """The starters of ended jobs, kept until the processes that they started have exited."""
         self._changed = asyncio.Event()
         self._freed = asyncio.Event()
         self.has_tasks = asyncio.Event()
@@ -180,7 +188,7 @@ class WorkerPool:
                     async with asyncio.timeout(self._config.worker_idle_s):
                         await self._changed.wait()
         finally:
-            for worker in [*self._idle, *self._busy]:
+            for worker in [*self._idle, *self._jobless, *self._busy]:
                 self._discard(worker)
             for worker in self._ended:  # a node that shuts down cannot store a program's output
                 if worker.kill_at is not None:
@@ -224,6 +232,7 @@ class WorkerPool:
                 variables=request.variables,
                 memory_limit=task.memory_bytes,
                 inherited=inherited,
+                is_shared=task.shares_workers,
             )
             return await self._execute(request, allocation, output, respond_and_lend)
         finally:
@@ -271,7 +280,16 @@ class WorkerPool:
 
     def end_all_idle(self) -> None:
         """End all idle processes to free their memory."""
-        self._evicted = list(self._idle)
+        self._end_for_memory(list(self._idle))
+
+    def end_jobless(self) -> bool:
+        """End the processes that wait for another job. Returns True until they have exited."""
+        if self._jobless:
+            self._end_for_memory(list(self._jobless))
+        return self.is_freeing and not any(worker.pack for worker in self._evicted)
+
+    def _end_for_memory(self, workers: list[PooledWorker]) -> None:
+        self._evicted = workers
         self._evicted_at = asyncio.get_running_loop().time()
         for worker in self._evicted:
             self._discard(worker)
@@ -317,17 +335,39 @@ class WorkerPool:
                         await worker.process.wait()
 
     def forget(self, pack: str) -> None:
-        """End the idle worker processes of a finished job, and the process that forked them."""
+        """End the idle worker processes of a finished job, and the process that forked them.
+
+        Processes that other jobs may use are kept, up to one for each slot.
+        """
         processes = self._starters.pop(pack, self._processes)
         if self._tasks.pop(pack, None) is None:
             return
         self._paths.pop(pack, None)
         for worker in [worker for worker in self._idle if worker.pack == pack]:
+            if worker.allocation.is_shared and worker.is_persistent:
+                self._keep_for_next_job(worker)
+            else:
+                self._discard(worker)
+        for worker in self._jobless[: -self._slots_max]:
             self._discard(worker)
-        if any(worker.pack == pack and worker.closing_output for worker in self._ended):
+        if self._needs_starter(pack):
             self._forgotten[pack] = processes
         else:
             processes.forget(pack)
+
+    def _keep_for_next_job(self, worker: PooledWorker) -> None:
+        self._idle.remove(worker)
+        worker.process.end_job()
+        worker.pack = ""
+        worker.allocation = replace(worker.allocation, job="")
+        self._jobless.append(worker)
+        self._freed.set()
+
+    def _needs_starter(self, pack: str) -> bool:
+        """Return True if a process that was started for an ended job must not be killed yet."""
+        shared = (w for w in (*self._idle, *self._jobless, *self._busy) if w.pack != pack)
+        closing = (worker for worker in self._ended if worker.closing_output)
+        return any(worker.origin == pack for worker in (*shared, *closing))
 
     async def _execute(
         self, request: RunTask, allocation: Allocation, output: PrintSink, respond: Respond
@@ -413,7 +453,7 @@ class WorkerPool:
         """Remove and return an idle worker process that suits a task, or return None.
 
         A process that stays alive between tasks is preferred, and then the most recently used
-        process.
+        process. The job's own processes come before those that earlier jobs have left.
         """
         own = [worker for worker in reversed(self._idle) if worker.pack == pack]
         fitting = [worker for worker in own if worker.serves(allocation)]
@@ -424,9 +464,17 @@ class WorkerPool:
                 if not worker.is_persistent and worker.allocation.is_like(allocation)
             ]
         if not fitting:
-            return None
+            return self._take_jobless(pack, allocation)
         self._idle.remove(fitting[0])
         return fitting[0]
+
+    def _take_jobless(self, pack: str, allocation: Allocation) -> PooledWorker | None:
+        for worker in reversed(self._jobless):
+            if worker.serves(replace(allocation, job="")):
+                self._jobless.remove(worker)
+                worker.pack = pack
+                return worker
+        return None
 
     async def _wait_for_idle(self, pack: str, allocation: Allocation) -> PooledWorker | None:
         """Wait briefly for one of a job's worker processes to become idle, instead of starting one.
@@ -450,6 +498,11 @@ class WorkerPool:
             allocation, self._allocations[:-1], allocations, self._memory_bytes
         ):
             self._discard(idle[index])
+        if allocation.resources.memory_bytes and self._memory_bytes:
+            reserved = sum(task.resources.memory_bytes for task in self._allocations)
+            held = sum(worker.process.memory_bytes() for worker in self._jobless)
+            if reserved + held >= self._memory_bytes:
+                self.end_jobless()
         if allocation.is_exclusive:  # memory and GPUs are free only when a process is gone
             for worker in [ended for ended in self._ended if ended.allocation.is_exclusive]:
                 await self._wait_for_end(worker)
@@ -535,7 +588,7 @@ class WorkerPool:
                 process = await processes.start_worker(
                     pack, path, allocation.variables, allocation.inherited
                 )
-                return PooledWorker(process, pack, allocation)
+                return PooledWorker(process, pack, allocation, origin=pack)
         except TimeoutError:
             raise OSError(
                 f"a worker process did not start within {self._config.start_timeout_s:.0f} s"
@@ -557,9 +610,9 @@ class WorkerPool:
     def _end_idle(self) -> None:
         now = asyncio.get_running_loop().time()
         config = self._config
-        for worker in list(self._idle):
+        for worker in [*self._idle, *self._jobless]:
             idle_s = config.lasting_idle_s if worker.is_persistent else config.worker_idle_s
-            if now - worker.idle_since >= idle_s:
+            if now - worker.idle_since >= (idle_s if worker.pack else config.shared_idle_s):
                 self._discard(worker)
 
     def _discard(self, worker: PooledWorker, *, has_grace: bool = False) -> None:
@@ -568,7 +621,7 @@ class WorkerPool:
         With `has_grace`, the process receives SIGTERM and time to clean up. A process in which the
         job's code keeps objects open between tasks is killed only after it has closed them.
         """
-        for workers in (self._idle, self._busy):
+        for workers in (self._idle, self._jobless, self._busy):
             if worker in workers:
                 workers.remove(worker)
         if has_grace:
@@ -586,9 +639,9 @@ class WorkerPool:
             worker = self._ended[0]
             await self._wait_for_end(worker)
             self._ended.remove(worker)  # removed last, so that a cancelled wait is repeated
-        while self._forgotten:
-            pack, processes = self._forgotten.popitem()
-            processes.forget(pack)
+        for pack in list(self._forgotten):
+            if pack not in self._tasks and not self._needs_starter(pack):
+                self._forgotten.pop(pack).forget(pack)
 
     async def _close(self, worker: PooledWorker) -> None:
         """Ask a worker process to close the objects that it kept between tasks, then kill it."""

@@ -593,6 +593,8 @@ class Runner:
     ) -> Outcome:
         """Run the task in a worker process, once its inputs are available on this node."""
         assignment = running.assignment
+        if assignment.shares_workers and not self._may_share_worker(assignment, inputs):
+            assignment = msgspec.structs.replace(assignment, shares_workers=False)
         gpus = [self._gpus[index] for index in running.devices]
         request = RunTask(
             assignment=assignment,
@@ -645,6 +647,17 @@ class Runner:
         running.inline = completed.inline
         running.has_files = completed.has_files
         return completed.outcome
+
+    def _may_share_worker(self, task: Assignment, inputs: Sequence[LocalInput]) -> bool:
+        """Return True if a task of a SQL job may use a process that other jobs use too.
+
+        Memory that earlier jobs have left would count against a task's limit, and an idle process
+        must hold no reserved resources. A tag may list URLs that the worker opens itself, with a
+        library that caches connections and listings.
+        """
+        is_local = all(item.path or item.data or item.kind is InputKind.TEXT for item in inputs)
+        has_reserved = task.memory_bytes or task.resources.memory_bytes or task.resources.gpus
+        return is_local and not has_reserved and self._config.shared_idle_s > 0
 
     async def _explain_loss(self, running: Running, request: RunTask, lost: WorkerLost) -> Failed:
         """Build the failure report for a task whose worker process has ended."""

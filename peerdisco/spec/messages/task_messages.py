@@ -88,6 +88,7 @@ class Assignment(Message, frozen=True, array_like=True):
         cache: Where the node should cache the attempt's outputs.
         partitioned_into: If not 0, the count that the stage's resumed tasks passed to
             `partitioned_output`.
+        shares_workers: True if the task's process may also serve other jobs with this property.
     """
 
     job: str
@@ -131,6 +132,7 @@ class Assignment(Message, frozen=True, array_like=True):
     is_retry: bool = False
     sides: tuple[Side, ...] = ()
     grown_bytes: int = 0
+    shares_workers: bool = False
 
     @property
     def reads_job_inputs(self) -> bool:

@@ -12,6 +12,7 @@ import os
 import site
 import sys
 from pathlib import Path
+from typing import ClassVar
 
 from peerdisco.program.distributions import stamp_of
 
@@ -25,16 +26,24 @@ def site_folders() -> list[str]:
 class SearchPath:
     """Keeps `sys.path` up to date."""
 
+    _stamps: ClassVar[dict[str, int]] = {}
+    """The version of each searched folder at the last refresh. Forked processes inherit them."""
+
     def __init__(self) -> None:
         self._sites = site_folders()
-        self._stamps = self._current_stamps()
+        SearchPath._stamps = self._current_stamps()
         self._hooks = set(self._current_hooks())
+
+    @classmethod
+    def has_changed(cls) -> bool:
+        """Return True if anything may have been installed or removed since the last refresh."""
+        return any(stamp_of(folder) != stamp for folder, stamp in cls._stamps.items())
 
     def refresh(self) -> None:
         """Add the folders and `.pth` files that a new interpreter would have to `sys.path`."""
         if (stamps := self._current_stamps()) == self._stamps:
             return
-        self._stamps = stamps
+        SearchPath._stamps = stamps
         for number, folder in enumerate(self._sites):
             if folder not in sys.path and os.path.isdir(folder):
                 later = (
@@ -49,8 +58,8 @@ class SearchPath:
                 site.addpackage(str(hook.parent), hook.name, None)
         importlib.invalidate_caches()
 
-    def _current_stamps(self) -> list[int]:
-        return [stamp_of(folder) for folder in (*self._sites, *sys.path)]
+    def _current_stamps(self) -> dict[str, int]:
+        return {folder: stamp_of(folder) for folder in (*self._sites, *sys.path)}
 
     def _current_hooks(self) -> list[Path]:
         return [file for folder in self._sites for file in sorted(Path(folder).glob("[!.]*.pth"))]

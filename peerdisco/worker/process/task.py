@@ -1,6 +1,7 @@
 """The process that runs a job's tasks.
 
-It runs a single task, several short tasks of one job, or the tasks of a whole stage.
+It runs a single task, several short tasks of one job, the tasks of a whole stage, or the SQL of one
+query after another (`sharing.py`).
 
 It leads its own session and has the ordinary standard streams. Each task gets its own working
 directory, unless the process is persistent (`persistent.py`). The node ends the process when it is
@@ -46,6 +47,7 @@ from peerdisco.worker.items.files import files_below
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
+    END_OF_JOB,
     Completed,
     Extent,
     ExtentWanted,
@@ -66,7 +68,9 @@ from peerdisco.worker.process.children import adopt_orphans
 from peerdisco.worker.process.environment import given_variables
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.program import is_in_environment
+from peerdisco.worker.process.search_path import SearchPath
 from peerdisco.worker.process.settings import process_settings
+from peerdisco.worker.process.sharing import reset_process
 from peerdisco.worker.process.stacks import serve_stacks
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.process.usage import time_imports, usage
@@ -121,7 +125,7 @@ def run_tasks(
         warnings += (f"tasks run without the compiled module, which is slower: {native.missing}",)
     with socket.socket(fileno=frames) as connection:
         process = _TaskProcess(root, functions, connection, warnings)
-        serve_stacks(stacks, process.report_progress, process.stacks_of_calls)
+        serve_stacks(stacks, process.tick, process.stacks_of_calls)
         process.run()
         process.close_objects()
     os._exit(0)
@@ -201,6 +205,8 @@ class _TaskProcess:
         self._root = str(root)
         self._home = ""
         """The working directory of the last task, if it may become that of the next one."""
+        self._functions = functions
+        self._is_between_jobs = False
         self._connection = connection
         self._source = connection.makefile("rb")
         self._service = Service(
@@ -227,7 +233,7 @@ class _TaskProcess:
         os.register_at_fork(after_in_child=RUNNING.note_fork)
         clock = _ActiveClock()
         is_fresh = True
-        while frame := _read_frame(self._source):
+        while frame := self._await_task():
             began = clock.now()
             request = decode_request(frame)
             self._enter_directory(request)
@@ -243,7 +249,8 @@ class _TaskProcess:
             WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))
             responses = self._service.run(request)
             # Skip the first progress frame, which only shows that an idle process is still alive.
-            if not is_fresh and self._service.persistent is None:
+            is_reused = not (is_fresh or request.assignment.shares_workers)
+            if is_reused and self._service.persistent is None:
                 next(responses)
                 _reseed_random_states()  # the last task may have set a seed
             response = next(responses, None)
@@ -269,14 +276,35 @@ class _TaskProcess:
                     response = responses.send(decode(frame, InputsArrived))
             is_fresh = False
 
-    def report_progress(self) -> None:
-        """Send the task's progress to the node.
+    def _await_task(self) -> bytes | None:
+        """Return the frame of the next task, or None if the process must exit."""
+        while (frame := _read_frame(self._source)) == END_OF_JOB:
+            os.chdir(self._root)  # the node removes the job's directories
+            self._home = ""
+            self._service.persistent = None
+            self._functions.clear()
+            if not reset_process():
+                return None
+            self._is_between_jobs = True
+        with self._talking:
+            self._exit_if_outdated()
+            self._is_between_jobs = False
+        return frame
+
+    def _exit_if_outdated(self) -> None:
+        """Exit between two jobs if the installation has changed. The node starts a new process."""
+        if self._is_between_jobs and SearchPath.has_changed():
+            os._exit(0)
+
+    def tick(self) -> None:
+        """Send the task's progress to the node, or end an outdated process that has no job.
 
         This is called from a separate thread, because the user's function may run for a long time
         without a pause.
         """
         if self._talking.acquire(blocking=False):  # it also keeps this frame before `Completed`
             try:
+                self._exit_if_outdated()
                 if (progress := self._service.progress) is not None:
                     report = progress()
                     busy = CallMarks.current.sample(time.monotonic()) if CallMarks.current else ()

@@ -4,18 +4,35 @@ from __future__ import annotations
 
 import resource
 import sys
+from contextlib import suppress
 from typing import Any
 
 from peerdisco.spec.reports.timing import Phase
 
 RSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
 
+_peak_of_earlier_jobs = [0]
+"""The peak memory that the system still reports after `reset_peak`, if it cannot reset it."""
+
 
 def usage() -> tuple[float, int]:
     """Return the CPU seconds and peak memory of this process and its finished children."""
     both = list(map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)))
     cpu_s = sum(figures.ru_utime + figures.ru_stime for figures in both)
-    return cpu_s, max(figures.ru_maxrss for figures in both) * RSS_UNIT_BYTES
+    peak_bytes = max(figures.ru_maxrss for figures in both) * RSS_UNIT_BYTES
+    return cpu_s, peak_bytes if peak_bytes > _peak_of_earlier_jobs[0] else 0
+
+
+def reset_peak() -> int:
+    """Keep `usage` from reporting the peak memory so far. It reports 0 if the peak is unknown.
+
+    Returns the current memory, or the peak if the system cannot reset it.
+    """
+    with suppress(OSError), open("/proc/self/clear_refs", "wb", buffering=0) as file:  # Linux
+        file.write(b"5")
+        return usage()[1]
+    _peak_of_earlier_jobs[0] = max(_peak_of_earlier_jobs[0], usage()[1])
+    return _peak_of_earlier_jobs[0]
 
 
 def time_imports() -> None:

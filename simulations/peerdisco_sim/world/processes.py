@@ -252,6 +252,9 @@ class SimProcess:
         self._continue()
         return frame
 
+    def end_job(self) -> None:
+        self._service = None
+
     def kill(self) -> None:
         self._end(-signal.SIGKILL)
 

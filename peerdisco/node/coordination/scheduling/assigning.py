@@ -202,6 +202,7 @@ def _build_assignment(
         contributed=describe_contributions(draft, stage),
         env=spec.options.env,
         secrets=spec.options.secrets,
+        shares_workers=spec.shares_workers,
         put_version=max((earlier.put_version for earlier in draft.stages[:stage]), default=0),
     )
 

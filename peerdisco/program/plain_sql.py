@@ -1,0 +1,83 @@
+"""Recognizes jobs that run only SQL, whose worker processes may serve further such jobs.
+
+A job qualifies only if every class and function in its pickle is listed here. That excludes the
+user's functions, items and subclasses, and all sources that keep connections or credentials. Before
+you list anything, check that it leaves no state behind, or that `worker/process/sharing.py` resets
+that state.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from peerdisco.messages import JobSpec
+from peerdisco.program.extras import STAGES
+from peerdisco.program.pickling import Contents
+from peerdisco.spec.writing.written_output import is_tag
+from peerdisco_common.urls import BLOB, FILE, JOB, RAW, TAG
+
+OPTIONS = frozenset({STAGES, "by_input", "encoding", "output", "output_format"})
+"""The options for workers that such a job may have."""
+SCHEMES = (BLOB, FILE, JOB, RAW, TAG)
+
+_PLAN = """binding exchanges join_step partitions programs repartitioning repeatable reshaping
+    sampling sql_steps staged_aggregates totals windows"""
+_SOURCES = """csv.columns csv.nulls csv.spellings csv.tables csv.types filenames json_files
+    json_lines long_decimals"""
+_PYTHON_STEPS = "Draw Limit Read Settle Tabulate TabulateDocuments Union"
+_PROCESS = "peerdisco.dataset.execution.tasks:Process"
+
+SAFE = frozenset(
+    {
+        *(f"peerdisco.dataset.plan.{module}" for module in _PLAN.split()),
+        *(f"peerdisco.dataset.plan.python_steps:{step}" for step in _PYTHON_STEPS.split()),
+        *(f"peerdisco.dataset.sources.{module}" for module in _SOURCES.split()),
+        *(f"peerdisco.dataset.sources.decoding:{name}" for name in ("as_read", "tables")),
+        *(f"peerdisco.dataset.sql.{module}" for module in ("expressions", "windows")),
+        *(f"peerdisco.functions.readers:{name}_reader" for name in ("arrow", "parquet")),
+        "peerdisco.dataset.execution.folders:Layout",
+        "peerdisco.dataset.execution.session:Session",
+        "peerdisco.dataset.summary",
+        "peerdisco.program.per_process:PerProcess",
+        _PROCESS,
+        *("builtins:range", "builtins:str", "datetime", "decimal", "functools:partial"),
+        "pyarrow.lib",
+    }
+)
+"""The safe definitions, as `module:name`, or as a module if all its definitions are safe."""
+
+
+def is_plain_sql(spec: JobSpec, functions: Mapping[str, Any], contents: Contents) -> bool:
+    """Return True if a job is a query that has only safe steps, sources and options.
+
+    `functions` are the job's options for workers, and `contents` describes their pickle.
+    """
+    names = [_name_of(definition) for definition in contents.definitions.values()]
+    if _PROCESS not in names or functions.keys() - OPTIONS:
+        return False
+    if not all(name in SAFE or name.partition(":")[0] in SAFE for name in names):
+        return False
+    if spec.output and not is_tag(spec.output):
+        return False
+    # Without a reader, a task would unpickle the records that it finds in a file.
+    with_reader = {
+        name
+        for name, options in functions["by_input"].items()
+        if options[STAGES][spec.stages[0].name].keys() & {"reader", "input_stream"}
+    }
+    return all(
+        url.startswith(SCHEMES if name in with_reader else RAW)
+        for name, urls in zip(spec.input_names, spec.inputs, strict=False)
+        for url in urls
+    )
+
+
+def _name_of(definition: Any) -> str:
+    """Return `module:name` for a class or function, or "" if that name refers to anything else.
+
+    A user's wrapper, for example, may have copied the name of the function that it wraps.
+    """
+    module, name = definition.__module__, definition.__qualname__
+    return f"{module}:{name}" if getattr(sys.modules.get(module), name, None) is definition else ""

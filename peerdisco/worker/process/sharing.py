@@ -1,0 +1,40 @@
+"""Prepares a worker process that has run one query's SQL for the tasks of another query.
+
+Only the jobs that `program/plain_sql.py` accepts share processes, so all state that must be reset
+belongs to peerdisco's own code. The caches that stay are keyed by content, such as a Parquet footer
+or a SQL statement.
+"""
+
+from __future__ import annotations
+
+import gc
+import warnings
+from typing import Any
+
+from peerdisco.functions.task import forget_values
+from peerdisco.program.per_process import Objects
+from peerdisco.spec.input_versions import find_file_system
+from peerdisco.spec.running_task import RUNNING
+from peerdisco.worker.process.usage import reset_peak
+
+KEPT_BYTES_MAX = 384 << 20
+"""A process that still has more resident memory after a job exits. This also bounds any leak."""
+
+
+def reset_process() -> bool:
+    """Release the tables and other state that a job's tasks have left in this process.
+
+    Returns False if the process is too large to be kept.
+    """
+    # The only `per_process` object of such a job is the dataset's `Session`.
+    sessions: list[Any] = Objects.current.all() if Objects.current else []
+    for session in sessions:
+        session.close()
+    Objects.current = None
+    RUNNING.enter(None)
+    forget_values()
+    find_file_system.cache_clear()
+    with warnings.catch_warnings():  # This makes Python forget which warnings it has shown.
+        pass
+    gc.collect()
+    return reset_peak() <= KEPT_BYTES_MAX

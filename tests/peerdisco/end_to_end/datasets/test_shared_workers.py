@@ -1,0 +1,213 @@
+"""Which queries share the worker processes of a real node, and that nothing else carries over."""
+
+import functools
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+from pyarrow import parquet
+
+import peerdisco
+from peerdisco import jobpack
+from peerdisco.client import Cluster
+from peerdisco.dataset.sources import decoding
+from peerdisco.errors import BadQuery
+from peerdisco.program.plain_sql import _name_of
+from peerdisco.worker.process.task import OOM_SCORE
+from tests.peerdisco.end_to_end.conftest import WAIT_S, Nodes
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+
+ROWS = 60_000
+"""Enough for DuckDB to read a file itself, and to cache its footer."""
+
+
+def read_proc(pid, name):
+    try:
+        return Path(f"/proc/{pid}/{name}").read_bytes().strip()
+    except OSError:
+        return b""
+
+
+def list_descendants(pid):
+    threads = (thread.name for thread in Path(f"/proc/{pid}/task").glob("*"))
+    children = [int(one) for t in threads for one in read_proc(pid, f"task/{t}/children").split()]
+    return children + [one for child in children for one in list_descendants(child)]
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + WAIT_S
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+class Node:
+    """A daemon with one slot, and a Parquet file to query."""
+
+    def __init__(self, daemon, folder):
+        self.daemon = daemon
+        self.file = folder / "numbers.parquet"
+        self.write(range(ROWS))
+
+    def write(self, numbers):
+        table = pa.table({"n": list(numbers), "row": list(range(ROWS))})
+        parquet.write_table(table, self.file, compression="none", use_dictionary=False)
+
+    def read(self, location=None, **options):
+        return peerdisco.read(location or self.file.as_uri(), peer=self.daemon.http, **options)
+
+    def workers(self):
+        pids = list_descendants(self.daemon.pid)
+        return {pid for pid in pids if read_proc(pid, "oom_score_adj") == OOM_SCORE}
+
+    def idle_workers(self):
+        """Wait until no worker is in the directory of a job, and return those that are left."""
+        root = self.daemon.root.resolve()
+
+        def is_idle(pid):
+            try:
+                return Path(f"/proc/{pid}/cwd").readlink() == root
+            except OSError:
+                return False
+
+        wait_until(lambda: all(map(is_idle, self.workers())))
+        return self.workers()
+
+    def find_row(self, number=7, **options):
+        rows = self.read().filter(f"n = {number}").select("row").collect(retries=0, **options)
+        return [row["row"] for row in rows]
+
+    def warm_up(self):
+        self.find_row()
+        (worker,) = self.idle_workers()
+        return worker
+
+
+@pytest.fixture(scope="module")
+def shared_node(tmp_path_factory):
+    nodes = Nodes(tmp_path_factory.mktemp("shared"))
+    try:
+        yield Node(nodes("node", "--slots", "1"), nodes.root)
+    finally:
+        nodes.stop()
+
+
+@pytest.fixture
+def node(shared_node):
+    shared_node.write(range(ROWS))
+    return shared_node
+
+
+class SubmittedError(BaseException):
+    """Stops an action when its job pack is complete."""
+
+
+@pytest.fixture
+def shares(monkeypatch):
+    """Tells whether the job of an action may share workers, without running the job."""
+
+    def submit(_, pack):
+        raise SubmittedError(jobpack.parse(pack).spec)
+
+    def shares(action, *arguments, **options):
+        with monkeypatch.context() as patch:
+            patch.setattr(Cluster, "submit", submit)
+            with pytest.raises(SubmittedError) as submitted:
+                action(*arguments, **options)
+        return submitted.value.args[0].shares_workers
+
+    return shares
+
+
+@pytest.mark.ci
+def test_ordinary_queries_run_in_the_same_process(node, tmp_path):
+    worker = node.warm_up()
+    (tmp_path / "a.csv").write_text("n,day\n1,2020-01-01\n2,2020-01-02\n")
+    (tmp_path / "a.jsonl").write_text('{"n": 2, "tags": ["x"]}\n')
+    days, tags = node.read(tmp_path / "a.csv"), node.read(tmp_path / "a.jsonl")
+    node.read().join(days, on="n").write("tag://joined", single_task=False)
+    assert {worker} == node.idle_workers()
+    text = "select row, tags, rank() over (order by day) r from a join b using (n) order by 1"
+    rows = peerdisco.query(text, a=node.read("tag://joined"), b=tags).collect(cache=True)
+    assert [(2, ["x"], 1)] == list(rows.rows())
+    # A node keeps only its most recent process, so any other would have replaced this one.
+    assert {worker} == node.idle_workers()
+
+
+@pytest.mark.ci
+def test_anything_of_the_user_keeps_a_job_isolated(node, shares, tmp_path):
+    numbers = node.read().filter("n > 1")
+    (tmp_path / "a.txt").write_text("a\n")
+    assert shares(numbers.collect)
+    assert not shares(numbers.map(str).collect)
+    assert not shares(numbers.filter(lambda row: True).collect)
+    assert not shares(numbers.join(peerdisco.from_items([{"n": 1}]), on="n").collect)
+    assert not shares(numbers.write, f"{tmp_path.as_uri()}/out")
+    for options in (
+        {"env": {"TZ": "Asia/Tokyo"}},
+        {"secrets": ["KEY"]},
+        {"isolated": True},
+        {"required_files": [str(tmp_path / "a.txt")]},
+        {"required_modules": ["json"]},
+        {"retry_on": KeyError},
+    ):
+        assert not shares(numbers.collect, **options), options
+
+
+@pytest.mark.ci
+def test_a_copy_of_a_safe_name_is_not_safe():
+    assert "peerdisco.dataset.sources.decoding:tables" == _name_of(decoding.tables)
+    assert not _name_of(functools.wraps(decoding.tables)(lambda entries: entries))
+
+
+@pytest.mark.ci
+def test_a_replaced_file_with_the_same_footer_and_time_is_read_again(node):
+    worker = node.warm_up()
+    before = node.file.stat()
+    node.write([*range(7), 8, 7, *range(9, ROWS)])
+    os.utime(node.file, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert ([8], {worker}) == (node.find_row(), node.idle_workers())
+    node.write(range(5, ROWS + 5))  # The earlier footer's bounds would exclude the row.
+    os.utime(node.file, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert before.st_size == node.file.stat().st_size
+    assert ([ROWS - 1], {worker}) == (node.find_row(ROWS + 4), node.idle_workers())
+
+
+def test_a_memory_limit_or_time_zone_does_not_reach_the_shared_process(node):
+    worker = node.warm_up()
+    assert [7] == node.find_row(memory="1G") == node.find_row(env={"TZ": "Asia/Tokyo"})
+    assert {worker} == node.idle_workers()
+    limits = read_proc(worker, "limits").splitlines()
+    assert any(line.startswith(b"Max data size") and line.count(b"unlimited") for line in limits)
+    assert ([7], {worker}) == (node.find_row(), node.idle_workers())
+
+
+def test_neither_a_failed_query_nor_a_dead_process_harms_the_next_query(node):
+    node.warm_up()
+    with pytest.raises(BadQuery, match="on purpose"):
+        node.read().filter("error('on purpose ' || n)").collect(retries=0)
+    os.kill(node.warm_up(), signal.SIGKILL)
+    assert [7] == node.find_row()
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_idle_processes_end_with_an_installation_and_with_the_node(end, tmp_path, monkeypatch):
+    (packages := tmp_path / "packages").mkdir()
+    monkeypatch.setenv("PYTHONPATH", str(packages))
+    nodes = Nodes(tmp_path)
+    try:
+        node = Node(nodes("node", "--slots", "1", fork=False), tmp_path)
+        node.warm_up()
+        (packages / "installed.py").touch()
+        wait_until(lambda: not node.workers())
+        node.warm_up()
+        processes = list_descendants(node.daemon.pid)
+        getattr(node.daemon, end)()
+        wait_until(lambda: not any(read_proc(pid, "cmdline") for pid in processes))
+    finally:
+        nodes.stop()
