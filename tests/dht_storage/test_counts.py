@@ -8,6 +8,7 @@ import pytest
 from peerdisco_dht import Durability, RemoveNodes
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_dht.blobs.putting import PutOptions
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.repair import lost, missing, repair, shortages
 from peerdisco_dht.tags.head import segments
 from tests.dht_storage.collecting import collect
@@ -201,6 +202,27 @@ async def test_lost_blobs_are_counted_in_more_tags_than_are_remembered(cluster, 
     await node.storage.tags.undelete("day4")
     search.check_soon("day4")
     await cluster.eventually(lambda: has_found(3, 2), 20.0)
+
+
+@in_cluster(3, config=UNSCANNED)
+async def test_a_request_for_a_search_is_repeated_if_it_is_lost(cluster, monkeypatch):
+    storage = cluster[0].storage
+    await storage.tags.append("day", [[f"blob:{blob}"] for blob in await fill(cluster, 1)])
+    await asyncio.sleep(10.0)
+    call = StorageContext.call
+    recovery_at = asyncio.get_running_loop().time() + 60.0
+
+    async def call_unreliably(context, node, method, *arguments, **options):
+        if method is missing.SEARCH and asyncio.get_running_loop().time() < recovery_at:
+            raise ConnectionError("the request was lost")
+        return await call(context, node, method, *arguments, **options)
+
+    monkeypatch.setattr(StorageContext, "call", call_unreliably)
+    nodes = [cluster[number] for number in range(3)]
+    for node in nodes:
+        node.disk.files.clear()
+    searches = [node.storage.lost_blobs for node in nodes]
+    await cluster.eventually(lambda: any(s.findings and s.findings.blobs for s in searches), 120.0)
 
 
 @in_cluster(1, config=UNSCANNED)

@@ -24,11 +24,10 @@ from peerdisco_dht.blobs.messages import BATCH_MAX
 from peerdisco_dht.calls import NOTHING, Nothing
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import StorageError, Unavailable
-from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.repair.census import count_copies
-from peerdisco_dht.repair.missing import SEARCH
+from peerdisco_dht.repair.missing import SEARCH, request_search
 from peerdisco_dht.tags.tags import Tags
 
 logger = logging.getLogger(__name__)
@@ -129,8 +128,7 @@ class LostBlobs:
     async def _report(self, checked: CheckedTags) -> None:
         """Start a search if a check has found losses, because the status may not include them."""
         if checked.losses:
-            alive = self._context.members.alive()
-            await ask_all(alive, lambda node: self._context.call(node, SEARCH, NOTHING))
+            await request_search(self._context)
 
     async def _check_page(self, prefix: str, after: str, limit: int) -> CheckedTags:
         page = await self._tags.list(prefix, after=after, limit=limit)

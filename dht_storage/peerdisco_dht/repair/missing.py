@@ -23,6 +23,7 @@ from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest, Held
 from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.context import StorageContext
+from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.coverage import ScarceBlobs
@@ -35,11 +36,35 @@ SEARCH = Method("dht/lost/search", Nothing, Nothing)
 HANDOVER_S = 5.0
 """The time that a node with a copy needs to count the blob's copies, and to report the result."""
 RETRY_S_MAX = 15.0
+SEARCH_RETRIES_MAX = 20
+"""The retries of a request for a search. A node of an earlier release refuses every request."""
 LOST_MAX = 10_000
 """Maximum number of lost copies that are tracked.
 
 Only one batch is requested every `retry_s`, so that a broken disk does not flood the cluster.
 """
+
+
+async def request_search(context: StorageContext) -> None:
+    """Ask for a search for lost blobs. All nodes are asked, because any may have to search.
+
+    The nodes that do not respond are asked again in the background.
+    """
+
+    async def ask(nodes: Sequence[NodeId]) -> list[NodeId]:
+        responses = await ask_all(nodes, lambda node: context.call(node, SEARCH, NOTHING))
+        return [node for node in nodes if isinstance(responses[node], Exception)]
+
+    async def retry(nodes: Sequence[NodeId]) -> None:
+        backoff = Backoff(context.config.retry_s, max(context.config.retry_s, RETRY_S_MAX))
+        for _ in range(SEARCH_RETRIES_MAX):
+            await asyncio.sleep(backoff.next())
+            if not (nodes := await ask(nodes)):
+                return
+
+    if silent := await ask(list(context.members.alive())):
+        with contextlib.suppress(Unavailable):
+            context.background.start(retry(silent))
 
 
 class MissingCopies:
@@ -159,8 +184,7 @@ class MissingCopies:
         nowhere = [blob for blob in rest if blob not in held_elsewhere]
         if nowhere and not (silent or silent_elsewhere):
             logger.warning(f"event=no_copy_found blobs={len(nowhere)} first={nowhere[0]}")
-            alive = self._context.members.alive()
-            await ask_all(alive, lambda node: self._context.call(node, SEARCH, NOTHING))
+            await request_search(self._context)
         self._end_handovers()
         now = asyncio.get_running_loop().time()
         for blob in blobs:
