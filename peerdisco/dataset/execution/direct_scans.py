@@ -27,7 +27,7 @@ from peerdisco.dataflow.columns.widths import estimate_row_bytes
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
-from peerdisco.dataset.sql.engine import Query, literal, quoted
+from peerdisco.dataset.sql.engine import Query, estimate_hashed_bytes, literal, quoted
 from peerdisco.dataset.sql.types import is_hidden, to_duckdb_name
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
@@ -152,7 +152,9 @@ def _scan(
     table = f"read_parquet([{listed}], hive_partitioning = false, can_have_nan = true)"
     text = f"SELECT {', '.join(map(quoted, schema.names))} FROM {table} {condition}"  # noqa: S608
     origins = [local.origin or local.url for local, _, _ in needed_files]
-    query = Query(schema, text, {}, _estimate_bytes(schema, rows))
+    kept_bytes = _estimate_bytes(schema, rows)
+    hashed_bytes = estimate_hashed_bytes(rows, kept_bytes)
+    query = Query(schema, text, {}, kept_bytes, hashed_bytes)
     return DirectScan(query, rows, size, dict(zip(paths, origins, strict=True)))
 
 

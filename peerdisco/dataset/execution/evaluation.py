@@ -7,6 +7,7 @@ buffered only if several operators read them, or if they arrive from an exchange
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
@@ -59,7 +60,7 @@ from peerdisco.dataset.plan.python_steps import (
 from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
 from peerdisco.dataset.plan.totals import Totals
 from peerdisco.dataset.plan.vectors import warn_of_stacking
-from peerdisco.dataset.sql.engine import Query, Stream
+from peerdisco.dataset.sql.engine import Query, Stream, estimate_hashed_bytes
 from peerdisco.dataset.tables.json_originals import list_json_columns
 from peerdisco.dataset.tables.rows import PICKLES, iter_rows, pickle_rows, take_bytes, unpickle_rows
 from peerdisco.dataset.tables.schemas import (
@@ -87,6 +88,8 @@ if TYPE_CHECKING:
 TRIAL_BYTES = 32 << 20
 KEPT_FRACTION_MAX = 0.5
 """A task skips its per-group top-k if more than this fraction of its first rows would remain."""
+LARGE_BROADCAST_ROWS = 100_000
+"""A broadcast with fewer rows is hashed within a few milliseconds."""
 
 
 class Evaluation:
@@ -474,14 +477,27 @@ class Evaluation:
         inputs = list(map(self._subquery, node.inputs, binding.inputs))
         if not node.allows_pushdown:
             inputs = list(map(self._without_scan, node.inputs, inputs))
-        # DuckDB holds the second side in memory, and cannot know the sizes of streams.
-        sizes = (query.size for query in inputs)
-        is_mirrored = isinstance(node.step, Join) and node.step.builds_on_left(*sizes)
-        statement = (is_mirrored and binding.mirrored) or binding.statement
+        is_mirrored = binding.mirrored and self._builds_on_left(node, inputs)
+        statement = binding.mirrored if is_mirrored else binding.statement
         text = substitute_inputs(statement, [query.as_input for query in inputs])
         streams = {name: stream for query in inputs for name, stream in query.streams.items()}
         scan_bytes = sum(query.scan_bytes for query in inputs)
-        return Query(binding.schema, text, streams, scan_bytes)
+        hashed_bytes = sum(query.hashed_bytes for query in inputs)
+        return Query(binding.schema, text, streams, scan_bytes, hashed_bytes)
+
+    def _builds_on_left(self, node: Operator, inputs: Sequence[Query]) -> bool:
+        """Return True if a join should hash its left side. DuckDB cannot know the sizes of streams.
+
+        Every task receives the whole of a broadcast. The more tasks there are, the more likely
+        are a task's own rows the smaller side, and hashing the broadcast would repeat work.
+        """
+        assert isinstance(node.step, Join)
+        sizes = [query.size for query in inputs]
+        for side, table in enumerate(map(self._broadcast, node.inputs)):
+            if table is not None and len(table) >= LARGE_BROADCAST_ROWS:
+                sizes[side] = estimate_hashed_bytes(len(table), table.nbytes)
+                sizes[1 - side] = inputs[1 - side].hashed_bytes
+        return node.step.builds_on_left(*sizes)
 
     def _with_totals(self, node: Operator, exchange: Operator, step: Totals) -> Query:
         """Return the rows of a window over all rows, in a task that has only some of the rows."""
@@ -525,15 +541,18 @@ class Evaluation:
 
     def _as_stream(self, node: Operator, schema: pa.Schema) -> Query:
         name = f"t{next(self._views)}"
-        stream = Stream(schema, iter(self._for_sql(node, schema)))
-        table = self._broadcast(node)
-        if table is not None:
-            stream = stream._replace(size=table.nbytes)
+        tables = iter(self._for_sql(node, schema))
+        broadcast = self._broadcast(node)
+        size = hashed_bytes = math.inf
+        if broadcast is not None:
+            size, hashed_bytes = broadcast.nbytes, 0
         elif node in self._spools.sizes:
-            stream = stream._replace(size=self._spools.sizes[node])
+            size = self._spools.sizes[node]
+            hashed_bytes = estimate_hashed_bytes(self._spools.rows[node], size)
         elif node not in self._running:
-            stream = stream._replace(size=0)
-        return Query(schema, f"FROM {name}", {name: stream})
+            size = hashed_bytes = 0
+        streams = {name: Stream(schema, tables, size)}
+        return Query(schema, f"FROM {name}", streams, hashed_bytes=hashed_bytes)
 
     def _for_sql(self, node: Operator, schema: pa.Schema) -> Iterable[pa.Table]:
         """Return an operator's tables as input for DuckDB.

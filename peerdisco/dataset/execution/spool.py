@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import tempfile
+from collections import Counter
 from collections.abc import Hashable, Iterator
 from typing import IO
 
@@ -37,6 +38,7 @@ class Spools:
     Attributes:
         sizes: The size of each buffer in bytes. A buffer that received only empty tables is listed
             with size 0.
+        rows: The number of rows in each buffer.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -44,10 +46,12 @@ class Spools:
         self._file: IO[bytes] | None = None
         self._tables: dict[Hashable, list[pa.Table | range]] = {}
         self.sizes: dict[Hashable, int] = {}
+        self.rows: Counter[Hashable] = Counter()
 
     def add(self, key: Hashable, table: pa.Table) -> None:
         size = table.get_total_buffer_size() + TABLE_BYTES if len(table) else 0
         self.sizes[key] = self.sizes.get(key, 0) + size
+        self.rows[key] += len(table)
         self._room -= size
         if size:
             self._tables.setdefault(key, []).append(table if self._room > 0 else self._spill(table))
@@ -71,6 +75,7 @@ class Spools:
     def discard(self, key: Hashable) -> None:
         """Drop a buffer, and make its memory available to other buffers."""
         self._room += self.sizes.pop(key, 0)
+        self.rows.pop(key, None)
         self._tables.pop(key, None)
 
     def close(self) -> None:

@@ -55,6 +55,8 @@ GROWTH_FACTOR = 3
 """A task without `memory=` that reaches the limit runs again with this multiple of it."""
 LIMIT_BYTES_PER_ROW = 4 << 10
 """The memory to allow per row of a batch, so that a small memory limit gives smaller batches."""
+HASHED_ROW_BYTES = 48
+"""The overhead of each row in a hash table."""
 
 _NOT_SPILLED = "failed to offload data block"
 """The text by which a DuckDB out-of-memory error reveals that the disk is full."""
@@ -92,14 +94,18 @@ class Stream(NamedTuple):
 class Query(NamedTuple):
     """A SQL statement, its result schema, and the input streams that it reads by name.
 
-    If the statement also reads Parquet files directly, `scan_bytes` estimates the size of the rows
-    that it keeps from them.
+    Attributes:
+        scan_bytes: If the statement also reads Parquet files directly, the estimated size of the
+            rows that it keeps from them.
+        hashed_bytes: The estimated size of a hash table of the task's own rows in this statement.
+            The rows of broadcasts do not count.
     """
 
     schema: pa.Schema
     text: str
     streams: Mapping[str, Stream]
     scan_bytes: float = 0
+    hashed_bytes: float = math.inf
 
     @property
     def has_scan(self) -> bool:
@@ -150,6 +156,11 @@ def batch_rows(sample: pa.Table) -> int:
                 for chunk in column.chunks
             )
     return int(max(1, min(BATCH_ROWS, BATCH_BYTES * len(sample) // size)))
+
+
+def estimate_hashed_bytes(rows: float, size: float) -> float:
+    """Estimate the size of a join's hash table, which also indicates the time to build it."""
+    return size + HASHED_ROW_BYTES * rows
 
 
 def sql_bytes(task_bytes: int, reserved_bytes: int = 0) -> int:
