@@ -78,6 +78,8 @@ def check(row):
 rows = from_items([{"n": n} for n in range(3)], tasks=3, peer=peer)
 if kind == "replanned":  # 0.5.0 broadcasts the large input, and later releases filter it.
     rows = rows.join(from_items(pa.table({"n": range(2_000_000)}), peer=peer), "n", how="semi")
+if kind == "later":  # The job fails after two finished stages.
+    rows = rows.map(dict, schema={"n": int}).distinct().sort("n").distinct("n")
 rows = rows.map(check, schema={"n": int})
 try:
     result = rows.distinct().collect(max_cores=1, retries=0, resume=resume or None)
@@ -88,11 +90,14 @@ except AssertionError as error:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "reused"), [("unchanged", 2), ("replanned", 0)])
-def test_a_failed_query_of_0_5_0_is_resumed_after_an_upgrade(
-    source_of, tmp_path, capfd, kind, reused
+@pytest.mark.parametrize(
+    ("version", "kind", "reused"),
+    [("0.5.0", "unchanged", 2), ("0.5.0", "replanned", 0), ("0.8.0", "later", 3)],
+)
+def test_a_failed_query_is_resumed_after_an_upgrade(
+    source_of, tmp_path, capfd, version, kind, reused
 ):
-    released = source_of("0.5.0")
+    released = source_of(version)
     (program := tmp_path / "program.py").write_text(RESUMED)
     node = Node(tmp_path, "node", ("--slots", "1"))
 

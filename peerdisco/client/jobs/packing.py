@@ -217,7 +217,8 @@ def _with_reuse(
     if spec.resumable_s or resumed is not None:
         types = {source.name: source.partition_types for source in sources}
         with PICKLING:
-            spec = msgspec.structs.replace(spec, traits=compute_traits(spec, plan, types))
+            traits = compute_traits(spec, plan, types, resumed.spec if resumed else None)
+        spec = msgspec.structs.replace(spec, traits=traits)
     if "cache" in plan.values:
         from peerdisco.client.jobs import recipes  # other jobs need not load it
 

@@ -17,7 +17,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.calls import bind_options, warn_of_none_params
 from peerdisco.client.jobs.output import with_output
 from peerdisco.client.submitting.named_inputs import arguments_by_input
-from peerdisco.client.submitting.stages import accepts, describe_stages, has_stages
+from peerdisco.client.submitting.stages import Described, accepts, describe_stages, has_stages
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.messages import RunOptions
 from peerdisco.program.per_process import PerProcess
@@ -229,8 +229,8 @@ def _check_resume(values: Mapping[str, Any], stages: Sequence[str]) -> None:
 
 
 def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> JobPlan:
-    checked_stages: dict[int, dict[str, Any]] = {}
-    plans = {name: _plan(arguments, checked_stages) for name, arguments in named.items()}
+    described: Described = {}
+    plans = {name: _plan(arguments, described) for name, arguments in named.items()}
     first = next(iter(plans.values()))
     functions = {
         **first.functions,
@@ -242,11 +242,11 @@ def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> JobPlan:
     return first._replace(functions=functions, by_input=plans)
 
 
-def _plan(arguments: Mapping[str, Any], checked_stages: dict[int, dict[str, Any]]) -> JobPlan:
+def _plan(arguments: Mapping[str, Any], described: Described) -> JobPlan:
     if arguments.get(DISCO_PACK) is not None:
         plan = _plan_foreign(arguments)
     elif arguments.get("pipeline") is not None:
-        plan = _plan_pipeline(arguments, checked_stages)
+        plan = _plan_pipeline(arguments, described)
     else:
         plan = _plan_classic(arguments)
     if plan.options.max_failed_inputs and plan.stages[0].grouping is not Grouping.SPLIT:
@@ -273,9 +273,7 @@ def _plan_foreign(arguments: Mapping[str, Any]) -> JobPlan:
     return JobPlan(pack.stages, values, functions, splits=True, worker=pack.worker)
 
 
-def _plan_pipeline(
-    arguments: Mapping[str, Any], checked_stages: dict[int, dict[str, Any]]
-) -> JobPlan:
+def _plan_pipeline(arguments: Mapping[str, Any], described: Described) -> JobPlan:
     classic = [name for name in CLASSIC_OPTIONS if arguments.get(name) not in (None, ())]
     if classic and classic != ["partitions"]:
         raise BadJob(
@@ -283,7 +281,7 @@ def _plan_pipeline(
             "stages instead"
         )
     values = checked(arguments)
-    stages, by_stage = describe_stages(values["pipeline"], checked_stages)
+    stages, by_stage = describe_stages(values["pipeline"], described)
     later_stages = stages[1:] if values.get("partitions") == AUTO else ()
     for stage in later_stages:
         if stage.grouping is Grouping.GROUP_LABEL and stage.concurrent:

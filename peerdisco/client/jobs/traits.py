@@ -18,7 +18,7 @@ from peerdisco.messages import JobSpec
 from peerdisco.program.bytecode import attributes_read, code_names, may_use_argument, walk_code
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import find_own_modules, own_modules_by_value
-from peerdisco.spec.earlier_queries import DATASET, OF_READ_OPTIONS, PLANNER
+from peerdisco.spec.earlier_queries import DATASET, OF_READ_OPTIONS, PLANNER, UNCHAINED_PLANNER
 from peerdisco.spec.inputs.stage_inputs import may_read, read_later
 from peerdisco.spec.job_options import BYTES, is_total
 from peerdisco.spec.writing.written_output import is_tag
@@ -41,14 +41,18 @@ def recorded_query_times(spec: JobSpec) -> tuple[str, ...]:
 
 
 def compute_traits(
-    spec: JobSpec, plan: JobPlan, types: Mapping[str, Mapping[str, str]]
+    spec: JobSpec, plan: JobPlan, types: Mapping[str, Mapping[str, str]], resumed: JobSpec | None
 ) -> tuple[tuple[int, str, str], ...]:
     """Compute the properties that another job must match in order to resume this job.
 
     The result is stored as `JobSpec.traits`. The caller must hold the lock `PICKLING`.
 
-    `types` maps each input's name to the types of its partition columns.
+    `types` maps each input's name to the types of its partition columns. The hashes are computed
+    in the same way as those of the job that this job resumes.
     """
+    is_chained = resumed is None or PLANNER in resumed.traits
+    described: set[int] = set()
+    digest = ""
     last = len(spec.stages) - 1 - bool(spec.output)
     traits = [
         (OF_COLUMNS, f"{name}={column}", kind)
@@ -62,10 +66,12 @@ def compute_traits(
             stage_traits = _pipeline_traits(stages[stage.name])
             process = stages[stage.name]["process"]
             if hasattr(type(process), "peerdisco_trait"):
-                stage_traits[DATASET] = _hash(process.peerdisco_trait, own_modules()) or spec.name
+                steps = process.peerdisco_trait(described if is_chained else set())
+                digest = _hash((digest, steps) if is_chained else steps, own_modules()) or spec.name
+                stage_traits[DATASET] = digest
                 options = process.read_options if not number else ()
                 traits += [(OF_READ_OPTIONS, name, _hash(text, [])) for name, text in options]
-                traits += [] if number else [PLANNER]
+                traits += [] if number else [PLANNER if is_chained else UNCHAINED_PLANNER]
         else:
             stage_traits = (
                 _map_traits(spec, plan) if stage.name == "map" else _reduce_traits(plan.functions)

@@ -137,17 +137,19 @@ The grouping turns the previous stage's outputs into tasks; concurrent tasks sta
 
 StageFunctions = dict[str, dict[str, Any]]
 """The functions and settings of each stage by name."""
+Described = dict[tuple[int, int], tuple[StageSpec, dict[str, Any]]]
+"""The spec and the functions of stages, by their position and the ID of their `Stage` object."""
 
 
 def describe_stages(
-    pipeline: Pipeline, checked: dict[int, dict[str, Any]] | None = None
+    pipeline: Pipeline, described: Described | None = None
 ) -> tuple[tuple[StageSpec, ...], dict[str, dict[str, Any]]]:
     """Return the stages' specs for the coordinator, and their functions by stage name.
 
-    `checked` keeps the functions of each `Stage` object by its ID, for a caller that describes
-    several pipelines with common stages. Raises BadJob and BadOption.
+    `described` saves work for a caller that describes several pipelines with common entries.
+    Raises BadJob and BadOption.
     """
-    checked = {} if checked is None else checked
+    described = {} if described is None else described
     if isinstance(pipeline, str) or not isinstance(pipeline, Iterable):
         raise BadJob(f"pipeline must be a list of (grouping, Stage) pairs; got {pipeline!r:.100}")
     stages: list[StageSpec] = []
@@ -159,32 +161,39 @@ def describe_stages(
                 f"entry {number} of the pipeline must be a pair (grouping, Stage); "
                 f"got {entry!r:.100}"
             )
-        grouping, stage, *concurrent = entry
-        name = stage.name or f"stage{number}"
-        if not isinstance(name, str) or not name.isprintable():
-            raise BadJob(f"invalid name of stage {number}: {name!r:.100}")
-        if name in functions:
-            raise BadJob(f"two stages are named {name!r}: give each stage a name of its own")
-        spec = StageSpec(
-            name,
-            _grouping(name, grouping),
-            any(concurrent),
-            description=_description(name, stage),
-            **_resources(name, stage),
-            **(stage._spec or {}),  # noqa: SLF001 - of this module's class
-        )
-        if spec.concurrent and not stages:
-            raise BadJob(
-                f"stage {name!r} cannot be concurrent: it is the first stage, and no stage runs "
-                "before it"
-            )
+        key = number, id(entry[1])
+        if key not in described:
+            described[key] = _describe_stage(number, *entry)
+        spec, stage_functions = described[key]
+        if spec.name in functions:
+            raise BadJob(f"two stages are named {spec.name!r}: give each stage a name of its own")
         stages.append(spec)
-        if id(stage) not in checked:
-            checked[id(stage)] = _functions(name, stage)
-        functions[name] = dict(checked[id(stage)])
+        functions[spec.name] = dict(stage_functions)
     if not stages:
         raise BadJob("the pipeline has no stage")
     return tuple(stages), functions
+
+
+def _describe_stage(
+    number: int, grouping: Any, stage: Stage, concurrent: Any = False
+) -> tuple[StageSpec, dict[str, Any]]:
+    name = stage.name or f"stage{number}"
+    if not isinstance(name, str) or not name.isprintable():
+        raise BadJob(f"invalid name of stage {number}: {name!r:.100}")
+    spec = StageSpec(
+        name,
+        _grouping(name, grouping),
+        bool(concurrent),
+        description=_description(name, stage),
+        **_resources(name, stage),
+        **(stage._spec or {}),  # noqa: SLF001 - of this module's class
+    )
+    if spec.concurrent and number == 1:
+        raise BadJob(
+            f"stage {name!r} cannot be concurrent: it is the first stage, and no stage runs "
+            "before it"
+        )
+    return spec, _functions(name, stage)
 
 
 def has_stages(value: object) -> bool:

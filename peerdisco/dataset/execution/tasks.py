@@ -71,21 +71,25 @@ class Process:
         """
         return not any(isinstance(node.step, Function) for node in self.program.operators)
 
-    @property
-    def peerdisco_trait(self) -> object:
-        """The parts of the stage that must be unchanged for `resume` to reuse earlier tasks.
+    def peerdisco_trait(self, described: set[int]) -> object:
+        """Return the parts of the stage that must be unchanged for `resume` to reuse earlier tasks.
 
-        This covers the whole plan except for the user's functions.
+        This covers the whole plan except for the user's functions. An operator whose number is in
+        `described` appears only as that number. The numbers of the other operators are then added.
         """
         program = self.program
+        nodes = (*program.inputs.values(), *program.operators)
         operators = [
-            (
+            node.number
+            if node.number in described
+            else (
                 node.step.method if isinstance(node.step, Function) else node.step,
                 node.wanted,
                 [child.number for child in node.inputs],
             )
-            for node in (*program.inputs.values(), *program.operators)
+            for node in nodes
         ]
+        described.update(node.number for node in nodes)
         trait = operators, [node.number for node in program.bypassable], program.shuffles
         whole = (trait, HAND_OVER) if program.may_hand_over else trait
         # A pruned output lacks rows that another kind of join in a later stage would need.

@@ -48,6 +48,7 @@ from peerdisco.dataset.tables.schemas import (
     HIDDEN,
     UNKNOWN,
     WAS_ENUM,
+    has_only_common_types,
     lowercase_names,
     narrow_schema,
     unify_schemas,
@@ -164,7 +165,8 @@ def _bind_sql(
         _check_columns(step, typed)
         check_interval_columns(*_expressions_and_fields(step, typed))
         statement = step.statement(engine, *typed)
-        columns = output_columns(engine, statement, *typed)
+        copies = step.list_copies(*typed) if all(map(has_only_common_types, typed)) else ()
+        columns = [] if copies else output_columns(engine, statement, *typed)
         _check_offsets(step, engine, typed)
         if isinstance(step, Aggregate) and step.division:
             statement = step.merge_statement(engine, *typed)
@@ -173,6 +175,9 @@ def _bind_sql(
             field.name: _bind_output_column(step, field, sql_type, named)
             for field, sql_type in columns
         }
+        for name in copies:
+            source = named.find(step.origin(name).columns)[0]
+            results[name] = source.with_name(name), quoted(name)
         outputs = [field for field, _ in results.values()]
         # An output column may refer to earlier ones.
         check_uses(step.uses(0), [*outputs, *typed[0]])

@@ -135,6 +135,16 @@ class Join(SqlStep):
         is_merged = self.how == "full" and name.lower() in self._common_keys
         return Expression("", name, (name,), is_column=not is_merged)
 
+    def list_copies(self, *schemas: pa.Schema) -> Sequence[str]:
+        left, right = schemas
+        if not self.is_plain or self.how == "full":
+            return ()
+        for left_key, right_key in zip(*self.keys, strict=True):
+            kinds = {find_field(left, left_key).type, find_field(right, right_key).type}
+            if len(kinds) > 1 and not all(map(pa.types.is_integer, kinds)):
+                return ()
+        return [*left.names, *self._right_names(left, right).values()]
+
     def named(self, *schemas: pa.Schema) -> Sequence[pa.Schema]:
         left, right = schemas
         added = [

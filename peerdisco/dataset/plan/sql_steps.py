@@ -117,6 +117,13 @@ class SqlStep(Step):
         """Return the expression that computes the output column `name`."""
         return column(name)
 
+    def list_copies(self, *_schemas: pa.Schema) -> Sequence[str]:
+        """Return the output columns, if the step only copies input columns and cannot be invalid.
+
+        Binding such a step needs no call to DuckDB. For any other step, the result is empty.
+        """
+        return ()
+
     def named(self, *schemas: pa.Schema) -> Sequence[pa.Schema]:
         """Return the input schemas, with columns named as in the step's SQL expressions.
 
@@ -232,20 +239,33 @@ class Project(SqlStep):
             return self.keeps_others and name not in lowercase_names(self.drops)
         return result.text.lower() == quoted(name)
 
+    def list_copies(self, *schemas: pa.Schema) -> Sequence[str]:
+        available = set(map(quoted, schemas[0].names))
+        if not all(value.is_column and value.text in available for value in self.results.values()):
+            return ()
+        return self._list_outputs(schemas[0])
+
+    def _list_passed(self, schema: pa.Schema) -> list[str]:
+        return [name for name in schema.names if self.keeps_others and name not in self.drops]
+
+    def _list_outputs(self, schema: pa.Schema) -> list[str]:
+        names = (*self._list_passed(schema), *self.results)
+        return list({name.lower(): name for name in names}.values())
+
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
         if self.keeps_others:
             _check_names_are_free(schemas[0], self.results)
-        passed = [name for name in schemas[0].names if self.keeps_others and name not in self.drops]
+        passed = self._list_passed(schemas[0])
         replaced = lowercase_names(self.results)
         others = [quoted(name) for name in passed if name.lower() not in replaced]
         computed = [f"{value.text} AS {quoted(name)}" for name, value in self.results.items()]
         # The inner query lets a result refer to earlier results. The outer query keeps each
         # replaced column in its original position.
-        output_names = {name.lower(): name for name in (*passed, *self.results)}
+        output_names = self._list_outputs(schemas[0])
         if not output_names:
             return f"SELECT NULL AS {quoted(FILLER)} FROM {FIRST}"
         inner = f"SELECT {', '.join([*others, *computed])} FROM {FIRST}"
-        return f"SELECT {_column_list(output_names.values())} FROM ({inner})"
+        return f"SELECT {_column_list(output_names)} FROM ({inner})"
 
 
 @dataclass(frozen=True)

@@ -48,6 +48,11 @@ def lowercase_names(names: Iterable[str]) -> frozenset[str]:
     return frozenset(map(str.lower, names))
 
 
+def has_only_common_types(schema: pa.Schema) -> bool:
+    """Return True if all columns are numbers, strings or dates of the most common types."""
+    return all(data_type.id in _CANONICAL_IDS for data_type in schema.types)
+
+
 def visible_names(schema: pa.Schema) -> list[str]:
     """Return a schema's column names, excluding internal placeholder columns."""
     return [name for name in schema.names if name not in (FILLER, UNKNOWN)]

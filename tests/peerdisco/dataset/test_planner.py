@@ -10,7 +10,9 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from peerdisco import from_items, increment_counter, read, sql
-from peerdisco.dataset.plan import joins
+from peerdisco.dataset.plan import binding, joins
+from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import walk
 
 HERE = {"runner": "inline"}
 
@@ -263,3 +265,38 @@ def test_texts_with_a_long_common_beginning_are_sorted_by_several_tasks():
     texts = ["x" * 500 + f"{n * 7 % 999:03}" for n in range(999)]
     rows = table(value=texts).sort("value").collect(partitions=3, **HERE)
     assert (sorted(texts), 3) == (list(rows), rows.jobs[0].status().stages[-1].done)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("how", ["inner", "left", "semi", "anti"])
+def test_small_tasks_hash_their_own_rows_instead_of_a_large_broadcast(tmp_path, monkeypatch, how):
+    sales = pa.table({"k": [n * 7 % 500_000 for n in range(960_000)]})
+    parquet.write_table(sales, tmp_path / "sales.parquet", 60_000, compression="none")
+    parquet.write_table(pa.table({"k": range(400_000)}), tmp_path / "shops.parquet")
+    left, right = (read((tmp_path / f"{name}.parquet").as_uri()) for name in ("sales", "shops"))
+    joined = left.join(right, "k", how=how, broadcast=True).agg(total="sum(k)")
+    choices = []
+    choose = Join.builds_on_left
+
+    def record(*arguments):
+        choices.append(choose(*arguments))
+        return choices[-1]
+
+    monkeypatch.setattr(Join, "builds_on_left", record)
+    kept = {"left": range(500_000), "anti": range(400_000, 500_000)}.get(how, range(400_000))
+    expected = sum(key for key in sales["k"].to_pylist() if key in kept)
+    for split_size, hashes_own_rows in ((1 << 30, False), (2 << 20, True)):
+        choices.clear()
+        assert unordered(joined, split_size=split_size) == [(expected,)]
+        assert set(choices) == {hashes_own_rows}
+
+
+@pytest.mark.parametrize("how", ["inner", "left", "right", "full", "semi", "anti"])
+def test_steps_that_only_copy_columns_are_bound_as_duckdb_binds_them(monkeypatch, how):
+    left = table(K=pa.array([1], pa.int32()), name=["a"], **{"": [0.5]})
+    right = table(k=[1], price=[Decimal("1.5")])
+    joined = left.join(right, "k", how=how).with_columns(NAME="K", other="name")
+    nodes = walk(joined.select("other", first="K", second="first")._node)
+    bindings = list(map(binding.bind_on_client, nodes))
+    monkeypatch.setattr(binding, "has_only_common_types", lambda _: False)
+    assert list(map(binding.bind_on_client, nodes)) == bindings
