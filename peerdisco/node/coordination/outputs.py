@@ -188,7 +188,7 @@ class OutputReader:
     async def _ask(self, request: OutputsRequest) -> KeptOutputs:
         job = request.job
         try:
-            return await self._leader_client.call(calls.OUTPUTS, request)
+            return await self._leader_client.call(calls.OUTPUTS, request, self._route_of(job))
         except JobOver:
             reason = await self._explain_deletion(job)
             raise LookupError(f"job {job} no longer keeps its outputs, since {reason}") from None

@@ -183,9 +183,10 @@ class Peers:
                     pieces = await stack.enter_async_context(shared)
                 except NotServed:
                     self._earlier_until.put(peer, now + EARLIER_RELEASE_S)
-            yield pieces or await stack.enter_async_context(
-                self._fetch_separately(peer, method, body, timeout)
-            )
+            if pieces is None:
+                separate = self._fetch_separately(peer, method, body, timeout)
+                pieces = await stack.enter_async_context(separate)
+            yield pieces
 
     @contextlib.asynccontextmanager
     async def _fetch_separately(
