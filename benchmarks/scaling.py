@@ -1,15 +1,16 @@
 """Models how much faster six machines with eight cores each are than one core.
 
-    make bench NAME=scaling                                  everything, about 90 minutes
-    make bench NAME=scaling ARGS="--only queries --peers="   the part for tuning, ten minutes
-    make bench NAME=scaling ARGS="--only queries --works tpch9 --before 8a60ee84"
+    make bench NAME=scaling                                  everything, about two hours
+    make bench NAME=scaling ARGS="--only queries --peers="   the part for tuning, 15 minutes
+    make bench NAME=scaling ARGS="--only queries --works tpch9 --before="
 
 Real jobs run on six daemons with eight slots each, which share this machine's cores. The benchmark
 records what each part costs, and `scaling_parts/model.py` computes the elapsed time if every slot
 had a core. These times are modelled, not measured. Jobs read tags. Queries read `file://` URLs, or
-plain paths with `--form path`. The first query warms up each system, and then every query runs
-once. With plain paths, every query runs twice, so that uploads do not count. Run the benchmark as
-root, so that it can give the daemons priority over the 48 workers.
+plain paths with `--form path`. The first query warms up each system. With plain paths, every query
+does, so that uploads do not count. The jobs and the twelve queries also run on the release
+`--before`, which takes turns with this checkout. Run the benchmark as root, so that it can give the
+daemons priority over the 48 workers.
 
 The last line of output is a JSON object. Ratios are geometric means, and PART is `jobs`, `queries`
 (twelve queries at scale 5) or `large` (six at scale 20):
@@ -18,10 +19,20 @@ The last line of output is a JSON object. Ratios are geometric means, and PART i
     PART_speedup_10gbit    One core's time over the full model's, also with `_1gbit`.
     PART_speedup_48        For jobs, the full model at 10 Gbit/s. For queries, the critical path.
     PART_cpu_x_one_core    Our CPU time over one core's.
+    PART_loop_ms_per_task  The CPU time of the busiest event loop, for each task.
     PART_x_spark           Our modelled time over Spark's. `elapsed_x_spark` is the worse part.
     PART_model_x_real      The range of the modelled time for this machine, over the real time.
     sleep_model_x_real     The same range for sleeping tasks, which do run on all slots at once.
     path_x_url             The CPU time of a repeated query on a plain path, over `file://`.
+
+These figures compare the twelve queries with the earlier release. For the jobs, they start with
+`jobs_`. `scaling_parts/shuffles.py` describes the figures of the part `shuffles`.
+
+    elapsed_48_x_before    The full model's time at 10 Gbit/s.
+    cpu_48_x_before        The measured CPU time.
+    first_*, paused_*      The same for a new cluster's first query, and after 70 idle seconds.
+    planning_x_before      The client's CPU time for TPC-DS 4, 14 and 64.
+    idle_cluster_mb        The memory after those 70 seconds, and `new_cluster_mb` before any query.
 """
 
 from __future__ import annotations
@@ -44,7 +55,9 @@ from jobs_parts.data import make_once
 from scaling_parts import data
 from scaling_parts.model import SLOTS, Trace, compute_critical_path, compute_elapsed
 from scaling_parts.paths import measure_paths
+from scaling_parts.releases import compare_releases
 from scaling_parts.running import Runs, Workloads
+from scaling_parts.shuffles import measure_shuffles
 
 JOBS = ("wordcount", "sort", "join")
 TPCH = tuple(f"tpch{number}" for number in (1, 3, 9, 13, 18, 21))
@@ -54,16 +67,19 @@ SCALES = {"queries": 5, "large": 20}
 SLEEPS = {"one wave": (2.0, SLOTS, 1), "three waves": (1.0, 3 * SLOTS), "uneven": (1.0, 60, 3, 20)}
 """How long each task sleeps, followed by the number of tasks in each stage."""
 WORK_S_MAX = 1800
+BEFORE = "8faf9927"
 
 Figures = dict[str, Any]
 
 
 def main() -> None:
     """Measure and print the results."""
-    parser = build_comparison_parser(__doc__, [*WORKS, "sleep", "paths"], ["spark"], WORK_S_MAX)
+    parts = [*WORKS, "shuffles", "sleep", "paths"]
+    parser = build_comparison_parser(__doc__, parts, ["spark"], WORK_S_MAX)
     add_list_option(parser, "--works", JOBS + TPCH + TPCDS, "the workloads to run")
     parser.add_argument("--form", choices=("url", "path"), default="url", help="of queries' inputs")
-    parser.add_argument("--before", metavar="COMMIT", help="also measure this commit")
+    parser.add_argument("--before", default=BEFORE, help="the commit to compare with (%(default)s)")
+    parser.add_argument("--rounds", type=int, default=2, help="of that comparison (%(default)s)")
     parser.add_argument("--inputs", type=Path, help="a folder that caches the generated inputs")
     options = parser.parse_args()
     reference_before = print_machine()
@@ -72,8 +88,9 @@ def main() -> None:
         options.inputs = options.inputs or Path(directory)
         earlier = check_out(options.before, Path(directory)) if options.before else []
         for part in filter(options.only.__contains__, WORKS):
-            measured = _measure(part, options, earlier)
-            figures |= {f"{part}_{key}": value for key, value in measured.items()}
+            figures |= _measure(part, options, () if part == "large" else earlier)
+        if "shuffles" in options.only:
+            figures |= measure_shuffles(earlier)
         if "sleep" in options.only:
             figures["sleep_model_x_real"] = _check_with_sleeping_tasks(options)
         if "paths" in options.only:
@@ -104,20 +121,27 @@ def _measure(part: str, options: Any, earlier: Sequence[Path]) -> Figures:
     if not workloads.requests:
         return {}
     single = workloads.run_on_one_core()
-    ours = workloads.run(OURS, single)
+    before = None
+    ratios: Figures = {}
+    if earlier:
+        ours, before, ratios = compare_releases(workloads, single, earlier, options.rounds)
+    else:
+        ours = workloads.run(OURS, single)
     if len(ours.traces) < len(single.answers):
         raise SystemExit("a workload failed, or returned a wrong result")
     figures = _compare_with_one_core(ours, single)
     figures["speedup_48"] = figures["speedup_10gbit" if part == "jobs" else "path_speedup"]
-    if earlier:
-        figures["before"] = _compare_with_one_core(workloads.run(OURS, single, earlier), single)
+    if before:
+        figures["before"] = _compare_with_one_core(before, single)
     if part != "large" and peers.available(options.peers):
         spark = workloads.run("spark", single)
         figures["x_spark"] = _average(
             compute_elapsed(ours.traces[work], 10) / compute_elapsed(trace, 10)
             for work, trace in spark.traces.items()
         )
-    return figures
+    prefix = "" if part == "queries" else f"{part}_"
+    named = {f"{part}_{key}": value for key, value in figures.items()}
+    return named | {prefix + key: value for key, value in ratios.items()}
 
 
 def _compare_with_one_core(runs: Runs, single: Runs) -> Figures:
@@ -127,12 +151,15 @@ def _compare_with_one_core(runs: Runs, single: Runs) -> Figures:
         )
 
     cores = len(os.sched_getaffinity(0))
-    ratios = [compute_elapsed(trace, cores=cores) / trace.real_s for trace in runs.traces.values()]
+    traces = runs.traces.values()
+    ratios = [compute_elapsed(trace, cores=cores) / trace.real_s for trace in traces]
     return {
         "path_speedup": round(compute_speedup(compute_critical_path), 2),
         "speedup_10gbit": round(compute_speedup(lambda trace: compute_elapsed(trace, 10)), 2),
         "speedup_1gbit": round(compute_speedup(lambda trace: compute_elapsed(trace, 1)), 2),
         "cpu_x_one_core": round(1 / compute_speedup(lambda trace: trace.cpu_s), 2),
+        "loop_ms_per_task": _average(1000 * trace.loop_s_per_task for trace in traces),
+        "wide_wait_ms": _average(1000 * trace.wide_wait_s for trace in traces),
         "model_x_real": [round(min(ratios), 2), round(max(ratios), 2)],
     }
 

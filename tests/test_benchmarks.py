@@ -88,7 +88,7 @@ def has_commit(commit):
                 "sort_growth",
                 "save_client_mb",
                 "sim_10tb_coordinator_mb",
-                "cores_fed",
+                "loop_ms_per_task",
             ),
             marks=pytest.mark.skipif(
                 not all(map(find_spec, ("fsspec", "numpy", "pyarrow"))),
@@ -127,8 +127,9 @@ def test_datasets_are_measured():
 @pytest.mark.timeout(620)
 @pytest.mark.skipif(not find_spec("duckdb"), reason="needs duckdb")
 def test_scaling_and_uneven_keys_are_measured():
-    options = "--only jobs,sleep --peers= --size 0.1"
-    test_a_benchmark_measures("scaling", options, ["jobs_speedup_48"])
+    options = "--only jobs,shuffles,sleep --peers= --size 0.1 --rounds 1"
+    keys = ["jobs_speedup_48", "jobs_cpu_48_x_before", "boundary_x_before"]
+    test_a_benchmark_measures("scaling", options, keys)
     options = "--only left,sort --peers= --size 0.001"
     test_a_benchmark_measures("uneven", options, ["skew_x_even"])
 
@@ -143,6 +144,9 @@ def test_the_model_counts_waves_links_cores_and_the_busiest_event_loop(monkeypat
     assert model.compute_elapsed(trace) == 3.5
     assert model.compute_elapsed(trace, gigabits=1) == pytest.approx(3.5 + 4)
     assert model.compute_elapsed(trace, cores=2) == 0.5 + 24.5 + 1
+    trace.stage_wait_s, trace.wide_wait_s = 0.125, 0.25
+    assert model.compute_elapsed(trace) == 3.5 + 0.125 + 0.25
+    trace.stage_wait_s = trace.wide_wait_s = 0.0
     trace.loop_s = [5.0, 1.0]
     assert model.compute_elapsed(trace) == pytest.approx(0.5 + 4.8 + 1 + 1)
     assert model.compute_critical_path(trace) == 3.5

@@ -53,11 +53,11 @@ class Usage:
         taken = self._free_before - shutil.disk_usage(self._folder).free
         self.disk_mb = max(self.disk_mb, taken / 1e6)
 
-    def loop_cpu_s(self) -> float:
-        """Return the CPU seconds that the daemons' event loops have used since the start."""
-        return sum(
+    def loop_cpu_s(self) -> list[float]:
+        """Return the CPU seconds that each daemon's event loop has used since the start."""
+        return [
             main_thread_cpu_s(process) - before for process, before in self._loops_before.items()
-        )
+        ]
 
     def cpu_s(self) -> Counter[str]:
         """Return the CPU seconds by role, including processes that exited without being reaped."""

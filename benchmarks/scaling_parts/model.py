@@ -51,7 +51,9 @@ class Trace:
         other_s: All remaining CPU time, which mostly starts processes and transfers files.
         other_bytes: The traffic besides shuffles, such as broadcasts, replicas and messages.
         job_wait_s: The elapsed time that empty jobs would take to start and end.
-        stage_wait_s: The elapsed time of a stage with one empty task.
+        stage_wait_s: The elapsed time of a stage in a chain of single empty tasks.
+        wide_wait_s: The time from the last task of a wide stage to the first task of the next
+            stage. Unlike a chain, such a boundary waits for a commit.
     """
 
     stages: list[Stage]
@@ -62,6 +64,7 @@ class Trace:
     other_bytes: float = 0.0
     job_wait_s: float = 0.0
     stage_wait_s: float = 0.0
+    wide_wait_s: float = 0.0
 
     @classmethod
     def from_json(cls, fields: dict[str, Any]) -> Trace:
@@ -75,6 +78,21 @@ class Trace:
     @property
     def cpu_s(self) -> float:
         return self.client_s + self.task_s + sum(self.loop_s) + self.other_s
+
+    @property
+    def loop_s_per_task(self) -> float:
+        """The CPU time of the busiest event loop, for each task of the workload."""
+        return max(self.loop_s, default=0.0) / max(1, self.tasks)
+
+    @property
+    def tasks(self) -> int:
+        return sum(len(stage.task_s) for stage in self.stages)
+
+    def find_wait_s(self, stage: Stage) -> float:
+        """Return the time from the end of the previous stage to the start of `stage`."""
+        sides = [stage, *(self.stages[index] for index in stage.after[-1:])]
+        is_wide = bool(stage.after) and any(len(side.task_s) > 1 for side in sides)
+        return self.wide_wait_s if is_wide else self.stage_wait_s
 
     @property
     def shape(self) -> str:
@@ -97,14 +115,14 @@ def compute_elapsed(trace: Trace, gigabits: float = math.inf, cores: float = mat
     With `cores`, all processes share that many cores, as they do on the benchmark's machine.
     """
     bytes_per_s = gigabits * 1e9 / 8
-    tasks = max(1, sum(len(stage.task_s) for stage in trace.stages))
-    dispatch_s = max(trace.loop_s, default=0.0) / tasks
+    tasks = max(1, trace.tasks)
+    dispatch_s = trace.loop_s_per_task
     overhead_s = trace.other_s / tasks
     daemons_s = sum(trace.loop_s) / tasks
     free_at = [0.0] * SLOTS
     ends: list[float] = []
     for stage in trace.stages:
-        start = max((ends[index] for index in stage.after), default=0.0) + trace.stage_wait_s
+        start = max((ends[index] for index in stage.after), default=0.0) + trace.find_wait_s(stage)
         links_s = REMOTE_FRACTION * sum(stage.read_bytes) / (NODES * bytes_per_s)
         cores_s = (sum(stage.task_s) + len(stage.task_s) * (overhead_s + daemons_s)) / cores
         end = start + max(links_s, cores_s)

@@ -14,7 +14,7 @@ from common_parts.process_tree import tree_cpu_s
 from common_parts.ratios import in_turn
 from common_parts.trial import usually
 
-from peerdisco import read
+from peerdisco import from_items, read
 
 WARM_UP_ROUNDS = 2
 """The first query uploads the file, and each node verifies its copy when it first reads it."""
@@ -37,6 +37,9 @@ def _compare(file: Path, peer: str, name: str) -> dict[str, float]:
     """Measure this process and its descendants, which include the nodes and their workers."""
     costs: dict[str, list[float]] = {str(file): [], file.absolute().as_uri(): []}
     totals = set()
+    # Starting the node and its workers is no cost of the path.
+    from_items([{"n": 1}], peer=peer).agg(total="sum(n)").collect(single_task=False)
+    time.sleep(PAUSE_S)
     for round_number in range(WARM_UP_ROUNDS + usually(7, trial=1)):
         for source in in_turn(list(costs), round_number):
             before = tree_cpu_s(os.getpid())

@@ -13,6 +13,7 @@ from typing import Any
 import psutil
 from common_parts.process_tree import main_thread_cpu_s, own_cpu_s, tree_cpu_s
 from common_parts.trial import usually
+from scaling_parts.boundaries import time_boundaries
 from scaling_parts.model import REMOTE_FRACTION, Stage, Trace
 
 import peerdisco
@@ -42,6 +43,7 @@ class Recorder:
         )
         self._stage_wait_s = max(0.0, long_s - short_s) / EMPTY_STAGES
         self._job_wait_s = max(0.0, short_s - self._stage_wait_s)
+        self._wide_wait_s = median(first_ms for first_ms, _ in time_boundaries(peers)) / 1000
 
     @contextmanager
     def record(self) -> Iterator[list[peerdisco.Job]]:
@@ -80,6 +82,7 @@ class Recorder:
             other_bytes=max(0.0, trace.other_bytes - shuffled),
             job_wait_s=self._job_wait_s * len(self._jobs),
             stage_wait_s=self._stage_wait_s,
+            wide_wait_s=self._wide_wait_s,
         )
 
     def _list_tasks(self, job: peerdisco.Job, stage: int, count: int) -> list[Any]:

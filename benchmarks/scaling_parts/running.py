@@ -50,10 +50,10 @@ class Workloads:
                 print(f"{work:22}one core  CPU {runs.answers[work]['cpu_s']:6.1f}", flush=True)
         return runs
 
-    def run(self, name: str, expected: Runs | None, paths: Sequence[Path] = ()) -> Runs:
-        """Run the workloads on a cluster. `paths` selects another release of peerdisco."""
+    def run(self, name: str, expected: Runs | None) -> Runs:
+        """Run each workload once on a cluster."""
         runs = Runs()
-        with closing(System(PACKAGE, name, self.folder, self.limit_s, paths)) as system:
+        with closing(System(PACKAGE, name, self.folder, self.limit_s)) as system:
             for work, request in self.requests.items():
                 try:
                     if work in self.warm_up:
@@ -69,11 +69,12 @@ class Workloads:
                         continue
                 runs.answers[work] = answer
                 runs.traces[work] = trace
-                print(f"{work:22}{'before' if paths else name:10}{_describe(trace)}", flush=True)
+                print(f"{work:22}{name:10}{describe(trace)}", flush=True)
         return runs
 
 
-def _describe(trace: Trace) -> str:
+def describe(trace: Trace) -> str:
+    """Summarize a trace in one line."""
     return (
         f"CPU {trace.cpu_s:6.1f} (tasks {trace.task_s:.1f}, client {trace.client_s:.2f}, "
         f"loops {sum(trace.loop_s):.1f}), real {trace.real_s:.1f}, "

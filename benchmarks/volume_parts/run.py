@@ -105,7 +105,9 @@ class Run:
             figures["process_mb"] = round(max(usage.peak_mb.values()))
         else:
             figures |= {f"{role}_cpu_s": round(by_role[role], 2) for role in ("client", "daemon")}
-            figures["loop_cpu_s"] = round(usage.loop_cpu_s(), 2)
+            loops = usage.loop_cpu_s()
+            figures["loop_cpu_s"] = round(sum(loops), 2)
+            figures["busiest_loop_cpu_s"] = round(max(loops, default=0), 2)
             figures |= {f"{role}_mb": round(peak) for role, peak in usage.peak_mb.items()}
         self._record(label, system.name, figures)
         return figures

@@ -35,7 +35,7 @@ DAEMONS_NICE = "-15"
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """Start this system, and yield its workloads by name for `common_parts.session`."""
     with (
-        _favour_daemons(),
+        favour_daemons(),
         TemporaryDirectory(prefix="peerdisco-bench-") as directory,
         daemons(Path(directory), NODES, ["--slots", str(SLOTS_PER_NODE)]) as nodes,
     ):
@@ -45,7 +45,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 @contextmanager
-def _favour_daemons() -> Iterator[None]:
+def favour_daemons() -> Iterator[None]:
     """Raise the priority of the daemons' session during the block, if this user may do so.
 
     Linux can divide the cores equally among sessions, and each worker has a session of its own. The

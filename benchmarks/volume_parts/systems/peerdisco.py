@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -33,12 +32,11 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 class _Works:
     """The volume benchmark's workloads on peerdisco, one for each public method.
 
-    `save`, `stages` and `purge` act on the latest job.
+    `save`, `stages`, `tasks` and `purge` act on the latest job.
     """
 
     def __init__(self, nodes: list[DaemonProcess], data: Path) -> None:
         self._node = nodes[0]
-        self._slots = len(nodes)
         self._peers = ",".join(node.http for node in nodes)
         self._input = data / "input"
         self._output = data / "output"
@@ -55,13 +53,6 @@ class _Works:
             reduce=lambda records, params: [(0, sum(value for _, value in records))],
         )
         return [records for _, records in self._job.result()]
-
-    def sleep(self, seconds: str) -> None:
-        def wait(entry: str, params: None) -> list[Any]:
-            time.sleep(float(seconds))
-            return []
-
-        self._run(input=[f"raw://{slot}" for slot in range(self._slots)], map=wait)
 
     def chunk(self) -> None:
         storage = DDFS(self._peers)
@@ -125,6 +116,9 @@ class _Works:
             cpu_s, written = (sum(task[key] for task in tasks) for key in ("cpu_s", "bytes_out"))
             totals.append((stage.name, cpu_s, written))
         return totals
+
+    def tasks(self) -> list[int]:
+        return [stage.done for stage in self._job.status().stages]
 
     def purge(self) -> None:
         self._job.purge()
