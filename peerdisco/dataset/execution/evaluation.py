@@ -29,7 +29,7 @@ from peerdisco.dataset.execution.inference import (
     infer_json_types,
     infer_table_types,
 )
-from peerdisco.dataset.execution.keys import count_keys
+from peerdisco.dataset.execution.keys import count_keys, may_repeat_keys
 from peerdisco.dataset.execution.row_counts import count_rows, counting_source_rows
 from peerdisco.dataset.execution.row_places import RowPlaces
 from peerdisco.dataset.execution.sampling import sample_source
@@ -497,7 +497,18 @@ class Evaluation:
             if table is not None and len(table) >= LARGE_BROADCAST_ROWS:
                 sizes[side] = estimate_hashed_bytes(len(table), table.nbytes)
                 sizes[1 - side] = inputs[1 - side].hashed_bytes
+                is_smaller = sizes[1 - side] < sizes[side]
+                if is_smaller and any(map(self._may_multiply_rows, walk(node.inputs[1 - side]))):
+                    sizes[1 - side] = math.inf
         return node.step.builds_on_left(*sizes)
+
+    def _may_multiply_rows(self, node: Operator) -> bool:
+        """Return True for a join in which a row may match several rows of a broadcast."""
+        step = node.step
+        if node not in self._running or not isinstance(step, Join) or step.only_filters:
+            return False
+        sides = zip(map(self._broadcast, node.inputs), step.keys, strict=True)
+        return any(table is not None and may_repeat_keys(table, keys) for table, keys in sides)
 
     def _with_totals(self, node: Operator, exchange: Operator, step: Totals) -> Query:
         """Return the rows of a window over all rows, in a task that has only some of the rows."""

@@ -7,6 +7,7 @@ from decimal import Decimal
 from itertools import chain
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.hashing import partitions_of
@@ -16,6 +17,9 @@ from peerdisco.dataset.plan.sql_steps import EVERY, KEY, Keys
 from peerdisco.dataset.sql.types import to_duckdb_array
 from peerdisco.dataset.tables.schemas import find_field, lowercase_names
 from peerdisco.errors import BadQuery
+
+SAMPLE_ROWS = 4096
+"""A sample of this size nearly always shows a repeat if a million rows have each key twice."""
 
 
 def add_shuffle_keys(table: pa.Table, names: Keys | None) -> tuple[pa.Table, list[str]]:
@@ -64,6 +68,17 @@ def count_keys(tables: Iterable[pa.Table], names: Keys) -> int:
     """Return the approximate number of distinct keys in the tables."""
     hashes = (hash_keys(table, names) for table in filter(len, tables))
     return len(pa.chunked_array(map(pa.array, hashes), pa.uint32()).unique())
+
+
+def may_repeat_keys(table: pa.Table, names: Keys) -> bool:
+    """Guess from a fixed sample whether several rows have the same key."""
+    if len(table) < 2 or not names:
+        return len(table) > 1
+    keys = table.select(sorted({find_field(table.schema, name).name for name in names}))
+    if any(pa.types.is_nested(kind) or is_extension(kind) for kind in keys.schema.types):
+        return True  # Hashing such keys is slow, and can fail.
+    rows = np.random.default_rng(0).choice(len(keys), min(len(keys), SAMPLE_ROWS), replace=False)
+    return count_keys([keys.take(rows)], EVERY) < len(rows)
 
 
 def _hash(value: Any) -> int | None:

@@ -291,6 +291,29 @@ def test_small_tasks_hash_their_own_rows_instead_of_a_large_broadcast(tmp_path, 
         assert set(choices) == {hashes_own_rows}
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("repeats", [1, 4])
+def test_a_task_does_not_hash_rows_that_a_join_has_multiplied(tmp_path, monkeypatch, repeats):
+    def stored(name, **columns):
+        parquet.write_table(pa.table(columns), tmp_path / f"{name}.parquet", 60_000)
+        return read((tmp_path / f"{name}.parquet").as_uri())
+
+    keys = [n % 1000 for n in range(120_000)]
+    tags = stored("tags", k=[*range(1000)] * repeats, tag=range(1000 * repeats))
+    tagged = stored("sales", k=keys, j=keys).join(tags, {"k": "K", "j": "K"}, broadcast=True)
+    joined = tagged.join(stored("names", tag=range(400_000)), "tag", "left", broadcast=True)
+    choices = set()
+    choose = Join.builds_on_left
+
+    def record(step, *sizes):
+        choices.add((step.how, choose(step, *sizes)))
+        return choose(step, *sizes)
+
+    monkeypatch.setattr(Join, "builds_on_left", record)
+    assert unordered(joined.agg(n="count(*)"), split_size=1 << 20) == [(120_000 * repeats,)]
+    assert choices == {("inner", False), ("left", repeats == 1)}
+
+
 @pytest.mark.parametrize("how", ["inner", "left", "right", "full", "semi", "anti"])
 def test_steps_that_only_copy_columns_are_bound_as_duckdb_binds_them(monkeypatch, how):
     left = table(K=pa.array([1], pa.int32()), name=["a"], **{"": [0.5]})
