@@ -185,7 +185,9 @@ def list_keywords(text: str) -> set[str]:
 
 
 def _can_describe(text: str) -> bool:
-    if not list_keywords(text).isdisjoint(ROW_CHANGES):
+    keywords = list_keywords(text)
+    # Only WITH can put a change inside a query. Elsewhere, such a keyword is a column's name.
+    if "WITH" in keywords and not keywords.isdisjoint(ROW_CHANGES):
         return False
     try:
         return bool(duckdb.extract_statements(f"DESCRIBE {text}"))

@@ -259,6 +259,13 @@ def test_intervals_of_duckdb_that_wrap_around_to_valid_values_are_refused(connec
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize("connect", [duckdb.connect, adbc_duckdb.connect], ids=["own", "adbc"])
+def test_a_column_named_like_a_change_does_not_hide_the_types_of_duckdb(connect):
+    statement = "select to_days(t.update) from (select 3 as update) t"
+    assert fetch(statement, connect, True)[0].as_py().days == 3
+
+
+@pytest.mark.ci
 def test_describing_a_query_does_not_consume_a_registered_stream():
     def connect():
         connection = duckdb.connect()
