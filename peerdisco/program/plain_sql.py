@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from inspect import getattr_static
 from typing import Any
 
 from peerdisco.messages import JobSpec
@@ -80,4 +81,6 @@ def _name_of(definition: Any) -> str:
     A user's wrapper, for example, may have copied the name of the function that it wraps.
     """
     module, name = definition.__module__, definition.__qualname__
-    return f"{module}:{name}" if getattr(sys.modules.get(module), name, None) is definition else ""
+    # `getattr` would run a module's `__getattr__`, which may import something or fail.
+    is_same = getattr_static(sys.modules.get(module), name, None) is definition
+    return f"{module}:{name}" if is_same else ""

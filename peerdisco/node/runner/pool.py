@@ -309,18 +309,17 @@ class WorkerPool:
     def has_persistent(self, job: str) -> bool:
         return any(worker.allocation.job == job for worker in self._list_idle_persistent())
 
-    def end_stages(self, job: str, stages: Collection[int]) -> None:
-        """Stop the idle worker processes that were kept for a job's now completed `stages`.
+    def end_stages(self, job: str, stages: Collection[int], *, has_ended: bool = False) -> None:
+        """Release the idle worker processes that were kept for a job's now completed `stages`.
 
-        Calling this again is harmless.
+        A process that may serve any stage is released only if the job `has_ended`. It must not wait
+        for `forget`, which comes much later if the job can be resumed. Calling this again is
+        harmless.
         """
         for worker in self._list_idle_persistent():
-            if (
-                worker.allocation.job == job
-                and worker.allocation.stage in stages
-                and not worker.spans_stages
-            ):
-                self._discard(worker)
+            is_done = has_ended if worker.spans_stages else worker.allocation.stage in stages
+            if worker.allocation.job == job and is_done:
+                self._retire(worker)
 
     async def wait_for_run(self, job: str) -> None:
         """Wait, with a timeout, until the process that runs an ended job's program has exited.
@@ -335,32 +334,30 @@ class WorkerPool:
                         await worker.process.wait()
 
     def forget(self, pack: str) -> None:
-        """End the idle worker processes of a finished job, and the process that forked them.
-
-        Processes that other jobs may use are kept, up to one for each slot.
-        """
+        """Release the idle worker processes of a finished job, and the process that forked them."""
         processes = self._starters.pop(pack, self._processes)
         if self._tasks.pop(pack, None) is None:
             return
         self._paths.pop(pack, None)
         for worker in [worker for worker in self._idle if worker.pack == pack]:
-            if worker.allocation.is_shared and worker.is_persistent:
-                self._keep_for_next_job(worker)
-            else:
-                self._discard(worker)
-        for worker in self._jobless[: -self._slots_max]:
-            self._discard(worker)
+            self._retire(worker)
         if self._needs_starter(pack):
             self._forgotten[pack] = processes
         else:
             processes.forget(pack)
 
-    def _keep_for_next_job(self, worker: PooledWorker) -> None:
+    def _retire(self, worker: PooledWorker) -> None:
+        """End an idle process, unless later jobs may use it. Each slot keeps one such process."""
+        if not (worker.allocation.is_shared and worker.is_persistent):
+            self._discard(worker)
+            return
         self._idle.remove(worker)
         worker.process.end_job()
         worker.pack = ""
         worker.allocation = replace(worker.allocation, job="")
         self._jobless.append(worker)
+        if len(self._jobless) > self._slots_max:
+            self._discard(self._jobless[0])
         self._freed.set()
 
     def _needs_starter(self, pack: str) -> bool:

@@ -431,9 +431,9 @@ class Runner:
     def has_persistent(self, job: str) -> bool:
         return self._pool.has_persistent(job)
 
-    def end_stages(self, job: str, stages: Sequence[int]) -> None:
-        """End the idle worker processes that were kept for a job's completed stages. Idempotent."""
-        self._pool.end_stages(job, stages)
+    def end_stages(self, job: str, stages: Sequence[int], *, has_ended: bool) -> None:
+        """Release the idle processes that were kept for a job's completed stages. Idempotent."""
+        self._pool.end_stages(job, stages, has_ended=has_ended)
 
     async def read_shared(self, job: str, url: str) -> bytes:
         """Read a blob that many tasks of a job need. Raises blob storage errors and OSError."""

@@ -670,7 +670,7 @@ class Agent:
         for stage, last in response.released:
             self._ports.execution.release(job.name, stage, last)
         if response.complete:
-            self._ports.execution.end_stages(job.name, response.complete)
+            self._ports.execution.end_stages(job.name, response.complete, has_ended=job.has_ended)
         for number in response.unwanted:
             if number in job.running:
                 job.running[number].cancel()

@@ -1,11 +1,13 @@
 """Which queries share the worker processes of a real node, and that nothing else carries over."""
 
 import functools
+import importlib
 import os
 import signal
 import sys
 import time
 from pathlib import Path
+from types import ModuleType, SimpleNamespace
 
 import pyarrow as pa
 import pytest
@@ -166,6 +168,14 @@ def test_a_copy_of_a_safe_name_is_not_safe():
 
 
 @pytest.mark.ci
+def test_a_module_that_imports_its_attributes_lazily_is_not_asked_for_a_method(monkeypatch):
+    lazy = ModuleType("lazy")
+    lazy.__getattr__ = lambda name: importlib.import_module(f"lazy.{name}")
+    monkeypatch.setitem(sys.modules, "lazy", lazy)
+    assert not _name_of(SimpleNamespace(__module__="lazy", __qualname__="Model.predict"))
+
+
+@pytest.mark.ci
 def test_a_replaced_file_with_the_same_footer_and_time_is_read_again(node):
     worker = node.warm_up()
     before = node.file.stat()
@@ -193,6 +203,21 @@ def test_neither_a_failed_query_nor_a_dead_process_harms_the_next_query(node):
         node.read().filter("error('on purpose ' || n)").collect(retries=0)
     os.kill(node.warm_up(), signal.SIGKILL)
     assert [7] == node.find_row()
+
+
+def test_a_failed_query_that_can_be_resumed_releases_its_processes(tmp_path):
+    nodes = Nodes(tmp_path)
+    try:
+        node = Node(nodes("node", "--slots", "2"), tmp_path)
+        # A failure ends the task's own process, so the first stage must have started a second one.
+        (copy := tmp_path / "copy.parquet").write_bytes(node.file.read_bytes())
+        both = node.read([node.file.as_uri(), copy.as_uri()])
+        total = both.agg(count="count(*)", most="max(n)")
+        with pytest.raises(BadQuery, match="on purpose"):
+            total.filter("error('on purpose ' || count)").collect(retries=0, single_task=False)
+        assert node.idle_workers()
+    finally:
+        nodes.stop()
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])

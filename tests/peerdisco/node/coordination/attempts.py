@@ -77,7 +77,7 @@ class Attempts:
     def set_throttled(self, assignment, *, is_throttled):
         pass
 
-    def end_stages(self, job, stages):
+    def end_stages(self, job, stages, *, has_ended):
         pass
 
     def release(self, job, stage, last):

@@ -68,6 +68,17 @@ async def test_a_running_job_keeps_its_processes_and_one_is_left_for_each_slot(m
     assert [True, False] == alive(machine)
 
 
+async def test_a_job_that_has_ended_releases_its_processes_before_it_is_forgotten(machine):
+    jobs = Jobs(machine)
+    await jobs.task("failed")
+    jobs.pool.end_stages("failed", [0])
+    assert jobs.pool.has_persistent("failed")
+    jobs.pool.end_stages("failed", [0], has_ended=True)
+    await jobs.task("next")
+    jobs.pool.forget(jobs.pack("failed"))
+    assert ([True], []) == (alive(machine), jobs.forgotten)
+
+
 async def test_a_template_lasts_until_its_last_process_has_timed_out(machine):
     jobs = Jobs(machine)
     async with serving(jobs.pool.supervise()):
