@@ -34,7 +34,9 @@ IDLE_MAX = 128
 SHARED_MAX = 4
 """Short transfers from one node take turns on this many connections, which saves handshakes."""
 SHORT_S = 0.25
-"""A transfer no longer counts as short after this time, and no transfer waits longer for a turn."""
+"""A transfer no longer counts as short after this time, so that a slow one holds up no other."""
+TURN_S_MAX = 5.0
+"""A transfer that has waited this long for its turn opens another connection."""
 OPENING_MAX = 2
 """The maximum number of concurrent handshakes with one node. A node allows 50 handshakes from all
 movers together, and drops the oldest if there are more."""
@@ -71,15 +73,17 @@ class Connections:
 
     @contextmanager
     def _turn(self, source: Source) -> Iterator[None]:
-        """Wait briefly while `SHARED_MAX` short transfers from `source` are running."""
+        """Wait while `SHARED_MAX` short transfers from `source` are running."""
 
         def has_room() -> bool:
             starts = (since for other, since in self._transfers.values() if other == source)
             return sum(time.monotonic() - since < SHORT_S for since in starts) < SHARED_MAX
 
         transfer = object()
+        deadline = time.monotonic() + min(TURN_S_MAX, self._timeout_s / 2)
         with self._returned:
-            self._returned.wait_for(has_room, SHORT_S)
+            while not has_room() and time.monotonic() < deadline:
+                self._returned.wait(SHORT_S)
             self._transfers[transfer] = source, time.monotonic()
         try:
             yield

@@ -383,3 +383,20 @@ def test_short_transfers_share_connections_and_long_ones_hold_up_no_other(
     with ThreadPoolExecutor(12) as threads:
         list(threads.map(transfer, range(12)))
     assert len(shared._idle) == opened
+
+
+@pytest.mark.ci
+def test_a_long_queue_of_short_transfers_opens_no_further_connections(monkeypatch):
+    monkeypatch.setattr(connections, "SHORT_S", 0.5)
+    monkeypatch.setattr(connections, "TURN_S_MAX", 60.0)
+    shared = connections.Connections(None, 120.0)
+    monkeypatch.setattr(shared, "_is_open", lambda _: True)
+    monkeypatch.setattr(shared, "_connect", lambda _: contextlib.nullcontext())
+
+    def transfer(_):
+        with shared.borrow(Source("127.0.0.1", 1, "node")):
+            time.sleep(0.05)
+
+    with ThreadPoolExecutor(96) as threads:
+        list(threads.map(transfer, range(96)))
+    assert len(shared._idle) <= 3 * connections.SHARED_MAX  # A busy machine can stall a few.
