@@ -78,8 +78,8 @@ def check(row):
 rows = from_items([{"n": n} for n in range(3)], tasks=3, peer=peer)
 if kind == "replanned":  # 0.5.0 broadcasts the large input, and later releases filter it.
     rows = rows.join(from_items(pa.table({"n": range(2_000_000)}), peer=peer), "n", how="semi")
-if kind == "later":  # The job fails after two finished stages.
-    rows = rows.map(dict, schema={"n": int}).distinct().sort("n").distinct("n")
+if kind == "later":  # The job fails after its first stage has finished.
+    rows = rows.map(dict, schema={"n": int}).group_by("n").agg(c="count(*)").select("n")
 rows = rows.map(check, schema={"n": int})
 try:
     result = rows.distinct().collect(max_cores=1, retries=0, resume=resume or None)
