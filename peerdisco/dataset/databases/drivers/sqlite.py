@@ -20,6 +20,8 @@ _ROUNDED_NUMBER = r"^-?\d\.\d{6}e[+-]\d{2,3}$"
 """How the driver prints a float among the rows from which it infers a string or binary type."""
 _MISMATCH = re.compile(r"Type mismatch in column (\d+): (.*)")
 _ADVICE = "Connect with sqlite3, and leave out arrow=True"
+_REPORT = re.compile(r"\s*(pragma|explain)\b", re.IGNORECASE)
+"""Matches the statements that return SQLite's own reports, which cannot be subqueries."""
 _STORAGE_CLASSES = {pa.string(): "text", pa.binary(): "blob"}
 """The Arrow types to which the driver converts any value, with SQLite's names for them."""
 
@@ -35,7 +37,7 @@ class SqliteChecks(Checks):
             for number, field in enumerate(schema)
             if field.type in _STORAGE_CLASSES and field.name not in statement.declared
         ]
-        if not cases:
+        if not cases or _REPORT.match(statement.text):
             return
         columns = ", ".join(f"c{number}" for number in range(len(schema)))
         text = (
@@ -46,9 +48,12 @@ class SqliteChecks(Checks):
             try:
                 replace(statement, text=text).execute(second_cursor)
             except cursor.connection.Error as error:
-                if "syntax error" in str(error):  # A PRAGMA cannot be a subquery.
-                    return
-                raise
+                if "syntax error" not in str(error):
+                    raise
+                raise BadQuery(
+                    "the strings and blobs of this statement cannot be checked, because it is not "
+                    "a SELECT. Name the types of those columns in schema="
+                ) from None
             found = second_cursor.fetchone()
         if found:
             field = schema[int(found[0])]

@@ -287,6 +287,15 @@ def test_a_mixed_column_of_sqlite_is_refused_unless_schema_names_it(arrow):
     assert read(numbers + "select iif(n = 2, null, '7') x from t")[0].as_py() == "7"
     assert "BINARY" in read("pragma collation_list").to_pylist()
 
+    def connect():
+        connection = adbc_sqlite.connect()
+        with connection.cursor() as cursor:
+            cursor.execute("create table t(x)")
+        return connection
+
+    with pytest.raises(BadQuery, match="cannot be checked"):
+        fetch("insert into t values ('a'), (7) returning x", connect, arrow)
+
 
 @pytest.mark.ci
 @both_paths
