@@ -155,6 +155,23 @@ async def test_lost_copy_is_reported_as_scarce_until_it_is_replaced(cluster):
     assert fewest(first) == fewest(second) == 0
 
 
+@in_cluster(4, config=UNWALKED)
+async def test_lost_copy_is_not_reported_once_its_blob_is_deleted(cluster):
+    """A node that does not respond might have the last copy, but nobody needs that copy."""
+    blobs = cluster[0].storage.blobs
+    blob = (await blobs.put_bytes(b"x" * 300, owner="job", durability=Durability.ALL)).id
+    *reached, silent = (cluster.by_id(node) for node in blobs.replica_set(blob))
+    cluster.network.island[silent.id] = 1
+    for node in cluster.nodes.values():
+        node.storage._blob_store.suspect(blob)
+    await cluster.eventually(lambda: fewest(reached[0]) == 1, 60.0)
+    for node in reached:
+        await node.storage._blob_store.release(blob, "job")
+    await asyncio.sleep(60)
+    assert fewest(reached[0]) == 0
+    assert not reached[0].storage.health.condition().repair.is_counting
+
+
 @in_cluster(3, config=UNWALKED)
 async def test_one_lost_copy_of_three_is_no_danger(cluster):
     blob = (await cluster[0].storage.blobs.put_bytes(b"x" * 300, durability=Durability.ALL)).id

@@ -20,7 +20,7 @@ from itertools import takewhile
 from peerdisco_common.backoff import Backoff
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
-from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest, Held
+from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest, Held, Where
 from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
@@ -111,7 +111,13 @@ class MissingCopies:
         The result is 0 if all of these blobs have enough copies.
         """
         self._end_handovers()
-        return self._rarest.fewest(lambda blob: not self._blob_store.has_good(blob))
+        return self._rarest.fewest(self._needs_copy)
+
+    def _needs_copy(self, blob: str) -> bool:
+        """Return False if a lost copy has been replaced, or if its owners have released it."""
+        row = self._blob_store.row(blob)
+        is_released = row is not None and row.where is Where.NOWHERE and not row.pins.live
+        return not (is_released or self._blob_store.has_good(blob))
 
     @property
     def is_asking(self) -> bool:
@@ -172,7 +178,7 @@ class MissingCopies:
         replica_sets = {
             blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
-        lost = [blob for blob in blobs if not self._blob_store.has_good(blob)]
+        lost = [blob for blob in blobs if self._needs_copy(blob)]
         held, silent = await self.ask({blob: replica_sets[blob] for blob in lost})
         rest = [blob for blob in lost if blob not in held]
         layout = [node.id for node in self._context.layouts.layout.nodes]
