@@ -26,6 +26,7 @@ ASKED_FOR = (
     "early-acknowledgement",
     "live-blob-collected",
     "marks-ignored",
+    "archive-ignored",
     "versions-unmarked",
     "earlier-collector",
     "resurrection",

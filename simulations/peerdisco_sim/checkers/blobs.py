@@ -215,7 +215,9 @@ class BlobChecker:
             return lambda _: self.rules.named(tag, named, self._newest_generation())
 
         def record(_: str, urls: Sequence[Sequence[str]], *, owner: str) -> taps.Observer:
-            return lambda _: self.rules.archived(owner, _blobs_in(urls))
+            listed = _blobs_in(urls)
+            self.rules.archiving(owner, listed)
+            return lambda _: self.rules.archived(owner, listed)
 
         def judge(blob: str, _: object) -> taps.Observer:
             before = blob_store.row(blob)

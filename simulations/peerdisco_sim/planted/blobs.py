@@ -102,6 +102,18 @@ def marks_ignored() -> None:
     put(rules, "decide", decide)
 
 
+def _archiving(seed: int) -> Schedule:
+    """Build a schedule in which jobs end amid faults, and garbage collection follows soon."""
+    knobs = {"storage.collection_interval_s": 3.0, "storage.trash_s": 3.0, "storage.lease_s": 3.0}
+    return focus_schedule(seed, work={"small_jobs": {}}, knobs=knobs)
+
+
+@bug("B6", "B1", schedule=_archiving)
+def archive_ignored() -> None:
+    """Plant a bug that makes garbage collection remove the blobs of archived jobs."""
+    marks_ignored.plant()
+
+
 def _lacking_third_copies(seed: int) -> Schedule:
     """Build a schedule in which blobs lack their third copy for a long time.
 
