@@ -217,7 +217,8 @@ def build(
         is_plain_sql=is_plain_sql(spec, functions, contents),
     )
     header = encode(PackHeader(spec, cloudpickle.__version__))
-    return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
+    magic = MAGIC[:-1] + bytes([spec.nodes_wire])
+    return _HEAD.pack(magic, len(header)) + header + encode(payload)
 
 
 def _required_wire(spec: JobSpec, functions: Mapping[str, Any], pickles: tuple[bytes, ...]) -> int:
@@ -332,6 +333,10 @@ def check_new(spec: JobSpec) -> None:
     Jobs that earlier releases have already accepted are not checked, so they remain readable.
     """
     check_no_tokens(spec.inputs)
+    if spec.slices is not None and not (
+        spec.slices.is_valid(len(spec.inputs)) and all(map(_BLOB_URL.fullmatch, spec.slices.urls))
+    ):
+        raise BadPack("the job's table of combined blobs is invalid")
     if spec.blocks is not None:
         _check_items(spec)
         check_blocks(spec.blocks)
@@ -408,7 +413,7 @@ def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
 def replace_spec(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
     """Return a copy of a pack with its spec replaced."""
     header = encode(PackHeader(spec, pack.cloudpickle))
-    magic = MAGIC[:-1] + bytes([max(spec.wire, data[len(MAGIC) - 1])])
+    magic = MAGIC[:-1] + bytes([max(spec.nodes_wire, data[len(MAGIC) - 1])])
     return _HEAD.pack(magic, len(header)) + header + data[pack.payload_offset :]
 
 

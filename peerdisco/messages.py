@@ -11,7 +11,8 @@ position. Add new fields at the end, with a default, and never reorder fields. U
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator
+import struct
+from collections.abc import Iterator, Sequence
 from itertools import chain, repeat
 
 from peerdisco.spec.calls.call_limits import CallLimits
@@ -379,6 +380,45 @@ class RunInfo(Message, frozen=True, array_like=True):
     follows_success: bool = False
 
 
+class Slice(Message, frozen=True, array_like=True, gc=False):
+    """The byte range of a small file in the combined blob `url`, which holds many such files."""
+
+    url: str
+    offset: int
+    size: int
+
+
+_SLICE = struct.Struct(">III")
+
+
+class SliceTable(Message, frozen=True, array_like=True):
+    """The `Slice` of each input of a job, if it has one, in a compact form.
+
+    Attributes:
+        urls: The URLs of the combined blobs.
+        rows: For each input, the number of its blob (from 1, or 0 for none), its offset and size.
+    """
+
+    urls: tuple[str, ...]
+    rows: bytes
+
+    @classmethod
+    def build(cls, slices: Sequence[Slice | None]) -> SliceTable | None:
+        """Return the table of these slices, or None if no input has one."""
+        urls = tuple(dict.fromkeys(one.url for one in slices if one))
+        numbers = {url: number for number, url in enumerate(urls, 1)}
+        rows = ((numbers[one.url], one.offset, one.size) if one else (0, 0, 0) for one in slices)
+        return cls(urls, b"".join(_SLICE.pack(*row) for row in rows)) if urls else None
+
+    def is_valid(self, inputs: int) -> bool:
+        rows = _SLICE.iter_unpack(self.rows) if len(self.rows) == inputs * _SLICE.size else None
+        return rows is not None and all(number <= len(self.urls) for number, _, _ in rows)
+
+    def __iter__(self) -> Iterator[Slice | None]:
+        for number, offset, size in _SLICE.iter_unpack(self.rows):
+            yield Slice(self.urls[number - 1], offset, size) if number else None
+
+
 class JobSpec(Message, frozen=True, array_like=True):
     """Everything that the cluster must know about a job without unpickling its code.
 
@@ -397,6 +437,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     Input, which is either `inputs` (see `listed_inputs`) or `blocks`:
         inputs: The replica URLs of each input. A `tag://` URL stands for all blobs of the tag.
         origins, labels, input_names: The `origin`, `label` and `name` of each `Input`, if given.
+        slices: The places of the inputs that are stored only within combined blobs.
         splits: (input name, URL, split) for each file that is divided into several inputs. This
             includes files that a tag lists.
         surplus_splits: How many of the splits exist only in order to use more slots.
@@ -412,7 +453,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         attempts_max: In wire version 1, the number of failures of one task that fail the job.
     Requirements on nodes:
         python: The `major.minor` version that pickled the functions. Workers must have the same.
-        wire: The lowest wire version that supports all features that the job uses.
+        wire: The lowest wire version that supports the job's features; see also `nodes_wire`.
         environment: The environment for the workers, or None for each node's own installation.
         libraries: The libraries that the job's functions import.
         is_plain_sql: True if the job contains no code of the user; see `program/plain_sql.py`.
@@ -471,6 +512,15 @@ class JobSpec(Message, frozen=True, array_like=True):
     parent_has_interval: bool = False
     surplus_splits: int = 0
     is_plain_sql: bool = False
+    slices: SliceTable | None = None
+
+    @property
+    def nodes_wire(self) -> int:
+        """The lowest wire version whose nodes can run the job.
+
+        `wire` is part of each cache key, so it must not depend on how the inputs were uploaded.
+        """
+        return max(self.wire, Feature.COMBINED_BLOBS.since if self.slices else 1)
 
     @property
     def shares_workers(self) -> bool:
@@ -486,8 +536,19 @@ class JobSpec(Message, frozen=True, array_like=True):
     def listed_inputs(self) -> Iterator[Input]:
         """Return the inputs as they were submitted, without expanding tags or splitting files."""
         origins, names = chain(self.origins, repeat("")), chain(self.input_names, repeat(""))
-        rows = zip(self.inputs, chain(self.labels, repeat(0)), origins, names, strict=False)
-        return (Input(urls, label, origin=origin, name=name) for urls, label, origin, name in rows)
+        labels, slices = chain(self.labels, repeat(0)), chain(self.slices or (), repeat(None))
+        rows = zip(self.inputs, labels, origins, names, slices, strict=False)
+        return (
+            Input(urls, label, origin=origin, name=name, slice=place)
+            for urls, label, origin, name, place in rows
+        )
+
+    def stored_inputs(self) -> Sequence[tuple[str, ...]]:
+        """Return the URLs of the inputs, with the combined blobs in place of the files in them."""
+        if self.slices is None:
+            return self.inputs
+        single = (urls for urls, place in zip(self.inputs, self.slices, strict=True) if not place)
+        return [*single, *((url,) for url in self.slices.urls)]
 
 
 class Input(Message, frozen=True, array_like=True, gc=False):
@@ -504,6 +565,7 @@ class Input(Message, frozen=True, array_like=True, gc=False):
         name: The name of the job input to which this input belongs.
         split: The part of the file to read, or None for the whole file.
         items: In a job over items, the first item's index and the item count, in place of `urls`.
+        slice: The place of the contents, if `urls` names a blob that was never stored by itself.
     """
 
     urls: tuple[str, ...]
@@ -516,6 +578,12 @@ class Input(Message, frozen=True, array_like=True, gc=False):
     name: str = ""
     split: Split | None = None
     items: tuple[int, int] | None = None
+    slice: Slice | None = None
+
+    @property
+    def stored_urls(self) -> tuple[str, ...]:
+        """The URLs under which the contents are stored. `urls` identifies the contents."""
+        return (self.slice.url,) if self.slice else self.urls
 
     @property
     def described(self) -> str:

@@ -26,25 +26,39 @@ def measure_embedding(folder: Path, options: Any) -> dict[str, float]:
     download_model()
     source = folder / "texts.parquet"
     write_texts(source, round(TEXTS * options.size))
-    times = take_turns(source, ["pool", "peerdisco", *options.peers], options)
+    times = take_turns(source, folder, ["pool", "peerdisco", *options.peers], options)
     figures = compare(times, "peerdisco", ["pool"], "embed{}_x_pool")
     return figures | compare(times, "peerdisco", options.peers, "embed{}_x_peer")
 
 
 def measure_images(folder: Path, options: Any) -> dict[str, float]:
-    source = folder / "images"
-    write_images(source, round(IMAGES * options.size))
-    times = take_turns(source, ["peerdisco", "in_place", *options.peers], options)
+    source = prepare_images(folder, options)
+    times = take_turns(source, folder, ["peerdisco", "in_place", *options.peers], options)
     figures = compare(times, "peerdisco", options.peers, "images{}_x_peer")
     return figures | compare(times, "in_place", options.peers, "in_place{}_x_peer")
 
 
-def take_turns(source: Path, systems: Sequence[str], options: Any) -> Times:
+def measure_embedded_images(folder: Path, options: Any) -> dict[str, float]:
+    source = prepare_images(folder, options)
+    times = take_turns(source, folder, ["embedded", *options.peers], options)
+    return compare(times, "embedded", options.peers, "embedded{}_x_peer")
+
+
+def prepare_images(folder: Path, options: Any) -> Path:
+    """Return the folder of the images, and write them unless an earlier run has kept them."""
+    count = round(IMAGES * options.size)
+    source: Path = (options.images or folder).absolute() / str(count) / "images"
+    if len(list(source.glob("*/*.jpg"))) != count:
+        write_images(source, count)
+    return source
+
+
+def take_turns(source: Path, folder: Path, systems: Sequence[str], options: Any) -> Times:
     """Run each system in a new process in every round. Raises SystemFailed for a wrong result."""
     times: dict[str, list[list[float]]] = {system: [] for system in systems}
     expected = None
     for turn, system in enumerate(list(systems) * options.rounds):
-        target = source.with_name(f"result-{turn}")
+        target = folder / f"result-{turn}"
         command = [sys.executable, "-m", "inference_parts.systems", system, source, target]
         ended = subprocess.run(
             command, capture_output=True, text=True, timeout=options.limit, check=False

@@ -49,21 +49,26 @@ def timed() -> Iterator[None]:
 
 
 def run_peerdisco(source: Path, target: Path, *, is_in_place: bool = False) -> None:
-    import peerdisco
     from peerdisco.demo.nodes import daemons
 
-    read = peerdisco.read  # This imports the dataset package before the timing begins.
     with (
         TemporaryDirectory(prefix="peerdisco-bench-") as folder,
         daemons(Path(folder), 1, ("--slots", str(PROCESSORS))) as (node,),
-        timed(),
     ):
+        run_query(source, target, node.http, is_in_place=is_in_place)
+
+
+def run_query(source: Path, target: Path, peer: str, *, is_in_place: bool = False) -> None:
+    import peerdisco
+
+    read = peerdisco.read  # This imports the dataset package before the timing begins.
+    with timed():
         if source.is_file():
-            rows = read(source, peer=node.http)
+            rows = read(source, peer=peer)
             model = peerdisco.per_process(OnColumns, Embed, "id", "text")
         else:
             files = sorted(map(Path.as_uri, source.glob("*/*.jpg"))) if is_in_place else source
-            rows = read(files, "files", peer=node.http)
+            rows = read(files, "files", peer=peer)
             model = peerdisco.per_process(OnColumns, Resize, "name", "content")
         rows = rows.map_batches(model, rows=BATCH_ROWS, format="numpy", parallel=True)
         rows.write(target.as_uri())
@@ -136,6 +141,7 @@ def run_ray(source: Path, target: Path) -> None:
 SYSTEMS = {
     "peerdisco": run_peerdisco,
     "in_place": partial(run_peerdisco, is_in_place=True),
+    "embedded": partial(run_query, peer=":embedded:"),
     "pool": run_pool,
     "daft": run_daft,
     "ray": run_ray,

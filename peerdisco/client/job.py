@@ -181,6 +181,7 @@ class Job(Future):
         resumable_for: float | None = None,
         secrets: Collection[str] | Mapping[str, str] | None = None,
         env: Mapping[str, str] | None = None,
+        group_files: bool = False,
     ) -> Self:
         """Submit the job under a new unique name, and return the job without waiting for results.
 

@@ -413,6 +413,18 @@ _TABLE = (
         flag=Flag("Bytes of a Parquet file for each task, such as 64M.", metavar="SIZE"),
     ),
     Option(
+        "group_files",
+        "Whether each map task reads several small files, which is faster if there are hundreds. "
+        "Your functions then see the entries of several files in one task. By default, and with "
+        "`max_failed_inputs`, each file has its own task.",
+        Destination.CLIENT,
+        checks.switch,
+        default=False,
+        wire=Feature.FEWER_TASKS.since,
+        stage="map",
+        flag=Flag("Whether a task reads several small files.", checks.truth, metavar="true|false"),
+    ),
+    Option(
         "save_results",
         "Disco's name for `save`.",
         Destination.SPEC,

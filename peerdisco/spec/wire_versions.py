@@ -109,6 +109,7 @@ class Feature(enum.Enum):
     SPLIT_CLUSTERS = 9, "Nodes report that the sides of an outage have given each other up."
     TIMED_CALLS = 9, "Tasks count the calls that succeed or time out under `call_timeout`."
     SHRINK_REPORTS = 9, "A regular run may shrink an inferred load, which its schedule reports."
+    COMBINED_BLOBS = 9, "An input may be a slice of a blob that holds many small files."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -127,7 +127,7 @@ class LocalRunner:
         self._files = LocalFiles(folder)
         self._attempts = 0
         self._persistent: Persistent | None = None
-        self._split_copies: dict[str, Path] = {}
+        self._shared_copies: dict[str, Path] = {}
         """The local copy of each split file, which all of its splits read."""
         self._sample_keys = 0
         self._ranges = ""
@@ -409,14 +409,15 @@ class LocalRunner:
         kind = InputKind.RECORDS if task_input.producer >= 0 else InputKind.LINES
         if not (url.startswith(FILE) and (path := Path(file_path(url))).exists()):
             assert self._fetch is not None
-            path = self._split_copies.setdefault(url, copy_path) if task_input.split else copy_path
+            urls = task_input.stored_urls
+            is_shared = task_input.split or task_input.slice
+            path = self._shared_copies.setdefault(urls[0], copy_path) if is_shared else copy_path
             if path == copy_path:
-                with self._fetch(task_input.urls) as source, path.open("wb") as target:
+                with self._fetch(urls) as source, path.open("wb") as target:
                     shutil.copyfileobj(source, target)
-        size = path.stat().st_size
-        return LocalInput(
-            url, kind, str(path), size=size, origin=task_input.origin, split=task_input.split
-        )
+        size = task_input.slice.size if task_input.slice else path.stat().st_size
+        local = LocalInput(url, kind, str(path), size=size, origin=task_input.origin)
+        return replace(local, split=task_input.split, slice=task_input.slice)
 
 
 def live_functions(functions: Mapping[str, Any]) -> Functions:

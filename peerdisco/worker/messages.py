@@ -15,7 +15,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 
-from peerdisco.messages import Split
+from peerdisco.messages import Slice, Split
 from peerdisco.spec.calls.call_limits import CallRequest
 from peerdisco.spec.calls.call_marks import MarkedCall
 from peerdisco.spec.messages.task_messages import Assignment, Failed, Finished
@@ -81,6 +81,7 @@ class LocalInput(Message, frozen=True, array_like=True, gc=False):
         stream: The Stream in which it begins at `offset`, if any; `path` is then only a name.
         checksum: The checksum, if it is an output of a task in a stream.
         label: The label, if it is an output that the Assignment does not list.
+        slice: The input's byte range, if the file at `path` is a combined blob.
     """
 
     url: str
@@ -97,6 +98,7 @@ class LocalInput(Message, frozen=True, array_like=True, gc=False):
     offset: int = 0
     checksum: bytes = b""
     label: int | None = None
+    slice: Slice | None = None
 
 
 class Check(Message, frozen=True, array_like=True):

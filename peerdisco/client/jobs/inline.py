@@ -426,7 +426,7 @@ def _first_inputs(cluster: Cluster, spec: JobSpec) -> Iterator[Input]:
     for entry in spec.listed_inputs():
         for replicas in expand(cluster, [entry.urls], token=default_token(write=False)):
             origin = entry.origin or str(file_name(replicas) or "")
-            yield Input(readable(replicas), origin=origin, name=entry.name)
+            yield Input(readable(replicas), origin=origin, name=entry.name, slice=entry.slice)
 
 
 def _load_functions(data: bytes, pack: Pack) -> dict[str, Any]:

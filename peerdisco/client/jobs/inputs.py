@@ -36,7 +36,7 @@ from peerdisco.client.table_ids import table_id
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
-from peerdisco.messages import Cut
+from peerdisco.messages import Cut, Slice
 from peerdisco.spec.job_options import BYTES
 from peerdisco.spec.writing.table_folders import name_in_table
 from peerdisco.spec.writing.written_output import SUCCESS, WRITES, is_part
@@ -123,12 +123,19 @@ class PackInputs:
         origins: The display names of the inputs, in the same order; empty if no input has a name.
         pushed: The tag entries of the files that were uploaded for the job.
         cut: How these files were cut into chunks.
+        slices: For each input, its place in a combined blob, or None.
     """
 
     inputs: tuple[tuple[str, ...], ...]
     origins: tuple[str, ...]
     pushed: tuple[tuple[str, ...], ...] = ()
     cut: Cut = UNCUT
+    slices: tuple[Slice | None, ...] = ()
+
+    def find_slices(self) -> dict[str, Slice]:
+        """Return the places of the inputs that are in combined blobs, by their own URLs."""
+        pairs = zip(self.inputs, self.slices, strict=False)
+        return {urls[0]: place for urls, place in pairs if place}
 
 
 def find_inputs(
@@ -266,24 +273,28 @@ def push_inputs(
     sent = [
         path for path in paths if chunking or path not in in_place or (split and may_grow(path))
     ]
-    blobs = (uploader or Uploader(cluster, job)).store(sent, chunking)
-    resolved: list[tuple[tuple[str, ...], str]] = []
+    uploader = uploader or Uploader(cluster, job)
+    blobs = uploader.store(sent, chunking)
+    resolved: list[tuple[tuple[str, ...], str, Slice | None]] = []
     files: list[tuple[str, ...]] = []
     for entry in locations:
         if isinstance(entry, Path):
             name = name_location(entry)
             name = name_in_table(name) if name in in_tables else name
             if entry not in blobs:
-                resolved.append(((in_place[entry],), printable_name(name)))
+                resolved.append(((in_place[entry],), printable_name(name), None))
             for blob, part in blobs.get(entry, ()):
-                resolved.append(((blob.url,), f"{part or ''}{printable_name(name)}"))
-                files.append(tuple(entry_of(blob, entry.name, part)))
+                place = uploader.slices.get((entry, blob.id))
+                resolved.append(((blob.url,), f"{part or ''}{printable_name(name)}", place))
+                if place is None:
+                    files.append(tuple(entry_of(blob, entry.name, part)))
         elif entry[0] in in_tables:
-            resolved.append((entry, name_in_table(entry[0])))
+            resolved.append((entry, name_in_table(entry[0]), None))
         else:
-            resolved.append((readable(entry), str(file_name(entry) or "")))
-    inputs, origins = zip(*resolved, strict=True) if resolved else ((), ())
-    return PackInputs(inputs, origins if any(origins) else (), tuple(files), cut)
+            resolved.append((readable(entry), str(file_name(entry) or ""), None))
+    inputs, origins, slices = zip(*resolved, strict=True) if resolved else ((), (), ())
+    files += dict.fromkeys((place.url,) for place in slices if place)
+    return PackInputs(inputs, origins if any(origins) else (), tuple(files), cut, slices)
 
 
 def _choose_chunk_bytes(cluster: Cluster, paths: Sequence[Path], *, has_rows: bool) -> int:

@@ -49,7 +49,7 @@ from peerdisco.client.storage.chunks import CHUNK_BYTES
 from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import deferred_warnings, warn
-from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, JobSpec, Split
+from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, JobSpec, SliceTable, Split
 from peerdisco.spec.inputs.file_groups import add_teams
 from peerdisco.spec.inputs.stage_inputs import read_later
 from peerdisco.spec.messages.stage_messages import Grouping
@@ -306,7 +306,12 @@ def _push_all(
     paths = [[entry for entry in source.locations if isinstance(entry, Path)] for source in sources]
     in_place = find_urls(chain.from_iterable(paths)) if values.get("in_place") else {}
     known = resumed.uploaded if resumed is not None else ()
-    with closing(Uploader(cluster, job, known, is_inline="runner" in values)) as uploader:
+    # The readers of other jobs may need real files. With `max_failed_inputs`, one lost blob should
+    # cost one file. A resumed job's single blobs need not be sent again.
+    may_combine = "sql_inputs" in values and not values.get("max_failed_inputs")
+    may_combine &= resumed is None or resumed.spec.slices is not None
+    uploader = Uploader(cluster, job, known, is_inline="runner" in values, may_combine=may_combine)
+    with closing(uploader):
         uploads = [
             partial(_push, cluster, job, source, cuts, uploader, in_place) for source in sources
         ]
@@ -384,6 +389,7 @@ def _with_inputs(
         wire=max(Feature.FOREIGN_CODE.since, spec.wire) if has_foreign_input else spec.wire,
         origins=tuple(origins) if any(origins) else (),
         input_names=tuple(names) if any(names) else (),
+        slices=SliceTable.build([place for _, packed in pushed for place in packed.slices]),
         labels=_input_labels(inputs) if "pipeline" in plan.values else (),
     )
 
@@ -418,21 +424,22 @@ def _choose_file_groups(
     values = source.plan.values
     entries = (entry for stage in source.plan.stages for entry in stage.inputs)
     fixed_length = max((e.group_length for e in entries if e.name == source.name), default=0)
-    may_group = fixed_length or source.name in values.get("sql_inputs", ())
+    fractions = values.get("sql_inputs", {})
+    may_group = fixed_length or source.name in fractions or values.get("group_files")
     # `max_failed_inputs` skips whole tasks, so each file needs its own task.
     if not may_group or values.get("max_failed_inputs"):
         return None
-    from peerdisco.client.jobs import small_files  # Only datasets need it.
+    from peerdisco.client.jobs import small_files  # Most classic jobs do not need it.
 
     if fixed_length:
-        return small_files.group_by_folder(cluster, source.name, pushed.inputs, fixed_length)
+        return small_files.group_by_folder(cluster, source.name, pushed, fixed_length)
     length = small_files.CACHED_LENGTH if "cache" in values else None
     if resumed is not None:
         length = next(
             (rule.length for rule in resumed.spec.file_groups if rule.name == source.name), 1
         )
-    sizes = small_files.measure_files(cluster, pushed.inputs)
-    excess = int(max(1, values["sql_inputs"][source.name]))  # The files may decode to far more.
+    sizes = small_files.measure_files(cluster, pushed)
+    excess = int(max(1, fractions.get(source.name, 1)))  # The files may decode to far more.
     sizes = [(url, size and size * excess) for url, size in sizes]
     return small_files.choose_groups(cluster, source.name, sizes, length)
 
@@ -460,9 +467,8 @@ def _choose_splits(
     candidates = [(url,) for url in groups.large] if groups else pushed.inputs
     fraction = plan.values.get("sql_inputs", {}).get(source.name, 1.0)
     is_flexible = all(stage.slots for stage in plan.stages)
-    chosen, size, surplus = choose_splits(
-        cluster, candidates, size, schemes, cut.split_bytes, fraction, is_flexible=is_flexible
-    )
+    choose = partial(choose_splits, is_flexible=is_flexible, slices=pushed.find_slices())
+    chosen, size, surplus = choose(cluster, candidates, size, schemes, cut.split_bytes, fraction)
     splits = [(source.name, url, split) for url, split in chosen.items()]
     return splits, msgspec.structs.replace(cut, split_bytes=size), surplus
 

@@ -58,7 +58,7 @@ DETAILS_MAX = 100
 
 NOT_IN_KEY = frozenset(
     {
-        *("input", "inputs", "split_size", "sql_inputs"),  # they are in the keys of the tasks
+        *("input", "inputs", "split_size", "sql_inputs", "group_files"),  # in the keys of the tasks
         "query_times",  # the stages that use one have it in their SQL
         "output_change",  # only the commit reads it
         *("retries", "retry_on", "timeout", "max_failed_inputs", "max_bad_records", "backups"),

@@ -1,4 +1,4 @@
-"""Chooses how many small files each task of a dataset reads. See `spec/inputs/file_groups.py`."""
+"""Chooses how many small files each task reads. See `spec/inputs/file_groups.py`."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import PeerdiscoError
 from peerdisco.client.file_cache import FILE_CACHE
+from peerdisco.client.jobs.inputs import PackInputs
 from peerdisco.client.tagging.walking import expand
 from peerdisco.messages import FileGroups
 from peerdisco.stores.urls import locate
@@ -40,9 +41,7 @@ TASKS_PER_SLOT = 2
 Sizes = list[tuple[str, int | None]]
 
 
-def measure_files(
-    cluster: Cluster, inputs: Sequence[Sequence[str]], *, is_parallel: bool = False
-) -> Sizes:
+def measure_files(cluster: Cluster, pushed: PackInputs, *, is_parallel: bool = False) -> Sizes:
     """Return the URL and size of each input file, for grouping small files into tasks.
 
     The list is empty if the files should not be grouped.
@@ -51,7 +50,7 @@ def measure_files(
     """
     least, most = (2, PARALLEL_FILES_MAX) if is_parallel else (FILES_MIN, FILES_MAX)
     try:
-        entries = islice(expand(cluster, inputs, ignore_missing=True), most + 1)
+        entries = islice(expand(cluster, pushed.inputs, ignore_missing=True), most + 1)
         replicas = [readable(entry) for entry in entries if entry]
     except PeerdiscoError:  # The coordinator reports a tag that cannot be read.
         return []
@@ -59,10 +58,11 @@ def measure_files(
     if has_mirrors or not least <= len(replicas) <= most:
         return []
     sizes: dict[str, int | None] = dict.fromkeys(urls[0] for urls in replicas)
+    sizes.update((url, place.size) for url, place in pushed.find_slices().items())
     # Stop at the first failure, because each further file could cost a timeout. The errors of
     # fsspec have no common base class.
     with suppress(Exception):
-        sizes.update(_find_sizes(cluster, list(sizes)))
+        sizes.update(_find_sizes(cluster, [url for url, size in sizes.items() if size is None]))
     return [(urls[0], sizes[urls[0]]) for urls in replicas]
 
 
@@ -105,10 +105,10 @@ def choose_groups(
 
 
 def group_by_folder(
-    cluster: Cluster, name: str, inputs: Sequence[Sequence[str]], length: int
+    cluster: Cluster, name: str, pushed: PackInputs, length: int
 ) -> FileGroups | None:
     """Return the grouping of the files before a parallel step, which ignores the cluster's size."""
-    sizes = measure_files(cluster, inputs, is_parallel=True)
+    sizes = measure_files(cluster, pushed, is_parallel=True)
     large = tuple(url for url, size in sizes if size is None or size > SMALL_BYTES)
     if len(large) == len(sizes) or len(large) > LARGE_FILES_MAX:
         return None

@@ -5,7 +5,7 @@ A file that this machine cannot read in ranges stays one task, which reports wha
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -18,7 +18,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import PeerdiscoError
 from peerdisco.client.file_cache import FILE_CACHE
 from peerdisco.client.tagging.walking import expand
-from peerdisco.messages import Split
+from peerdisco.messages import Slice, Split
 from peerdisco.spec.input_versions import checksum, validator_of_headers, validator_of_info
 from peerdisco.spec.inputs.splits import footer_size
 from peerdisco.stores.urls import is_encoded, locate
@@ -54,6 +54,7 @@ def choose_splits(
     fraction: float = 1.0,
     *,
     is_flexible: bool = False,
+    slices: Mapping[str, Slice] = {},
 ) -> tuple[dict[str, Split], int | None, int]:
     """Choose which Parquet files to split among several tasks.
 
@@ -64,6 +65,7 @@ def choose_splits(
     with one of `schemes` are not split, since the job's own functions open them. If tasks read
     only a `fraction` of each file's bytes, the splits are larger. A value above 1 shrinks them.
     Splits can also be smaller if the job `is_flexible`, meaning that only SQL reads their rows.
+    `slices` contains the places of the files that are in combined blobs.
     """
     urls: dict[str, None] = {}
     with suppress(PeerdiscoError):  # the coordinator reports a tag that cannot be read
@@ -80,7 +82,7 @@ def choose_splits(
     scale = 1 / max(FRACTION_MIN, fraction)
     size_min = int(scale * SPLIT_BYTES_MIN / (FLEXIBLE_FACTOR if is_flexible else 1))
     size_max = int(scale * SPLIT_BYTES_MAX)
-    inspector = _FileInspector(cluster, size or size_min)
+    inspector = _FileInspector(cluster, size or size_min, slices)
     with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
         files = dict(zip(urls, pool.map(inspector.inspect, urls), strict=True))
     if not any(version for _, version in files.values()):
@@ -102,8 +104,9 @@ class _FileInspector:
     A file is large if it exceeds `small_bytes`.
     """
 
-    def __init__(self, cluster: Cluster, small_bytes: int) -> None:
+    def __init__(self, cluster: Cluster, small_bytes: int, slices: Mapping[str, Slice]) -> None:
         self._cluster = cluster
+        self._slices = slices
         self._small_bytes = small_bytes
         self._unreachable: set[str] = set()
         """Servers to skip: only the nodes may reach them, and each file could cost a timeout."""
@@ -130,7 +133,10 @@ class _FileInspector:
 
     @contextmanager
     def _open(self, url: str) -> Iterator[_File]:
-        if url.startswith((BLOB, *WEB)):
+        if place := self._slices.get(url):
+            start, read_at = place.offset, open_for_ranges(self._cluster, place.url).read_at
+            yield _File(place.size, "", lambda offset, size: read_at(start + offset, size))
+        elif url.startswith((BLOB, *WEB)):
             yield open_for_ranges(self._cluster, url)
         elif url.startswith(FILE) and (path := Path(file_path(url))).is_file():
             with path.open("rb") as file:

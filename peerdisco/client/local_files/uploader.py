@@ -6,8 +6,9 @@ which protects the blob exactly as an upload would, and sends whatever could not
 
 from __future__ import annotations
 
+import io
 import threading
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from importlib.util import find_spec
@@ -20,15 +21,19 @@ from peerdisco import __version__
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, Refused
 from peerdisco.client.file_cache import FILE_CACHE
+from peerdisco.client.local_files import combining
 from peerdisco.client.local_files.progress import UploadProgress
 from peerdisco.client.storage.sources import FILES_AT_ONCE, sources_of
 from peerdisco.client.storage.upload import UPLOADS_MAX, identify_blob, upload
+from peerdisco.messages import Slice
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.rest.file_names import Part
 from peerdisco_common.rest.messages import PINNED_BLOBS_MAX, BlobIds, BlobView
 
 if TYPE_CHECKING:
     from peerdisco.client.local_files.hashing import Hashed
     from peerdisco.client.storage.chunk_contents import Chunking
+    from peerdisco.client.storage.chunking import Put
 
 ASKED_BYTES_MIN = 16 << 10
 """Sending fewer bytes costs no more than asking whether the cluster has them."""
@@ -43,11 +48,23 @@ class Uploader:
     Args:
         known: The URLs of chunks that a resumed job keeps, which older nodes could not confirm.
         is_inline: Whether `cluster` only copies files for a job that runs in this process.
+        may_combine: Whether small files may be sent in combined blobs; see `combining.py`.
+
+    Attributes:
+        slices: The places of the blobs that exist only within a combined blob, by file and ID.
     """
 
     def __init__(
-        self, cluster: Cluster, job: str, known: Container[str] = (), *, is_inline: bool = False
+        self,
+        cluster: Cluster,
+        job: str,
+        known: Container[str] = (),
+        *,
+        is_inline: bool = False,
+        may_combine: bool = False,
     ) -> None:
+        self.slices: dict[tuple[Path, str], Slice] = {}
+        self._may_combine = may_combine and not is_inline
         self._cluster = cluster
         self._job = job
         self._known = known
@@ -64,11 +81,65 @@ class Uploader:
         with self._locks.setdefault(paths[0], threading.Lock()):
             stored = self._stored.setdefault(chunking, {})
             new = [path for path in dict.fromkeys(paths) if path not in stored]
+            for batch in combining.plan_batches(self._choose_combined(new)):
+                stored.update(self._store_combined(batch, chunking))
+            new = [path for path in new if path not in stored]
             stored.update(self._store_chunks(new, chunking) if chunking else self._store_whole(new))
             return {path: stored[path] for path in paths}
 
     def close(self) -> None:
         self._progress.close()
+
+    def _choose_combined(self, paths: Sequence[Path]) -> dict[Path, int]:
+        """Return the sizes of the files that should be sent in combined blobs."""
+        sizes = combining.measure_small_files(paths) if self._may_combine else {}
+        if len(sizes) < combining.FILES_MIN:
+            return {}
+        wire = self._cluster.status().facts.wire
+        return sizes if supports(wire, Feature.COMBINED_BLOBS) else {}
+
+    def _store_combined(
+        self, batch: Sequence[Mapping[Path, int]], chunking: Chunking | None
+    ) -> dict[Path, Blobs]:
+        """Store the files of several combined blobs, except for files that are changing."""
+        sizes = {path: size for files in batch for path, size in files.items()}
+        stored, contents = self._make_chunks(sizes, chunking) if chunking else _read_files(sizes)
+        self._progress.add_hashed(sum(sizes.values()))
+        combined = []
+        for files in batch:
+            blobs = ((path, blob.id) for path in files for blob, _ in stored.get(path, ()))
+            if members := [(path, blob) for path, blob in blobs if blob in contents]:
+                parts = {blob: contents[blob] for _, blob in members}
+                combined.append(combining.CombinedBlob(parts, self._progress.add_sent))
+                self.slices.update((member, combined[-1].slices[member[1]]) for member in members)
+        pinned = self._pin(one.blob for one in combined)
+        missing = [one for one in combined if one.blob.id not in pinned]
+        upload(self._cluster, missing, owner=self._job)
+        return stored
+
+    def _make_chunks(
+        self, paths: Iterable[Path], chunking: Chunking
+    ) -> tuple[dict[Path, Blobs], dict[str, bytes]]:
+        """Return the chunks of small text files, and the contents of the chunks that were not sent.
+
+        A compressed file may expand, so chunks are sent as single blobs once the memory is used up.
+        """
+        contents: dict[str, bytes] = {}
+        lock = threading.Lock()
+        free_bytes = 2 * combining.BATCH_BYTES
+
+        def keep(body: Callable[[], BinaryIO]) -> BlobView:
+            nonlocal free_bytes
+            with lock, body() as file:
+                data = file.read(combining.FILE_BYTES_MAX + 1)
+                if len(data) <= min(free_bytes, combining.FILE_BYTES_MAX):
+                    free_bytes -= len(data)
+                    blob = identify_blob(io.BytesIO(data))
+                    contents[blob.id] = data
+                    return blob
+            return self._put_chunk(body)
+
+        return self._split_and_send(list(paths), chunking, keep)[0], contents
 
     def _store_whole(self, paths: Sequence[Path]) -> dict[Path, Blobs]:
         hashed = self._hash(paths)
@@ -90,7 +161,7 @@ class Uploader:
         """Store text files, without splitting a file again if the cluster has all its chunks."""
         hashed = self._hash(paths)
         if not hashed:
-            return self._split_and_send(paths, chunking)[0]
+            return self._split_and_send(paths, chunking, self._put_chunk)[0]
         from peerdisco.client.local_files import hash_cache  # It loads SQLite.
 
         method = repr(chunking), __version__
@@ -108,7 +179,7 @@ class Uploader:
             if all(blob.id in pinned for blob, _ in blobs)
         }
         missing = [path for path in paths if path not in reused]
-        sent, warned = self._split_and_send(missing, chunking)
+        sent, warned = self._split_and_send(missing, chunking, self._put_chunk)
         with suppress(OSError, BadInput):  # A log may be rotated once it has been read.
             # A file that caused a warning is split again, so that every job repeats the warning.
             again = self._hash([path for path in missing if path not in warned])
@@ -117,7 +188,7 @@ class Uploader:
         return reused | sent
 
     def _split_and_send(
-        self, paths: Sequence[Path], chunking: Chunking
+        self, paths: Sequence[Path], chunking: Chunking, put: Put
     ) -> tuple[dict[Path, Blobs], set[Path]]:
         """Return the chunks of each file, and the files that have caused a warning."""
         if not paths:
@@ -125,7 +196,7 @@ class Uploader:
         from peerdisco.client.storage.chunking import chunk_and_put  # It loads zstandard.
 
         sources = sources_of(paths)
-        files, names = chunk_and_put(self._cluster, sources, chunking, self._put_chunk)
+        files, names = chunk_and_put(self._cluster, sources, chunking, put)
         warned = {path for path, source in zip(paths, sources, strict=True) if source.name in names}
         blobs: list[Blobs] = [[(chunk.blob, chunk.part) for chunk in chunks] for chunks in files]
         return dict(zip(paths, blobs, strict=True)), warned
@@ -169,3 +240,14 @@ class Uploader:
         for blob in ids:  # Dividing the files among tasks needs their sizes.
             FILE_CACHE.put((self._cluster.session, blob), sizes[blob])
         return pinned
+
+
+def _read_files(sizes: Mapping[Path, int]) -> tuple[dict[Path, Blobs], dict[str, bytes]]:
+    """Return the blob of each small file that is not changing, and the contents of those blobs."""
+    blobs: dict[Path, Blobs] = {}
+    contents: dict[str, bytes] = {}
+    for path, size in sizes.items():
+        if (data := combining.read_unchanged(path, size)) is not None:
+            blob = identify_blob(io.BytesIO(data))
+            blobs[path], contents[blob.id] = [(blob, None)], data
+    return blobs, contents

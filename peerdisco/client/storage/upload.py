@@ -6,15 +6,21 @@ from collections.abc import Iterable
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from functools import partial
 from threading import Event
-from typing import BinaryIO
+from typing import BinaryIO, Protocol
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.storage.chunks import Piece
 from peerdisco.client.waiting import SLICE_S
 from peerdisco_common.rest.messages import BlobView
 
 UPLOADS_MAX = 4
 HASHED_BYTES = 1 << 20
+
+
+class Contents(Protocol):
+    """The contents of a blob, such as a `Piece` of a file."""
+
+    def open(self, stopped: Event | None = None) -> BinaryIO:
+        """Open the contents as a file. Reading raises Stopped once `stopped` is set."""
 
 
 def identify_blob(file: BinaryIO) -> BlobView:
@@ -35,7 +41,7 @@ def identify_blob(file: BinaryIO) -> BlobView:
 
 def upload(
     cluster: Cluster,
-    pieces: Iterable[Piece],
+    pieces: Iterable[Contents],
     *,
     replicas: int | None = None,
     durability: str | None = None,
@@ -48,7 +54,7 @@ def upload(
     """
     stopped = Event()
 
-    def put(piece: Piece) -> BlobView:
+    def put(piece: Contents) -> BlobView:
         body = partial(piece.open, stopped)
         return cluster.put_blob(
             body, replicas=replicas, durability=durability, owner=owner, tag=tag

@@ -84,7 +84,7 @@ class GroupFormer:
         backoff = self._config.backoff()
         while True:
             wires = members.wires()
-            wire = wire_of_new_job(wires, spec.wire)
+            wire = wire_of_new_job(wires, spec.nodes_wire)
             compatible = members.without_ephemeral(supporting_nodes(members.alive(), wires, wire))
             incompatible = [
                 node for node in wires if node not in supporting_nodes(wires, wires, wire)

@@ -178,7 +178,9 @@ class Jobs:
         members = self._ports.members
         wires = members.wires()
         nodes = [
-            node for node in members.known() if node not in wires or wires[node][1] >= spec.wire
+            node
+            for node in members.known()
+            if node not in wires or wires[node][1] >= spec.nodes_wire
         ]
         refusal = explain_refusal(spec, nodes, members.capacities(), members.name_of)
         return refusal or await self._explain_refusal_beside_run(spec, nodes)

@@ -147,7 +147,8 @@ class Needed:
             raise JobUnreachable(f"cannot determine the inputs of job {name}: {error}") from None
         jobs = [spec.reuse.resumes] if spec.reuse else []
         blobs = []
-        async for urls in in_steps((*spec.inputs, *(block.urls for block in spec.blocks or ()))):
+        items = (block.urls for block in spec.blocks or ())
+        async for urls in in_steps((*spec.stored_inputs(), *items)):
             jobs += [job for url in urls for job in _jobs_in(url)]
             blobs += [blob_id(url) for url in urls if url.startswith(BLOB)]
         uploaded = await self._ports.tags.contents(INPUT_TAG + name) if blobs else None

@@ -504,6 +504,10 @@ class Runner:
         directory for the outputs, and `work` is the task's working directory.
         """
 
+        async def hold(url: str) -> str:
+            held = self._job_blobs.hold(running.assignment.job, [url])
+            return (await running.held.enter_async_context(held))[url]
+
         async def run(
             assignment: Assignment, dependencies: Dependencies, check: Check | None
         ) -> Outcome:
@@ -511,7 +515,7 @@ class Runner:
             if check is not None:
                 state = replace(running, assignment=assignment, check=check)
             outcome = await self._attempt(
-                state, Staging(downloads, dependencies=dependencies), target, work
+                state, Staging(downloads, hold, dependencies=dependencies), target, work
             )
             return running.variables.mask.apply_to_fields(outcome, *MASKED_FIELDS)
 

@@ -99,7 +99,7 @@ class Running:
             output.
         blob_paths: The local paths of the blobs that the task's `map` or Executor calls need, by
             URL.
-        held: Keeps the blobs in `blob_paths` on this node until the attempt ends.
+        held: Keeps `blob_paths` and combined blobs on this node until the attempt ends.
         inline: The contents of results that the worker has sent instead of writing files, by path.
         has_files: Whether the directory of the attempt's outputs may exist.
         devices: The numbers of the attempt's GPUs.

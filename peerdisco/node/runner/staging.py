@@ -3,6 +3,7 @@
 | URL                       | becomes                                                   |
 |---------------------------|-----------------------------------------------------------|
 | `blob:b3-...`             | this node's own copy, else a verified copy or stream      |
+| the same, with a `Slice`  | a range of this node's copy of the combined blob          |
 | `segment://<node>/<path>` | a range of one stream for all of that node (`shuffle/`);  |
 |                           | without an index its file, or a copy in the spool         |
 | `http://`, `https://`     | a copy in the spool, or a stream (`large_inputs.py`)      |
@@ -93,9 +94,11 @@ class Staging:
         blames: Maps each stream number to a function that finds which inputs made that stream fail.
         dependencies: What the attempt has read, which decides whether its outputs can be reused
             later.
+        hold: Returns the path of a blob, which stays on this node until the attempt ends.
     """
 
     downloads: Downloads
+    hold: Callable[[str], Awaitable[str]]
     streams: list[Stream] = field(default_factory=list)
     blames: dict[int, Blame] = field(default_factory=dict)
     dependencies: Dependencies = field(default_factory=Dependencies)
@@ -175,6 +178,7 @@ class Stager:
         """
         staged: dict[int, LocalInput | Unreadable] = {}
         by_node: dict[str, list[int]] = {}
+        by_blob: dict[str, list[int]] = {}
         batches: list[tuple[str, list[int]]] = []
         local_numbers: list[int] = []
         # Indexed outputs are grouped by node, so that one stream carries all outputs of a node. Raw
@@ -182,6 +186,8 @@ class Stager:
         for number, item in enumerate(given):
             if item.digest:
                 by_node.setdefault(split_segment_url(item.urls[0])[0], []).append(number)
+            elif item.slice:
+                by_blob.setdefault(item.slice.url, []).append(number)
             elif all(prefix_of(url) in (RAW, FILE) for url in item.urls):
                 local_numbers.append(number)
             else:
@@ -189,10 +195,12 @@ class Stager:
         staging.downloads.expect(len(by_node) + len(batches))
 
         async def stage(batch: tuple[str, list[int]]) -> None:
-            node, numbers = batch
+            source, numbers = batch
             inputs = [given[number] for number in numbers]
-            if node:
-                found = await self._stage_outputs(node, inputs, staging)
+            if source in by_node:
+                found = await self._stage_outputs(source, inputs, staging)
+            elif source in by_blob:
+                found = await _stage_slices(source, inputs, staging)
             else:
                 found = [await self._stage(given[n], staging, f"in-{first + n}") for n in numbers]
             for number, item, local in zip(numbers, inputs, found, strict=True):
@@ -203,7 +211,7 @@ class Stager:
                     )
 
         await stage(("", local_numbers))
-        await each([*by_node.items(), *batches], stage, self._config.fetches_max)
+        await each([*by_node.items(), *by_blob.items(), *batches], stage, self._config.fetches_max)
         return [staged[number] for number in range(len(given))]
 
     async def bundles(self, assignment: Assignment, staging: Staging) -> list[Unreadable]:
@@ -354,6 +362,18 @@ class Stager:
             async for _ in pieces:
                 pass
         return path
+
+
+async def _stage_slices(
+    url: str, inputs: Sequence[Input], staging: Staging
+) -> Sequence[LocalInput | Unreadable]:
+    """Open the inputs that are in the combined blob `url`. All tasks of a node share one copy."""
+    try:
+        path = await staging.hold(url)
+    except Exception as error:  # any error of the storage
+        reasons = (f"blob: {why_unreadable(error)}",)
+        return [Unreadable(given, reasons, isinstance(error, GONE)) for given in inputs]
+    return [LocalInput(given.urls[0], InputKind.LINES, path, slice=given.slice) for given in inputs]
 
 
 def why_unreadable(error: Exception) -> str:

@@ -1,4 +1,4 @@
-"""Groups small, consecutive input files of a dataset, so that one task reads several.
+"""Groups small, consecutive input files, so that one task reads several.
 
 Pure: it does no I/O and reads no clock.
 

@@ -68,6 +68,7 @@ from peerdisco.dataflow.texts.csv_parts import header_of
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.streams import READ_BYTES, measure_size
 from peerdisco.functions.commands import feeds_command
+from peerdisco.messages import Slice
 from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.input_versions import (
     CHANGED,
@@ -315,7 +316,7 @@ class Entries:
         reports what it has read with `count_read`.
         """
         inputs = [local for local in self._inputs if local.name == name]
-        if any(local.stream or not local.path for local in inputs):
+        if any(local.stream or local.slice or not local.path for local in inputs):
             return []
         if sys.platform != "linux":  # Elsewhere, `sysconf` may be missing or report no limit.
             return []
@@ -607,11 +608,22 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
     failures: list[OSError] = []
     for path in (local.path, *local.replicas):
         try:
-            return files.open_read(path)
+            file = files.open_read(path)
+            return _read_slice(file, local.slice) if local.slice else file
         except OSError as error:
             failures.append(error)
     first = failures[0]
     raise InputError(f"cannot open {_name(local)}: {first.strerror or first}") from first
+
+
+def _read_slice(blob: BinaryIO, place: Slice) -> BinaryIO:
+    """Return one small file of a combined blob, and close the blob. Raises OSError."""
+    with blob:
+        blob.seek(place.offset)
+        contents = blob.read(place.size)
+    if len(contents) < place.size:
+        raise OSError(f"this node's copy of {place.url} is truncated")
+    return io.BytesIO(contents)
 
 
 @contextmanager

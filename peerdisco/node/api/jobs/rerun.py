@@ -211,7 +211,7 @@ class RerunApi:
 def _list_blob_inputs(spec: JobSpec) -> list[Sequence[str]]:
     """Return tag entries for all blobs that a job needs: inputs, call arguments and wheels."""
     entries: list[Sequence[str]] = [
-        urls for urls in spec.inputs if any(url.startswith(BLOB) for url in urls)
+        urls for urls in spec.stored_inputs() if any(url.startswith(BLOB) for url in urls)
     ]
     block_urls = dict.fromkeys(url for block in spec.blocks or () for url in block.urls)
     entries += [(url,) for url in block_urls]

@@ -40,6 +40,7 @@ def describe_spec(spec: JobSpec | None, request: DescriptionRequest) -> Descript
         labels=select_page(spec.labels),
         stages=tuple(replace(stage, prunings=()) for stage in spec.stages),
         splits=(),
+        slices=None,
         file_groups=(),
         cuts=(),
         traits=(),

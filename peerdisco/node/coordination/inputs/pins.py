@@ -52,7 +52,7 @@ class InputPins:
 
         def list_urls() -> Iterator[str]:
             inputs = () if self._is_over else replica.state.inputs or ()
-            return (url for given in inputs for url in given.urls)
+            return (url for given in inputs for url in given.stored_urls)
 
         with self._blobs.reading(self._job, list_urls):
             await self._pin_later(replica, after_s)
@@ -88,7 +88,7 @@ class InputPins:
 
         Raises LookupError if a blob no longer exists. Storage errors propagate.
         """
-        all_urls = in_steps(given.urls for given in inputs)
+        all_urls = in_steps(given.stored_urls for given in inputs)
         entries = [urls async for urls in all_urls if any(url.startswith(BLOB) for url in urls)]
         # The lock and the check keep a late write from recreating the tag after `release`.
         async with self._lock:

@@ -135,7 +135,7 @@ def _fit_size_limit(inputs: list[Input]) -> list[Input]:
         <= INPUTS_BYTES_MAX
     ):
         return inputs
-    return [Input(given.urls, given.label, name=given.name) for given in inputs]
+    return [Input(given.urls, given.label, name=given.name, slice=given.slice) for given in inputs]
 
 
 def check_limits(inputs: Sequence[Sequence[str]], names: Sequence[str] = ()) -> None:
@@ -207,7 +207,7 @@ def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Se
 
     def locate(item: Input) -> Sequence[str]:
         nodes: dict[str, None] = {}
-        for url in item.urls:
+        for url in item.stored_urls:
             with suppress(ValueError):
                 if url.startswith(BLOB):
                     nodes.update(dict.fromkeys(replica_set(blob_id(url).lstrip("/"))))

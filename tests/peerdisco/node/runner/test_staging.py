@@ -33,7 +33,8 @@ class Staging:
         task = self.world.assignment("b3-pack", "map", list(inputs))
         spool = Spool(self.node.disk, "spool/x/1.0", limit)
         return await self._stager.inputs(
-            task.inputs, module.Staging(Downloads(spool, asyncio.ensure_future, ExecutionConfig()))
+            task.inputs,
+            module.Staging(Downloads(spool, asyncio.ensure_future, ExecutionConfig()), None),
         )
 
     async def one(self, *urls):
