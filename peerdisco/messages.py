@@ -271,7 +271,7 @@ class Cut(Message, frozen=True, array_like=True):
         name: The input's name in `Job.run(inputs=...)`.
         chunk_bytes: The size of the chunks of local files.
         is_growing: True if the first chunks of each file are smaller.
-        split_bytes: The size of the splits of Parquet files.
+        split_bytes: The size of the splits of Parquet files, or of the ranges of text files.
     """
 
     name: str = ""

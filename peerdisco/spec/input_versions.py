@@ -268,6 +268,15 @@ def checksum(read_at: ReadAt, size: int, validator: str) -> str:
     return f"{size}-{digest.hexdigest()[:16]}"
 
 
+def version_of_text(descriptor: int) -> str:
+    """Return the validator of a local text file, which is equal on all machines that share it.
+
+    Unlike a Parquet file, a text has no footer that reveals a rewrite, so its time must count.
+    """
+    version = FileVersion.of(descriptor)
+    return f"{version.size}-{version.modified_ns}-{version.samples}"
+
+
 def validator_of_info(info: Mapping[str, Any], keys: Iterable[str] = ID_KEYS + TIME_KEYS) -> str:
     """Return a version identifier, such as an ETag, from fsspec's metadata, or an empty string."""
     return next((str(info[key]).strip('"') for key in keys if info.get(key)), "")

@@ -407,10 +407,11 @@ _TABLE = (
         "split_size",
         "The approximate number of bytes of a Parquet file that each task reads with "
         "`parquet_reader`, such as `'64M'`. With 0, files are not split. The default is "
-        "between 16M and 128M, chosen to keep all slots busy.",
+        "between 16M and 128M, chosen to keep all slots busy. If you set this option, it also "
+        "splits [text files on a shared disk or in an object store](inputs.md#large-text-files).",
         Destination.CLIENT,
         amounts.split_size,
-        flag=Flag("Bytes of a Parquet file for each task, such as 64M.", metavar="SIZE"),
+        flag=Flag("Bytes of a large file for each task, such as 64M.", metavar="SIZE"),
     ),
     Option(
         "group_files",
@@ -473,6 +474,12 @@ _TABLE = (
     Option(
         "sql_inputs",
         "The inputs of a dataset that only SQL reads, each with the fraction of its bytes needed.",
+        Destination.CLIENT,
+        internal=True,
+    ),
+    Option(
+        "text_inputs",
+        "The inputs of a dataset whose text files may be split, each with any `split_size`.",
         Destination.CLIENT,
         internal=True,
     ),

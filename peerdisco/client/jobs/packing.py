@@ -51,6 +51,7 @@ from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import deferred_warnings, warn
 from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, JobSpec, SliceTable, Split
 from peerdisco.spec.inputs.file_groups import add_teams
+from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.inputs.stage_inputs import read_later
 from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.spec.wire_versions import Feature
@@ -133,11 +134,15 @@ def _warn_about_inputs(plan: JobPlan, sources: Sequence[_Source]) -> None:
     """Warn if `split_size` has no effect, or if an input is empty."""
     first = plan.stages[0]
     is_split = first.grouping is Grouping.SPLIT  # a task of `group_all` runs without input
-    can_split = (reads_row_groups(source.plan.functions, first.name) for source in sources)
+    can_split = (
+        reads_row_groups(source.plan.functions, first.name) or _may_split_text(source)
+        for source in sources
+    )
     if plan.values.get("split_size") and not (is_split and any(can_split)):
         warn(
             "split_size has no effect: it is for maps and 'split' stages with a parquet_reader "
-            "that has no `split` of its own"
+            "that has no `split` of its own, or that read the lines of text files at file:// or "
+            "in an object store without max_bad_records"
         )
     for source in sources:
         is_job_result = isinstance(source.plan.values.get("input"), ResultUrls)
@@ -406,13 +411,18 @@ def _with_tasks(
     """
     groups = [_choose_file_groups(cluster, source, inputs, resumed) for source, inputs in pushed]
     divided = [
-        _choose_splits(cluster, source, inputs, grouped)
+        _choose_text_ranges(cluster, source, inputs, grouped, resumed)
+        if _may_split_text(source)
+        else _choose_splits(cluster, source, inputs, grouped)
         for (source, inputs), grouped in zip(pushed, groups, strict=True)
     ]
+    splits = tuple(split for splits, _, _ in divided for split in splits)
+    has_ranges = any(is_text_range(split) for _, _, split in splits)
     return msgspec.structs.replace(
         spec,
+        wire=max(spec.wire, Feature.TEXT_RANGES.since) if has_ranges else spec.wire,
         file_groups=add_teams(filter(None, groups), spec.stages),
-        splits=tuple(split for splits, _, _ in divided for split in splits),
+        splits=splits,
         cuts=tuple(cut for _, cut, _ in divided if cut != Cut(cut.name)),
         surplus_splits=sum(surplus for _, _, surplus in divided),
     )
@@ -471,6 +481,47 @@ def _choose_splits(
     chosen, size, surplus = choose(cluster, candidates, size, schemes, cut.split_bytes, fraction)
     splits = [(source.name, url, split) for url, split in chosen.items()]
     return splits, msgspec.structs.replace(cut, split_bytes=size), surplus
+
+
+def _may_split_text(source: _Source) -> bool:
+    """Return True if the job allows byte ranges of an input's text files, and it may have some."""
+    plan = source.plan
+    urls = (entry[0] for entry in source.locations if isinstance(entry, tuple) and entry)
+    if not plan.splits or not any(url.startswith(FILE) or is_foreign(url) for url in urls):
+        return False
+    if "text_inputs" in plan.values:
+        return source.name in plan.values["text_inputs"]
+    # Only a dataset can recover from a cut inside quotes, because it calls none of the user's code.
+    has_quotes = plan.rows is not None and plan.rows.quoting
+    is_plain = not (has_quotes or plan.worker or plan.values.get("max_bad_records"))
+    is_scanned = plan.stages[0].grouping is Grouping.SPLIT
+    return is_plain and is_scanned and bool(plan.values.get("split_size"))
+
+
+def _choose_text_ranges(
+    cluster: Cluster,
+    source: _Source,
+    pushed: PackInputs,
+    groups: FileGroups | None,
+    resumed: ResumedJob | None,
+) -> tuple[list[tuple[str, str, Split]], Cut, int]:
+    """Like `_choose_splits`, but for text files."""
+    from peerdisco.client.jobs import text_splitting  # slow to import
+
+    values = source.plan.values
+    size = values.get("text_inputs", {}).get(source.name, values.get("split_size"))
+    if resumed is not None:  # Its finished tasks fit only the same ranges.
+        if not any(name == source.name for name, _, _ in resumed.spec.splits):
+            return [], pushed.cut, 0
+        size = size or next((c.split_bytes for c in resumed.spec.cuts if c.name == source.name), 0)
+    splitter = text_splitting.TextSplitter(source.plan.reader, values.get("encoding"), size)
+    candidates = [(url,) for url in groups.large] if groups else pushed.inputs
+    chosen = splitter.choose(candidates, values.get("schemes", ()))
+    splits = [(source.name, url, split) for url, split in chosen.items() if split.count > 1]
+    if not splits or text_splitting.find_cluster_obstacle(cluster, values.get("max_failed_inputs")):
+        return [], pushed.cut, 0
+    surplus = sum(text_splitting.count_surplus(split) for _, _, split in splits)
+    return splits, msgspec.structs.replace(pushed.cut, split_bytes=size), surplus
 
 
 def _input_labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:

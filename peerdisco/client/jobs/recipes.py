@@ -58,7 +58,8 @@ DETAILS_MAX = 100
 
 NOT_IN_KEY = frozenset(
     {
-        *("input", "inputs", "split_size", "sql_inputs", "group_files"),  # in the keys of the tasks
+        *("input", "inputs", "split_size", "group_files"),  # they are in the keys of the tasks
+        *("sql_inputs", "text_inputs"),  # they only choose how the inputs are divided
         "query_times",  # the stages that use one have it in their SQL
         "output_change",  # only the commit reads it
         *("retries", "retry_on", "timeout", "max_failed_inputs", "max_bad_records", "backups"),

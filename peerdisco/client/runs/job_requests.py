@@ -43,7 +43,7 @@ from peerdisco_common.urls import blob_id
 PREVIEW_ITEMS_MAX = 8
 PREVIEW_DEPTH_MAX = 3
 FIELDS_MAX = 50
-_COMPARED_SEPARATELY = frozenset({"input", "inputs", "pipeline", "sql_inputs"})
+_COMPARED_SEPARATELY = frozenset({"input", "inputs", "pipeline", "sql_inputs", "text_inputs"})
 _SCALARS = (type(None), int, float, str, dt.date, dt.time, dt.timedelta)
 
 

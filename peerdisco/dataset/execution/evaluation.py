@@ -304,7 +304,7 @@ class Evaluation:
             input_fields = self._input_fields(child)
             read = (encode_row(row, step.documents, input_fields) for row in read)
         if step.is_irregular:
-            return infer_json_types(node, read)
+            return infer_json_types(node, read, self._files.entries.text_range)
         reject = partial(self._reject, node)
         if child.gives_rows:
             read = self._row_places.record(node, read)

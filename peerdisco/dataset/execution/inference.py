@@ -60,6 +60,7 @@ SCHEMAS_MAX = 32
 
 Shapes = Mapping[str, Shape]
 """The observed JSON structure of each column, keyed by column name."""
+_NOTES = msgspec.msgpack.Decoder(dict[str, Shape] | tuple[bytes, int, dict[str, Shape]])
 
 
 class Bindings:
@@ -154,10 +155,13 @@ def infer_table_types(node: Operator, tables: Iterable[pa.Table]) -> Iterator[pa
         _publish(node, _serialize(schema))
 
 
-def infer_json_types(node: Operator, records: Iterable[Any]) -> Iterator[pa.Table]:
+def infer_json_types(
+    node: Operator, records: Iterable[Any], text_range: tuple[str, int] | None = None
+) -> Iterator[pa.Table]:
     """Convert JSON rows or chunks to tables, and publish their structure for later stages.
 
-    Values that Arrow cannot represent exactly are passed on as pickles.
+    Values that Arrow cannot represent exactly are passed on as pickles. If the rows come from a
+    byte range, `text_range` has the file's URL and the index of the range.
     """
     seen: list[Shapes] = []
 
@@ -187,7 +191,11 @@ def infer_json_types(node: Operator, records: Iterable[Any]) -> Iterator[pa.Tabl
     else:
         yield from map(table_of, filter(len, records))
     for shapes in seen:
-        _publish(node, msgspec.msgpack.encode(shapes))
+        note: Any = shapes
+        if text_range is not None:  # A URL may contain credentials.
+            url, number = text_range
+            note = blake2b(ascii(url).encode(), digest_size=8).digest(), number, shapes
+        _publish(node, msgspec.msgpack.encode(note))
 
 
 def _shapes_and_arrays(node: Operator, chunk: Chunk) -> dict[str, tuple[Shape, Any]]:
@@ -223,8 +231,24 @@ def _inferred_schema(notes: tuple[bytes, ...], are_shapes: bool) -> pa.Schema:
     if not (are_shapes and notes):
         schemas = sorted((pa.ipc.read_schema(pa.py_buffer(note)) for note in notes), key=_rank)
         return settle_results(schemas)
-    shapes = (msgspec.msgpack.decode(note, type=dict[str, Shape]) for note in notes)
+    shapes = _decode_shapes(notes)
     return _schema(_merge_shapes(sorted(shapes, key=lambda columns: _rank(_schema(columns)))))
+
+
+def _decode_shapes(notes: Iterable[bytes]) -> Iterator[Shapes]:
+    """Decode the structures that tasks have published.
+
+    The ranges of a file are merged in order, so that its columns are ordered as if it were whole.
+    """
+    ranges: dict[bytes, dict[int, Shapes]] = {}
+    for note in map(_NOTES.decode, notes):
+        if isinstance(note, dict):
+            yield note
+        else:
+            file, number, shapes = note
+            ranges.setdefault(file, {})[number] = shapes
+    for parts in ranges.values():
+        yield _merge_shapes(parts[number] for number in sorted(parts))
 
 
 def _rank(schema: pa.Schema) -> tuple[int, bytes]:

@@ -14,6 +14,7 @@ from peerdisco.dataset.execution.planning import (
 )
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.tasks import Process
+from peerdisco.dataset.execution.text_inputs import find_text_inputs
 from peerdisco.dataset.plan.describing import Description, shorten
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
@@ -75,6 +76,7 @@ class JobArguments:
             "inputs": {name: source.inputs for name, source in inputs.items()},
             "encoding": {name: source.encoding or None for name, source in inputs.items()},
             "sql_inputs": find_sql_inputs(plan, self.cluster),
+            "text_inputs": find_text_inputs(plan, self.options),
         }
         arguments.pop("single_task", None)
         if all(source.stored is None for source in inputs.values()):

@@ -15,6 +15,7 @@ from typing import Any
 
 from peerdisco.client.call_limits import files_sent, spent_by
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import JobError
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.planning import collect_arguments
 from peerdisco.client.jobs.progress import show_warnings, write_warnings
@@ -39,6 +40,11 @@ from peerdisco.dataset.execution.planning import (
     optimize_query,
     plan_query,
     plan_stages,
+)
+from peerdisco.dataset.execution.text_inputs import (
+    RERUN_WARNING,
+    describe_text_inputs,
+    may_be_caused_by_ranges,
 )
 from peerdisco.dataset.plan.describing import Description
 from peerdisco.dataset.plan.nodes import Node, walk
@@ -142,6 +148,17 @@ class Run:
                 arguments["in_place"] = True
             job._submit_job(arguments)  # noqa: SLF001 - for internal options
         self._previous_job = None if self._is_inline else job
+        try:
+            return build_result(job, job.cluster, self._wait(job), plan, target)
+        except Exception as error:  # An error of the SQL is raised in place of the JobError.
+            failure = error if isinstance(error, JobError) else error.__cause__
+            if not (arguments["text_inputs"] and isinstance(failure, JobError)):
+                raise
+            if not may_be_caused_by_ranges(job):
+                raise
+            write_warnings([RERUN_WARNING.format(job=job.name, error=failure.message)])
+        job = self._previous_job = Job(self._name, self._peer)
+        job._submit_job(arguments | {"text_inputs": {}})  # noqa: SLF001 - for internal options
         return build_result(job, job.cluster, self._wait(job), plan, target)
 
     def _reads_in_place(self) -> bool:
@@ -164,7 +181,8 @@ class Run:
 
     def explain(self, query: Node) -> str:
         """Plan a query as `result` would, and return a readable description of its stages."""
-        return str(Description(plan_query(self._prepare(query), self.cluster, self._choices())))
+        plan = plan_query(self._prepare(query), self.cluster, self._choices())
+        return str(Description(plan, describe_text_inputs(plan, self._options, self.cluster)))
 
     def _prepare(self, query: Node) -> Node:
         if self._resumed is not None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -32,10 +32,14 @@ SQL_CHARACTERS_MAX = 20_000
 
 
 class Description:
-    """Generates a name and a readable description for each stage of a physical plan."""
+    """Generates a name and a readable description for each stage of a physical plan.
 
-    def __init__(self, plan: PhysicalPlan) -> None:
+    `remarks` has further text about some sources, by the names of their inputs.
+    """
+
+    def __init__(self, plan: PhysicalPlan, remarks: Mapping[str, str] = {}) -> None:
         self._plan = plan
+        self._remarks = remarks
         self.names = [_name(number, stage) for number, stage in enumerate(plan.stages)]
         named = zip(self.names, plan.stages, strict=True)
         self._homes = {node: name for name, stage in named for node in stage.nodes}
@@ -64,7 +68,8 @@ class Description:
         for node in stage.nodes:
             read = self._plan.reads.get(node.name)
             if read and read.source:
-                yield read.source.describe(node.wanted) + self._describe_pruning(node)
+                remarks = self._describe_pruning(node) + self._remarks.get(node.name, "")
+                yield read.source.describe(node.wanted) + remarks
                 yield from map(str, node.step.draws if isinstance(node.step, Read) else ())
             elif isinstance(node.step, Exchange):
                 if not (isinstance(node.step, Result) or self._plan.is_single_task):

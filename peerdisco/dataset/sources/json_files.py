@@ -18,6 +18,7 @@ from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
+from peerdisco.dataflow.texts.byte_ranges import without_range
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.json_documents import DocumentItems, is_document, peek_start
 from peerdisco.dataset.sources.files import File, inspect_files
@@ -95,7 +96,7 @@ def splittable_json(
 
 def _values(file: BinaryIO, url: str, encoding: str | None = None) -> BinaryIO | DocumentItems:
     name, lines_before = origin_of(url)
-    if lines_before:
+    if lines_before or without_range(url) != url:
         return file
     start, text = peek_start(utf8(text_of(file, name), encoding))
     if not is_document(start):

@@ -32,6 +32,8 @@ from itertools import chain, compress, islice, repeat, takewhile
 from operator import length_hint
 from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
+from msgspec.structs import replace
+
 from peerdisco.dataflow.batches import (
     batches_in,
     read_batches,
@@ -53,7 +55,7 @@ from peerdisco.dataflow.formats import (
     ReadOptions,
     identify,
 )
-from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of, needs_size
+from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of, needs_size, splits_of
 from peerdisco.dataflow.record_stream import (
     BATCH_BYTES_TARGET,
     MAGIC,
@@ -63,6 +65,7 @@ from peerdisco.dataflow.record_stream import (
     read_frames,
 )
 from peerdisco.dataflow.snapshot_records import take_chunk
+from peerdisco.dataflow.texts.byte_ranges import open_range, without_range
 from peerdisco.dataflow.texts.compression import is_damage, wants_compressed
 from peerdisco.dataflow.texts.csv_parts import header_of
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
@@ -76,7 +79,9 @@ from peerdisco.spec.input_versions import (
     InputVersions,
     checksum,
     unchanged,
+    version_of_text,
 )
+from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.inputs.early_ends import watch_early_end
@@ -84,7 +89,12 @@ from peerdisco.worker.inputs.gauge import Gauge
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.inputs.named_inputs import NamedInputs
 from peerdisco.worker.inputs.position import Place, Position
-from peerdisco.worker.inputs.ranged_file import InputError, check_whole, failures_naming
+from peerdisco.worker.inputs.ranged_file import (
+    InputError,
+    check_whole,
+    failures_naming,
+    without_read_ahead,
+)
 from peerdisco.worker.inputs.remote_inputs import RemoteInputs
 from peerdisco.worker.inputs.value_columns import ValueColumns
 from peerdisco.worker.inputs.versioned_file import reading_named_version
@@ -352,7 +362,13 @@ class Entries:
     @property
     def file_name(self) -> str:
         """The name of the file that was opened last."""
-        return origin_of(self._position.name)[0]
+        return origin_of(without_range(self._position.name))[0]
+
+    @property
+    def text_range(self) -> tuple[str, int] | None:
+        """The URL of a text file and the index of its range, if the task reads such a range."""
+        ranges = (local for local in self._inputs if is_text_range(local.split))
+        return next(((local.url, local.split.number) for local in ranges if local.split), None)
 
     def batches(self) -> Iterator[Batch]:
         """Iterate over all inputs as batches of records, without adding them to `count`."""
@@ -450,18 +466,39 @@ class Entries:
             if local.name in self._named.encodings:
                 self._decode_as(self._named.encodings[local.name])
             self._named.enter([local])
-            if local.split and local.split.number and not self._reads_row_groups:
+            is_range = is_text_range(local.split)
+            reads_part = is_range or self._reads_row_groups
+            if local.split and local.split.number and not reads_part:
                 continue  # a reader that cannot split reads the whole file in split 0
             with (
                 open_input(self._files, local, self._remote) as raw,
-                _one_version(local, raw, self._remote.versions, not self._reads_row_groups) as file,
+                _one_version(local, raw, self._remote.versions, not reads_part) as file,
             ):
+                if is_range:
+                    yield self._read_range(read, local, file)
+                    continue
                 self.bytes_in += _size(local, file) // (local.split.count if local.split else 1)
                 if self.gauge is not None:
                     self.gauge.follow_file(raw, _size(local, file))
                 yield read(local, *identify(file, _name(local)))
         self.url = ""
         self._named.enter(inputs or self._inputs)
+
+    def _read_range(self, read: Read, local: LocalInput, file: BinaryIO) -> Iterator[Any]:
+        assert local.split is not None
+        text, name = open_range(
+            reading_at(without_read_ahead(file)),
+            _length(file),
+            _name(local),
+            (local.split.number, local.split.count),
+            splits_of(self._reader)[1],
+        )
+        self._position = Position(name)
+        size = _length(text)
+        self.bytes_in += size
+        if self.gauge is not None:
+            self.gauge.follow_file(text, size)
+        return read(replace(local, origin=name), PLAIN, text)
 
     def _batches(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Batch]:
         if self._is_record_stream(local, form):
@@ -640,7 +677,11 @@ def _one_version(
             else unchanged(file, _name(local), may_grow=may_grow)
         )
         with watched_file if is_local else nullcontext(file) as checked:
-            if local.split and local.split.checksum:
+            if local.split and is_text_range(local.split):
+                # `RemoteInputs` checks the validator of any other file.
+                if is_local and version_of_text(file.fileno()) != local.split.validator:
+                    raise InputError(f"cannot read {_name(local)}: {CHANGED}")
+            elif local.split and local.split.checksum:
                 actual = checksum(reading_at(checked), _length(checked), local.split.validator)
                 if actual != local.split.checksum:
                     raise InputError(f"cannot read {_name(local)}: {CHANGED}")

@@ -79,6 +79,14 @@ def open_ranged(source: RangeSource, url: str) -> BinaryIO:
     return cast("BinaryIO", file) if is_parquet else buffered(file)
 
 
+def without_read_ahead(file: BinaryIO) -> BinaryIO:
+    """Return a view of a file that, if the file is remote, fetches only the requested bytes."""
+    if isinstance(raw := getattr(file, "raw", file), _RangedFile):
+        raw.reads_ahead = False
+        return cast("BinaryIO", raw)
+    return file
+
+
 def check_whole(file: BinaryIO) -> None:
     """Re-raise any error that occurred while a remote file was being read in ranges.
 

@@ -133,7 +133,7 @@ class _Source:
             parts.append(part)
             end += len(part)
         if info_differs(self._before, now := self._info()):
-            if (now.get("size") or 0) <= self.size:
+            if self._has_validator or (now.get("size") or 0) <= self.size:
                 raise FileChanged("it", "changed")
             return None  # only a full copy can show whether the file has merely grown
         if end < min(offset + size, self.size):

@@ -15,6 +15,7 @@ import pyarrow as pa
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
+from peerdisco.dataflow.texts.byte_ranges import without_range
 from peerdisco.dataflow.texts.csv_rows import opened_table
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataset.sources.csv.ambiguity import AmbiguityChecker
@@ -84,7 +85,7 @@ class TableReader:
         updates = findings(this_input_name())
         self._may_widen = updates is None
         self._guess = guess if updates is None else guess.widen(updates)
-        self.header = _match_header(self._file, header, self._guess)
+        self.header = _match_header(without_range(self._file), header, self._guess)
         names = frozenset(self.header.names)
         present = [column for column in self._guess.columns if column.name in names]
         wanted = names if columns is None else frozenset(columns)
@@ -101,7 +102,10 @@ class TableReader:
         inference = TypeInference()
         guess = self._guess
         checker = AmbiguityChecker(
-            self._file, guess.delimiter, warn_in_task, is_mark_declared=guess.is_mark_declared
+            without_range(self._file),
+            guess.delimiter,
+            warn_in_task,
+            is_mark_declared=guess.is_mark_declared,
         )
         lines: Sequence[int] = ()
         with at_lines(self._url, lambda row=0: lines[row] if lines else 0):

@@ -115,7 +115,7 @@ class BlockParser(TableParser):
 
         `wanted` must name at least one column.
         """
-        ahead = islice(self._text, self._lines.count - self.passed)
+        ahead = islice(self._text, max(0, self._lines.count - self.passed))
         self._lines.put_back("".join(ahead).encode())
         while data := self._lines.take():
             yield self._parse_with_arrow(data, header, wanted) or self._parse_with_python(

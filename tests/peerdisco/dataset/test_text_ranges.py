@@ -1,0 +1,245 @@
+"""A text file that tasks read in byte ranges gives the same result as the whole file."""
+
+import csv
+import gzip
+import io
+import json
+import os
+import random
+import re
+from functools import partial
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+from msgspec.structs import replace
+
+from peerdisco import BadQuery, Job, JobError, connect, csv_reader, read
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.jobs import text_splitting
+from peerdisco.functions import json_reader
+
+pytestmark = pytest.mark.ci
+
+SPLIT = {"split_size": "40K"}
+RERUN = "runs again with one task for each file"
+ROWS = 4000
+
+
+@pytest.fixture
+def cluster(nodes):
+    cluster = connect(nodes[0].address)
+    yield cluster
+    cluster.session.close()
+
+
+@pytest.fixture
+def store(tmp_path):
+    def store(name, data):
+        (tmp_path / name).write_bytes(data.encode() if isinstance(data, str) else data)
+        return (tmp_path / name).as_uri()
+
+    return store
+
+
+def make_rows(notes=("plain", "two\nlines", 'a "quote", é', "x" * 80)):
+    choose = random.Random(1)
+    return [{"n": n, "k": n % 7, "note": choose.choice(notes)} for n in range(ROWS)]
+
+
+def as_csv(rows, **dialect):
+    text = io.StringIO()
+    csv.writer(text, **dialect).writerows([rows[0], *(row.values() for row in rows)])
+    return text.getvalue()
+
+
+def as_json(rows):
+    return "".join(json.dumps(row, ensure_ascii=False) + "\n" for row in rows)
+
+
+def count_readers(rows):
+    return rows.jobs[-1].status().stages[0].done
+
+
+def compare(dataset):
+    """Check that a query is split and returns the unsplit table, and return its rows."""
+    split, whole = dataset.collect(**SPLIT), dataset.collect(split_size=0)
+    assert count_readers(split) > count_readers(whole)
+    assert split.to_arrow().schema == whole.to_arrow().schema
+    assert split.to_arrow().equals(whole.to_arrow())
+    return list(split)
+
+
+@pytest.mark.parametrize(
+    ("name", "encode", "options"),
+    [
+        ("a.csv", as_csv, {}),
+        ("a.csv", lambda rows: "\ufeff" + as_csv(rows, lineterminator="\n").rstrip(), {}),
+        (
+            "a.csv",
+            lambda rows: as_csv(rows, delimiter=";").encode("cp1252"),
+            {"encoding": "cp1252"},
+        ),
+        ("a.csv", lambda rows: 'a "title\n\n' + as_csv(rows, quoting=csv.QUOTE_ALL), {"skip": 2}),
+        ("a.csv", lambda rows: as_csv(rows).partition("\n")[2], {"header": ["n", "k", "note"]}),
+        ("a.jsonl", as_json, {}),
+        ("a.jsonl", as_json, {"schema": {"n": int, "k": int, "note": str}}),
+        ("a.json", lambda rows: as_json(rows).encode("latin-1"), {"encoding": "latin-1"}),
+    ],
+)
+def test_ranges_give_the_rows_in_their_order(cluster, store, name, encode, options):
+    rows = make_rows()
+    url = store(name, encode(rows))
+    found = compare(read(url, peer=cluster, filename=True, **options))
+    assert found == [row | {"filename": url} for row in rows]
+
+
+def test_a_late_value_widens_a_csv_column(cluster, store):
+    rows = [{"n": n, "k": 2.5 if n == 29_000 else 1} for n in range(30_000)]
+    assert compare(read(store("a.csv", as_csv(rows)), peer=cluster)) == rows
+
+
+def test_json_columns_and_fields_keep_the_order_of_their_first_appearance(cluster, store):
+    early = [{"z": n, "s": {"y": 1}, "pad": "x" * 30} for n in range(2000)]
+    late = [{"b": [1], "s": {"a": 1.5, "y": None}, "a": None, "pad": "", "z": 0.5}] * 2000
+    store("b.jsonl", as_json([{"c": 1}]))
+    url = store("a.jsonl", as_json(early + late)).replace("a.jsonl", "*.jsonl")
+    assert list(compare(read(url, peer=cluster))[0]) == ["z", "s", "pad", "b", "a", "c"]
+
+
+def test_a_line_of_an_array_does_not_make_a_range_a_document(cluster, store):
+    assert len(compare(read(store("a.json", '{"a": 1}\n' + "[1]\n" * 30_000), peer=cluster))) > 1
+
+
+def test_a_cut_inside_quotes_invents_no_row(cluster, store, capsys):
+    # No quote is near the cuts, and the lines of the long field look like rows.
+    rows = make_rows()
+    rows[-2]["note"] = "".join(f"{n}.5,99,invented\n" for n in range(100_000))
+    groups = read(store("a.csv", as_csv(rows)), peer=cluster).group_by("k").agg(n="sum(n)")
+    found = groups.collect(split_size="300K")
+    assert RERUN in capsys.readouterr().err
+    assert {row["k"]: row["n"] for row in found} == {k: sum(range(k, ROWS, 7)) for k in range(7)}
+    assert found.to_arrow().schema == groups.collect(split_size=0).to_arrow().schema
+
+
+@pytest.mark.parametrize(("name", "encode"), [("a.csv", as_csv), ("a.jsonl", as_json)])
+def test_an_error_names_the_line_of_the_whole_file(cluster, store, capsys, name, encode):
+    text = encode(make_rows()) + '"oops\n'
+    with pytest.raises(JobError, match=rf"{name}, line {text.count(chr(10))}: "):
+        read(store(name, text), peer=cluster).collect(**SPLIT)
+    assert re.search(rf"{RERUN}.*bytes \d+ to {len(text.encode())} of ", capsys.readouterr().err)
+
+
+def test_an_error_after_the_scan_does_not_repeat_it(cluster, store, capsys):
+    sums = read(store("a.csv", as_csv(make_rows())), peer=cluster).group_by("k").count()
+    with pytest.raises(BadQuery, match="Conversion"):
+        sums.select(tiny="count::tinyint").collect(**SPLIT)
+    assert RERUN not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("change", ["append", "overwrite"])
+def test_all_ranges_read_one_version(cluster, store, tmp_path, monkeypatch, capsys, change):
+    url = store("a.jsonl", '{"n": 1}\n' * 30_000)
+    choose = text_splitting.TextSplitter.choose
+
+    def choose_and_change(*arguments):
+        splits = choose(*arguments)
+        with (tmp_path / "a.jsonl").open("r+b") as file:
+            file.seek(*((0, os.SEEK_END) if change == "append" else (9 * 1000,)))
+            file.write(b'{"n": 2}\n')
+        os.utime(tmp_path / "a.jsonl", (0, 0))
+        return splits
+
+    monkeypatch.setattr(text_splitting.TextSplitter, "choose", choose_and_change)
+    [row] = read(url, peer=cluster).agg(n="sum(n)").collect(retries=0, **SPLIT)
+    assert row["n"] == (30_002 if change == "append" else 30_001)
+    assert "has changed since the job was submitted" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("change", "options", "reason"),
+    [
+        (lambda rows: rows.sample(0.5, seed=1), {}, "a sample"),
+        (lambda rows: rows.limit(5), {}, "a limit"),
+        (lambda rows: rows.map_batches(lambda batch: batch), {}, "the query calls a Python"),
+        (lambda rows: rows, {"max_bad_records": 1}, "max_bad_records"),
+        (lambda rows: rows, {"max_failed_inputs": 0.5}, "max_failed_inputs"),
+    ],
+)
+def test_the_plan_says_why_a_file_stays_whole(cluster, store, change, options, reason):
+    rows = read(store("a.csv", as_csv(make_rows())), peer=cluster)
+    assert "; split into 4 byte ranges" in rows.explain(**SPLIT)
+    assert f"one task for each file, because {reason}" in change(rows).explain(**SPLIT, **options)
+    assert count_readers(change(rows).collect(**SPLIT, **options)) == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "encode"),
+    [
+        ("a.csv", lambda rows: gzip.compress(as_csv(rows).encode(), 0)),
+        ("a.csv", lambda rows: as_csv(rows).encode("utf-16")),
+        ("a.json", lambda rows: json.dumps(rows, indent=0)),
+    ],
+)
+def test_compressed_files_wide_encodings_and_documents_stay_whole(cluster, store, name, encode):
+    rows = read(store(name, encode(make_rows())), peer=cluster)
+    assert "allows no byte ranges" in rows.explain(**SPLIT)
+    found = rows.collect(**SPLIT)
+    assert (count_readers(found), list(found)) == (1, make_rows())
+
+
+def test_default_ranges_depend_only_on_the_size(cluster, store, monkeypatch):
+    monkeypatch.setattr(text_splitting, "RANGE_BYTES", 50_000)
+    rows = read(store("a.csv", as_csv(make_rows())), peer=cluster)
+    for slots in (1, 48):
+        monkeypatch.setattr(Cluster, "slots", lambda _, slots=slots: slots)
+        assert count_readers(rows.collect()) == 3
+    assert count_readers(rows.collect(cache=True)) == 3
+
+
+def test_older_nodes_receive_no_range(cluster, store, monkeypatch):
+    from peerdisco import jobpack
+
+    rows = read(store("a.csv", as_csv(make_rows())), peer=cluster)
+    assert jobpack.parse(cluster.job_pack(rows.collect(**SPLIT).jobs[0].name)).spec.wire == 9
+    status = cluster.status()
+    older = replace(status, facts=replace(status.facts, wire=8))
+    monkeypatch.setattr(Cluster, "status", lambda _: older)
+    assert "a node is older" in rows.explain(**SPLIT)
+    assert count_readers(rows.collect(**SPLIT)) == 1
+
+
+@pytest.mark.parametrize(("first", "readers"), [(SPLIT, 4), ({"split_size": 0}, 1)])
+def test_a_resumed_query_keeps_its_tasks(cluster, store, monkeypatch, first, readers):
+    monkeypatch.setattr(text_splitting, "RANGE_BYTES", 10_000)
+    sums = read(store("a.csv", as_csv(make_rows())), peer=cluster).group_by("k").count()
+    sums.collect()  # The tasks of a file that has changed just now are not kept.
+    failing = sums.select(tiny="count::tinyint")
+    names = []
+    for options in (first, {}):
+        with pytest.raises(BadQuery, match="Conversion") as raised:
+            failing.collect(resume=names[-1] if names else None, **options)
+        names.append(raised.value.__cause__.job)
+    scan = cluster.job(names[-1]).stages[0]
+    assert (scan.done, scan.reused) == (readers, readers)
+
+
+@pytest.mark.filterwarnings("ignore:split_size has no effect")
+@pytest.mark.parametrize(
+    ("reader", "encode", "is_split"),
+    [
+        (None, as_json, True),
+        (json_reader, as_json, True),
+        (partial(csv_reader, quoting=False), partial(as_csv, delimiter="\t"), True),
+        (csv_reader, as_csv, False),
+    ],
+)
+def test_a_classic_job_splits_on_request(cluster, store, monkeypatch, reader, encode, is_split):
+    monkeypatch.setattr(text_splitting, "RANGE_BYTES", 10_000)
+    url = store("a.txt", encode(make_rows(["é" * 20])))
+    arguments = {"input": [url], "map": lambda entry, _: [(0, entry)], "map_reader": reader}
+    whole, split = (Job(peer=cluster).run(**arguments, **options) for options in ({}, SPLIT))
+    assert list(split.result()) == list(whole.result())
+    assert whole.status().stages[0].done == 1
+    assert (split.status().stages[0].done > 1) is is_split
