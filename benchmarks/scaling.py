@@ -26,7 +26,7 @@ The last line of output is a JSON object. Ratios are geometric means, and PART i
     path_x_url             The CPU time of a repeated query on a plain path, over `file://`.
 
 These figures compare the twelve queries with the earlier release. For the jobs, they start with
-`jobs_`. `scaling_parts/shuffles.py` describes the figures of the part `shuffles`.
+`jobs_`. The parts `shuffles` and `texts` describe their figures in `scaling_parts/`.
 
     elapsed_48_x_before    The full model's time at 10 Gbit/s.
     cpu_48_x_before        The measured CPU time.
@@ -58,6 +58,7 @@ from scaling_parts.paths import measure_paths
 from scaling_parts.releases import compare_releases
 from scaling_parts.running import Runs, Workloads
 from scaling_parts.shuffles import measure_shuffles
+from scaling_parts.texts import measure_texts
 
 JOBS = ("wordcount", "sort", "join")
 TPCH = tuple(f"tpch{number}" for number in (1, 3, 9, 13, 18, 21))
@@ -74,7 +75,7 @@ Figures = dict[str, Any]
 
 def main() -> None:
     """Measure and print the results."""
-    parts = [*WORKS, "shuffles", "sleep", "paths"]
+    parts = [*WORKS, "shuffles", "texts", "sleep", "paths"]
     parser = build_comparison_parser(__doc__, parts, ["spark"], WORK_S_MAX)
     add_list_option(parser, "--works", JOBS + TPCH + TPCDS, "the workloads to run")
     parser.add_argument("--form", choices=("url", "path"), default="url", help="of queries' inputs")
@@ -91,6 +92,8 @@ def main() -> None:
             figures |= _measure(part, options, () if part == "large" else earlier)
         if "shuffles" in options.only:
             figures |= measure_shuffles(earlier)
+        if "texts" in options.only and earlier:
+            figures |= measure_texts(options, earlier)
         if "sleep" in options.only:
             figures["sleep_model_x_real"] = _check_with_sleeping_tasks(options)
         if "paths" in options.only:

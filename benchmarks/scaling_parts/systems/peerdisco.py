@@ -40,7 +40,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         daemons(Path(directory), NODES, ["--slots", str(SLOTS_PER_NODE)]) as nodes,
     ):
         works = _Works(",".join(node.http for node in nodes), data)
-        names = ("query", "long_query", "wordcount", "sort", "join", "sleep", "trace")
+        names = ("query", "long_query", "group_text", "wordcount", "sort", "join", "sleep", "trace")
         yield {name: getattr(works, name) for name in names}
 
 
@@ -73,6 +73,14 @@ class _Works:
 
     def long_query(self, file: str, form: str) -> list[int]:
         return summarize_integers(self._collect(file, form).to_arrow())
+
+    def group_text(self, file: str) -> list[Any]:
+        with self._recorder.record() as jobs:
+            orders = peerdisco.read((self._data / file).absolute().as_uri(), peer=self._peers)
+            shops = orders.group_by("shop").agg(n="count(*)", total="sum(quantity * price)")
+            rows = shops.sort("shop").collect(**OPTIONS)
+            jobs += rows.jobs
+        return count_and_flatten(row.values() for row in rows)
 
     def _collect(self, file: str, form: str) -> Any:
         path = self._data / file

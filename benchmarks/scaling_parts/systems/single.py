@@ -26,11 +26,17 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             database.read_parquet(str(table)).create_view(table.stem)
         return database.sql(path.read_text())
 
+    def group_text(file: str) -> list[Any]:
+        orders = database.sql(f"from '{data / file}'")
+        shops = orders.aggregate("shop, count(*), sum(quantity * price)").order("shop")
+        return count_and_flatten(shops.fetchall())
+
     settings = {"threads": 1, "temp_directory": f"{gettempdir()}/duckdb"}
     with duckdb.connect(config=settings) as database, loop.session(data) as loops:
         database.execute("set enable_progress_bar = false")
         yield {
             **loops,
+            "group_text": group_text,
             "query": lambda file, _: count_and_flatten(open_query(file).fetchall()),
             "long_query": lambda file, _: summarize_integers(open_query(file).to_arrow_table()),
         }

@@ -128,6 +128,28 @@ def test_a_large_input_is_read_in_ranges(place):
 
 
 @pytest.mark.ci
+def test_a_text_file_is_split_and_all_ranges_read_one_version(place, nodes, monkeypatch, capsys):
+    pytest.importorskip("duckdb")
+    from peerdisco import read
+    from peerdisco.client.jobs.text_splitting import TextSplitter
+
+    def store(value):
+        lines = (b'%d,%d,"two\nlines"\r\n' % (n, value) for n in range(150_000))
+        place.admin.pipe_file(f"{place.url}/a.csv", b"n,value,note\r\n" + b"".join(lines))
+
+    store(1)
+    table = read(f"{place.url}/a.csv", peer=nodes("one").http)
+    rows = table.collect(split_size="1M")
+    assert rows.jobs[0].status().stages[0].done == 4
+    assert rows.to_arrow()["n"].to_pylist() == list(range(150_000))
+    choose = TextSplitter.choose
+    monkeypatch.setattr(TextSplitter, "choose", lambda *given: (choose(*given), store(2))[0])
+    [row] = table.agg(total="sum(value)").collect(split_size="1M", retries=0)
+    assert row["total"] == 300_000
+    assert "has changed since the job was submitted" in capsys.readouterr().err
+
+
+@pytest.mark.ci
 def test_no_bucket_is_made(place, use, cluster):
     use(ADMIN)
     DDFS(cluster).put(tag := uuid.uuid4().hex, ["raw://a"])
