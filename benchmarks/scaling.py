@@ -55,7 +55,7 @@ from jobs_parts.data import make_once
 from scaling_parts import data
 from scaling_parts.model import SLOTS, Trace, compute_critical_path, compute_elapsed
 from scaling_parts.paths import measure_paths
-from scaling_parts.releases import compare_releases
+from scaling_parts.releases import BEFORE, compare_releases
 from scaling_parts.running import Runs, Workloads
 from scaling_parts.shuffles import measure_shuffles
 from scaling_parts.texts import measure_texts
@@ -68,7 +68,6 @@ SCALES = {"queries": 5, "large": 20}
 SLEEPS = {"one wave": (2.0, SLOTS, 1), "three waves": (1.0, 3 * SLOTS), "uneven": (1.0, 60, 3, 20)}
 """How long each task sleeps, followed by the number of tasks in each stage."""
 WORK_S_MAX = 1800
-BEFORE = "8faf9927"
 
 Figures = dict[str, Any]
 

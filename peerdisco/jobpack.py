@@ -252,6 +252,7 @@ def _required_wire(spec: JobSpec, functions: Mapping[str, Any], pickles: tuple[b
         Feature.STAGED_AGGREGATES: code_mentions(
             "plan.staged_aggregates", "plan.totals", prefix=dataset
         ),
+        Feature.COLUMN_SORTS: code_mentions("plan.sorting", prefix=dataset),
         Feature.EXACT_FILES: code_mentions("exact_file_reader"),
         Feature.PARTIAL_VARIANCES: code_mentions("VarianceDivision"),
         Feature.MORE_FORMATS: code_mentions(

@@ -130,8 +130,8 @@ def test_scaling_and_uneven_keys_are_measured():
     options = "--only jobs,shuffles,texts,sleep --peers= --size 0.1 --rounds 1"
     keys = ["jobs_speedup_48", "jobs_cpu_48_x_before", "boundary_x_before", "text_split_speedup"]
     test_a_benchmark_measures("scaling", options, keys)
-    options = "--only left,sort --peers= --size 0.001"
-    test_a_benchmark_measures("uneven", options, ["skew_x_even"])
+    options = "--only left,sort --peers= --size 0.001 --rounds 1"
+    test_a_benchmark_measures("uneven", options, ["skew_x_even", "sort_x_before"])
 
 
 @pytest.mark.quick

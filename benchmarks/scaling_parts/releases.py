@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from statistics import geometric_mean
 from typing import Any, NamedTuple
@@ -18,6 +19,7 @@ from common_parts.trial import usually
 from scaling_parts.model import Trace, compute_elapsed
 from scaling_parts.running import PACKAGE, Runs, Workloads, describe
 
+BEFORE = "8faf9927"
 PAUSE_S = usually(70, trial=0)
 """The time that a person takes to write the next query."""
 AFTER_PAUSE = "tpch21"
@@ -36,22 +38,8 @@ def compare_releases(
 ) -> tuple[Runs, Runs, dict[str, Any]]:
     """Return the first round of this checkout and of the earlier release, and their ratios."""
     works = list(workloads.requests)
-    with (
-        closing(System(PACKAGE, OURS, workloads.folder, workloads.limit_s)) as ours,
-        closing(System(PACKAGE, OURS, workloads.folder, workloads.limit_s, earlier)) as before,
-    ):
-        systems = {"ours": ours, "before": before}
-
-        def run(work: str, turn: int, remark: str = "") -> Pair:
-            traces = {}
-            for name in in_turn(list(systems), turn):
-                answer = systems[name].do(workloads.requests[work])
-                if not are_equal(expected.answers[work]["summary"], answer["summary"]):
-                    raise SystemExit(f"{work} has returned a wrong result on {name}")
-                traces[name] = Trace.from_json(*systems[name].do("trace")["summary"])
-                print(f"{work + remark:22}{name:10}{describe(traces[name])}", flush=True)
-            return Pair(**traces)
-
+    with _start_both(workloads, earlier) as systems:
+        run = partial(_run_on_both, systems, workloads, expected)
         for system in systems.values():
             system.works()
         figures = _measure_memory("new", systems)
@@ -71,6 +59,42 @@ def compare_releases(
     figures |= _compare("first_", warm_ups[:1]) | _compare("paused_", [paused])
     our_runs = Runs(traces={work: pair.ours for work, pair in first.items()})
     return our_runs, Runs(traces={work: pair.before for work, pair in first.items()}), figures
+
+
+def compare_cpu_time(
+    workloads: Workloads, work: str, expected: Runs, earlier: Sequence[Path], rounds: int
+) -> float:
+    """Return the CPU time of one workload over the earlier release's, in alternating rounds."""
+    with _start_both(workloads, earlier) as systems:
+        run = partial(_run_on_both, systems, workloads, expected)
+        return _divide([run(work, turn) for turn in range(rounds)], lambda trace: trace.cpu_s)
+
+
+@contextmanager
+def _start_both(workloads: Workloads, earlier: Sequence[Path]) -> Iterator[dict[str, System]]:
+    with (
+        closing(System(PACKAGE, OURS, workloads.folder, workloads.limit_s)) as ours,
+        closing(System(PACKAGE, OURS, workloads.folder, workloads.limit_s, earlier)) as before,
+    ):
+        yield {"ours": ours, "before": before}
+
+
+def _run_on_both(
+    systems: dict[str, System],
+    workloads: Workloads,
+    expected: Runs,
+    work: str,
+    turn: int,
+    remark: str = "",
+) -> Pair:
+    traces = {}
+    for name in in_turn(list(systems), turn):
+        answer = systems[name].do(workloads.requests[work])
+        if not are_equal(expected.answers[work]["summary"], answer["summary"]):
+            raise SystemExit(f"{work} has returned a wrong result on {name}")
+        traces[name] = Trace.from_json(*systems[name].do("trace")["summary"])
+        print(f"{work + remark:22}{name:10}{describe(traces[name])}", flush=True)
+    return Pair(**traces)
 
 
 def _compare(prefix: str, pairs: Sequence[Pair]) -> dict[str, float]:

@@ -24,7 +24,7 @@ OPTIONS = frozenset({STAGES, "by_input", "encoding", "output", "output_format"})
 SCHEMES = (BLOB, FILE, JOB, RAW, TAG)
 
 _PLAN = """binding exchanges join_step partitions programs repartitioning repeatable reshaping
-    sampling sql_steps staged_aggregates totals windows"""
+    sampling sorting sql_steps staged_aggregates totals windows"""
 _SOURCES = """csv.columns csv.nulls csv.spellings csv.tables csv.types filenames json_files
     json_lines long_decimals"""
 _PYTHON_STEPS = "Draw Limit Read Settle Tabulate TabulateDocuments Union"

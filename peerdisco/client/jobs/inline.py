@@ -400,7 +400,7 @@ def _reconstruct_task(
             return _LocalTask(first, inputs, share=task_view.share or WHOLE)
         if stage_spec.gathered_bytes:
             raise BadJob(
-                f"stage {stage_spec.name} gathers the rows of a parallel step, so its tasks cannot "
+                f"stage {stage_spec.name} gathers the outputs of other tasks, so its tasks cannot "
                 "be repeated alone. To debug it, run the query with runner='inline'"
             )
         groups = group(stage_spec.grouping, parts, predecessors=1)

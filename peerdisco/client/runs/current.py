@@ -192,6 +192,14 @@ class Steps:
         del action, describe
         return perform()
 
+    def may_read(self, action: str) -> bool:
+        """Return False if the run may have begun in a release that did not make this kind of read.
+
+        The caller must then act as that release did, so that the recorded steps still match.
+        """
+        del action
+        return True
+
     def change_tag(
         self, action: str, tag: str, describe: Callable[[], Parts], perform: Callable[[str], T]
     ) -> T:

@@ -36,6 +36,8 @@ from peerdisco.spec.writing.written_output import shown
 
 GROUP_TASKS_PER_SLOT = 2
 """The number of `map_groups` tasks per worker slot. Extra tasks balance uneven groups."""
+PASSED_BYTES = 4 << 20
+"""The size up to which outputs are combined in a task that only passes their rows on."""
 SUBJECT_CHARACTERS_MAX = 60
 
 
@@ -95,7 +97,7 @@ class JobArguments:
             is_last = stage is plan.stages[-1]
             spec = {
                 "inputs": tuple(_stage_inputs(stage, inputs, group_lengths)),
-                "gathered_bytes": GATHERED_BYTES if stage.is_gathered else 0,
+                "gathered_bytes": _choose_gathered_bytes(stage),
                 "decisions": tuple(description.decisions(stage)),
                 "prunings": tuple(stage.prunings),
                 "tasks_min": max(self._tasks_min(stage), stage.tasks_asked_for),
@@ -170,6 +172,12 @@ def _subject(plan: PhysicalPlan, target: str) -> str:
     short = dict.fromkeys("/".join(parts[-2 if "*" in parts[-1] else -1 :]) for parts in paths)
     text = f"to {shown(target).partition('?')[0]}" if target else f"of {', '.join(short)}"
     return shorten(text, SUBJECT_CHARACTERS_MAX)
+
+
+def _choose_gathered_bytes(stage: Stage) -> int:
+    if not stage.is_gathered:
+        return 0
+    return GATHERED_BYTES if stage.nodes else PASSED_BYTES
 
 
 def _choose_group_lengths(plan: PhysicalPlan) -> Iterator[tuple[str, int]]:

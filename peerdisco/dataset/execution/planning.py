@@ -12,7 +12,7 @@ from typing import Any
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, Refused
-from peerdisco.client.runs.current import read_recorded
+from peerdisco.client.runs.current import Steps, read_recorded
 from peerdisco.dataset.plan import shortcuts
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
@@ -20,6 +20,7 @@ from peerdisco.dataset.plan.partitions import skip_by_metadata, skip_folders
 from peerdisco.dataset.plan.pruning import add_pruning
 from peerdisco.dataset.plan.rules import optimize
 from peerdisco.dataset.plan.scan_teams import form_teams
+from peerdisco.dataset.plan.sql_steps import Sort
 from peerdisco.dataset.plan.stages import PhysicalPlan, lower
 from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.sources.files import File, list_files
@@ -60,6 +61,8 @@ class Choices:
         may_prune: False if the job resumes one whose release did not prune scans by joins.
         may_form_teams: Whether small scans may share a task; see `plan/scan_teams.py`.
         has_sides: False if the job resumes one whose shuffles did not use `plan/skew.py`.
+        may_sort_by_columns: False if the job resumes one that was planned before 0.9.0.
+        allows_column_sorts: Returns whether all nodes know the steps of `plan/sorting.py`.
     """
 
     may_read_less: bool = True
@@ -70,6 +73,8 @@ class Choices:
     may_prune: bool = True
     may_form_teams: bool = False
     has_sides: bool = True
+    may_sort_by_columns: bool = True
+    allows_column_sorts: Callable[[], bool] = lambda: True
 
 
 def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choices:
@@ -95,6 +100,7 @@ def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choice
         may_prune=may_prune,
         may_form_teams=may_form_teams,
         has_sides=resumed is None or any(stage.sides for stage in resumed.stages),
+        may_sort_by_columns=resumed is None or supports(resumed.wire, Feature.COLUMN_SORTS),
     )
 
 
@@ -106,6 +112,14 @@ def allows_one_task(cluster: Cluster) -> bool:
         return supports(facts.wire, Feature.FEWER_TASKS) and not facts.max_failed_inputs
 
     return read_recorded("ask about single tasks", (), ask)
+
+
+def allows_column_sorts(cluster: Cluster) -> bool:
+    """Return True if all nodes can sort by columns, and any restarted run has done so before."""
+    action = "ask about sorts"
+    return Steps.current.may_read(action) and read_recorded(
+        action, (), lambda: supports(cluster.status().facts.wire, Feature.COLUMN_SORTS)
+    )
 
 
 def plan_query(query: Node, cluster: Cluster, choices: Choices | None = None) -> PhysicalPlan:
@@ -127,7 +141,9 @@ def optimize_query(query: Node, cluster: Cluster, choices: Choices) -> Node:
 @reporting_planner_bugs()
 def plan_stages(query: Node, cluster: Cluster, choices: Choices) -> PhysicalPlan:
     """Convert an optimized logical plan to job stages."""
-    plan = lower(query, allows_runtime_filters=choices.may_read_less)
+    has_sort = any(isinstance(node.step, Sort) and node.step.count is None for node in walk(query))
+    by_key = has_sort and not (choices.may_sort_by_columns and choices.allows_column_sorts())
+    plan = lower(query, allows_runtime_filters=choices.may_read_less, sorts_by_key=by_key)
     for stage in () if choices.has_sides else plan.stages:
         stage.sides.clear()
     if choices.may_read_less and choices.may_prune:

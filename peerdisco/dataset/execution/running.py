@@ -34,6 +34,7 @@ from peerdisco.dataset.execution.job_arguments import JobArguments, build_label
 from peerdisco.dataset.execution.limits import assign_call_limits
 from peerdisco.dataset.execution.planning import (
     Choices,
+    allows_column_sorts,
     allows_one_task,
     choose,
     map_sources,
@@ -131,7 +132,11 @@ class Run:
             choices = replace(self._choices(), keeps_parts=is_stored)
             # An embedded node that has not started yet would allow a single task.
             if not (self._is_inline or may_stay_here):
-                choices = replace(choices, allows_one_task=partial(allows_one_task, self.cluster))
+                choices = replace(
+                    choices,
+                    allows_one_task=partial(allows_one_task, self.cluster),
+                    allows_column_sorts=partial(allows_column_sorts, self.cluster),
+                )
             optimized = optimize_query(prepared, self.cluster, choices)
             plan = plan_stages(optimized, self.cluster, choices)
             label = build_label(query, plan, target)

@@ -14,10 +14,10 @@ from msgspec.structs import replace
 from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataflow.columns.frames import NULLABLE
 from peerdisco.dataflow.columns.tables import as_table
-from peerdisco.dataset.execution import ranges
 from peerdisco.dataset.execution.dividing import cut_tables
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.keys import add_shuffle_keys, drop_null_keys
+from peerdisco.dataset.execution.ranges import Ranger
 from peerdisco.dataset.execution.row_counts import add_to_counter
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import (
@@ -63,6 +63,7 @@ class Sender:
         self._finish = finish
         self._layout = layout
         self._spools = spools
+        self._rangers: dict[str, Ranger] = {}
         self._undivided: dict[Divide, int] = {}
         """The number of rows that wait for `divide`, by their exchange."""
 
@@ -81,10 +82,14 @@ class Sender:
             publish_parts(self._session.engine, step, empty.schema, carried)
             deque(carried, 0)  # DuckDB need not read any rows for a constant result.
         if isinstance(step, Ranges):
-            tables = ranges.sample_sort_keys(step, tables)
+            tables = self._ranger(step).sample(tables)
         # Send an empty table, so that some task runs the following steps.
         if not self.carry(step, tables):
             self.carry(step, [without_rows()])
+
+    def _ranger(self, step: Ranges) -> Ranger:
+        ranger = Ranger(step, self._session.engine, self._interface.stage_tasks)
+        return self._rangers.setdefault(step.name, ranger)
 
     def _carry_each(self, step: Exchange, tables: Tables) -> Iterator[pa.Table]:
         for table in tables:
@@ -109,8 +114,9 @@ class Sender:
                 tables = keys.apply(tables)
         pieces: Iterable[tuple[int | None, pa.Table]]
         if isinstance(step, Ranges) and is_partitioned:
-            find = partial(ranges.compute_boundaries, step, self._interface.partitions)
-            pieces = ranges.split_into_ranges(tables, self._session.get_or_compute(step.name, find))
+            ranger = self._ranger(step)
+            find = partial(ranger.compute_boundaries, self._interface.partitions)
+            pieces = ranger.split(tables, self._session.get_or_compute(step.name, find))
         elif isinstance(step, RoundRobin) and is_partitioned:
             pieces = _deal_out(tables, step.tasks)
         else:

@@ -17,12 +17,13 @@ from peerdisco.dataset.plan.exchanges import Exchange, Ranges, Result, Sharing
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.joins import JoinPlanner
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
-from peerdisco.dataset.plan.order import find_order_dependent_nodes
+from peerdisco.dataset.plan.order import find_order_dependent_nodes, has_order
 from peerdisco.dataset.plan.parallel import is_flat_map, plan_divisions
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function, Settle
 from peerdisco.dataset.plan.repartitioning import Repartition, RoundRobin
 from peerdisco.dataset.plan.skew import find_fixed_nodes, has_frequent_key
+from peerdisco.dataset.plan.sorting import ColumnRanges, SortByColumns, divide_sort
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     KEY,
@@ -75,7 +76,8 @@ class Fragments:
         of: The fragment of each node. An exchange belongs to the fragment that receives its rows.
     """
 
-    def __init__(self, root: Node, *, allows_runtime_filters: bool) -> None:
+    def __init__(self, root: Node, *, allows_runtime_filters: bool, sorts_by_key: bool) -> None:
+        self._sorts_by_key = sorts_by_key
         self.of: dict[Node, Fragment] = {}
         self._partitioning: dict[Node, Partitioning] = {}
         self.joins = JoinPlanner(root, allows_runtime_filters=allows_runtime_filters)
@@ -88,7 +90,11 @@ class Fragments:
             if node in divisions:
                 division = replace(divisions[node], keeps_order=node in ordered)
                 return self._divide(node.over(*inputs), division)
-            return self._cut(node.over(*inputs), node in ordered, node in fixed)
+            step = node.step
+            copy = node.over(*inputs)
+            if isinstance(step, Sort) and step.count is None and not self._is_in_place(copy, 0):
+                return self._cut_sort(copy, step, has_order(node.inputs[0]))
+            return self._cut(copy, node in ordered, node in fixed)
 
         last = rewrite_plan(root, cut)
         if self.of[last].division:  # Otherwise each small task would write a part of the result.
@@ -114,13 +120,22 @@ class Fragments:
             visit(fragment)
         return list(visited)
 
+    def _cut_sort(self, node: Node, sort: Sort, is_stable: bool) -> Node:
+        """Add a distributed sort, in which each task sorts one range of the rows."""
+        if self._sorts_by_key:
+            first, last = sort.key_step(), SortRange(sort)
+            wanted = None if node.wanted is None else [*node.wanted, KEY]
+        else:
+            first, last = divide_sort(sort)
+            wanted = last.needs(0, node.wanted)
+        prepared = self._cut(Node(first, node.inputs, wanted=wanted))
+        ranges = Ranges(self._next_name(), last.shuffle_keys(0))
+        if isinstance(last, SortByColumns):
+            ranges = ColumnRanges(**vars(ranges), order=last.order, is_stable=is_stable)
+        return self._add(replace(node, step=last, inputs=(prepared,)), [ranges])
+
     def _cut(self, node: Node, keeps_order: bool = False, is_fixed: bool = False) -> Node:
         step = node.step
-        if isinstance(step, Sort) and step.count is None and not self._is_in_place(node, 0):
-            wanted = None if node.wanted is None else [*node.wanted, KEY]
-            keyed = self._cut(Node(step.key_step(), node.inputs, wanted=wanted))
-            sort = replace(node, step=SortRange(step), inputs=(keyed,))
-            return self._add(sort, [Ranges(self._next_name(), (KEY,))])
         if isinstance(step, TotalsWindow):
             totals = Totals(
                 self._next_name(), None, keeps_order=keeps_order, aggregate=step.aggregate

@@ -45,11 +45,10 @@ class OrderedGroup(Group):
 
     ties: Ties
 
-    def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
-        terms = ["row_number() OVER ()"]
+    def list_ties(self, schema: pa.Schema) -> list[str]:
         if self.ties is Ties.BY_VALUES:
-            terms = [quoted(name) for name in sorted(schemas[0].names)]
-        return ", ".join([super().statement(engine, *schemas), *terms])
+            return [quoted(name) for name in sorted(schema.names)]
+        return super().list_ties(schema)
 
 
 def make_repeatable(root: Node) -> Node:

@@ -39,7 +39,9 @@ PLACE = "peerdisco: place"
 """The name of an internal column that numbers the rows of a task."""
 EVERY = ("peerdisco: every column",)
 """A special key list that stands for all columns."""
-BY_VALUES = Expression("row(*COLUMNS(*))", "all values", EVERY, order="ASC NULLS LAST")
+ASCENDING = "ASC NULLS LAST"
+ROW_NUMBER = "row_number() OVER ()"
+BY_VALUES = Expression("row(*COLUMNS(*))", "all values", EVERY, order=ASCENDING)
 """A final sort term that breaks ties by comparing all columns."""
 
 Keys = tuple[str, ...]
@@ -172,6 +174,32 @@ def _assignments(results: Mapping[str, Expression]) -> str:
 
 def _order(terms: Iterable[Expression]) -> str:
     return ", ".join(f"{term.text} {term.order}" for term in terms)
+
+
+def sort_key(terms: Iterable[Expression], last: str = "") -> str:
+    """Return the SQL for a key that sorts like the terms, and then by any expression `last`."""
+    arguments = [f"sortable({term.text}), '{term.order}'" for term in terms]
+    arguments += [f"{last}, '{ASCENDING}'"] if last else []
+    return f"create_sort_key({', '.join(arguments)})"
+
+
+def list_sort_terms(schema: pa.Schema, columns: Sequence[Expression]) -> list[str]:
+    """Return `ORDER BY` terms that sort some columns exactly like their binary key, but faster."""
+    flat = lowercase_names(field.name for field in schema if _is_flat(field.type))
+    return [
+        _order([term]) if lowercase_names(term.columns) <= flat else sort_key([term])
+        for term in columns
+    ]
+
+
+def _is_flat(data_type: pa.DataType) -> bool:
+    """Return True for the types whose order in DuckDB is known to be that of their binary key."""
+    types = pa.types
+    kinds = (
+        *(types.is_boolean, types.is_integer, types.is_floating, types.is_decimal),
+        *(types.is_date, types.is_time, types.is_timestamp, types.is_string, types.is_binary),
+    )
+    return any(is_kind(data_type) for is_kind in kinds)
 
 
 def _describe_terms(terms: Iterable[Expression]) -> str:
@@ -491,16 +519,15 @@ class Sort(SqlStep):
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
         # Only a distributed sort adds the key, but the outcome must not depend on the input's size.
         _check_names_are_free(schemas[0], [KEY])
-        limit = "" if self.count is None else f"LIMIT {self.count}"
-        return f"SELECT * FROM {FIRST} ORDER BY {_order(self.order)} {limit}"
+        ending = f", {ROW_NUMBER}" if self.count is None else f" LIMIT {self.count}"
+        return f"SELECT * FROM {FIRST} ORDER BY {_order(self.order)}{ending}"
 
-    def key_step(self) -> Project:
+    def key_step(self, *, is_numbered: bool = True) -> Project:
         """Return a step that adds a binary sort key column for range partitioning.
 
-        The key ends with the row number, so that many equal rows can be spread over several tasks.
+        A numbered key ends with the row number, so that equal rows can go to several tasks.
         """
-        terms = ", ".join(f"sortable({term.text}), '{term.order}'" for term in self.order)
-        text = f"create_sort_key({terms}, row_number() OVER (), 'ASC NULLS LAST')"
+        text = sort_key(self.order, ROW_NUMBER if is_numbered else "")
         key = Expression(
             text, _describe_terms(self.order), tuple(self.reads(0)), uses=tuple(self.uses(0))
         )
@@ -509,7 +536,7 @@ class Sort(SqlStep):
 
 @dataclass(frozen=True)
 class SortRange(SqlStep):
-    """The last step of a distributed sort, in which each task sorts one range of keys."""
+    """The last step of a distributed sort by a binary key, as releases before 0.9.0 plan it."""
 
     whole: Sort
 
@@ -568,8 +595,13 @@ class Group(SqlStep):
         terms = ", ".join(
             f"{term}, 'ASC NULLS LAST'" for term in [*map(quoted, self.keys)] or ["0"]
         )
-        key = quoted(KEY)
-        return f"SELECT *, create_sort_key({terms}) AS {key} FROM {FIRST} ORDER BY {key}"
+        columns = [replace(column(key), order=ASCENDING) for key in self.keys]
+        order = ", ".join([*list_sort_terms(schemas[0], columns), *self.list_ties(schemas[0])])
+        return f"SELECT *, create_sort_key({terms}) AS {quoted(KEY)} FROM {FIRST} ORDER BY {order}"
+
+    def list_ties(self, _schema: pa.Schema) -> list[str]:
+        """Return the `ORDER BY` terms for the rows within a group."""
+        return [ROW_NUMBER]
 
 
 class Ties(enum.Enum):

@@ -49,6 +49,7 @@ from peerdisco.dataset.plan.python_steps import Function, Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.skew import find_fixed_nodes, list_sides
+from peerdisco.dataset.plan.sorting import ColumnRanges
 from peerdisco.dataset.plan.sql_steps import Aggregate, Step
 from peerdisco.dataset.plan.vectors import find_numpy_inputs
 from peerdisco.spec.messages.stage_messages import Pruning, StageInput
@@ -62,7 +63,7 @@ class Stage:
     Attributes:
         nodes: The steps and outgoing exchanges of the stage's fragments.
         is_shuffled: Whether the stage's input is shuffled, or None if that does not matter.
-        is_gathered: Whether each task reads the outputs of many small tasks of a parallel step.
+        is_gathered: Whether each task reads the outputs of several consecutive tasks.
         resources: The resources that its tasks need, or None if the stage has no fragment.
         inputs: The job inputs that the stage reads, possibly depending on broadcast decisions.
         beside: The stages that run other branches of the same unions. See `_link_branches`.
@@ -114,11 +115,16 @@ class PhysicalPlan:
     is_single_task: bool = False
 
 
-def lower(root: Node, *, allows_runtime_filters: bool = True) -> PhysicalPlan:
+def lower(
+    root: Node, *, allows_runtime_filters: bool = True, sorts_by_key: bool = False
+) -> PhysicalPlan:
     """Convert a logical plan to job stages, raising BadQuery if the query is invalid."""
     if root.is_inferring:  # Add a stage that casts the rows of all tasks to one schema.
         root = Node(Settle(), (root,))
-    return _Lowering(Fragments(root, allows_runtime_filters=allows_runtime_filters)).plan()
+    fragments = Fragments(
+        root, allows_runtime_filters=allows_runtime_filters, sorts_by_key=sorts_by_key
+    )
+    return _Lowering(fragments).plan()
 
 
 class _Lowering:
@@ -149,6 +155,8 @@ class _Lowering:
                 self._stages[number].inputs.append(listed)
             if isinstance(node.step, Union):
                 self._link_branches(node)
+            if isinstance(node.step, ColumnRanges) and node.step.is_stable:
+                self._keep_order_before(node)
         self._declare_sides()
         arriving: list[Node] = []
         for number, stage in enumerate(self._stages):
@@ -179,6 +187,13 @@ class _Lowering:
         return stages[::-1], {
             fragment: len(stages) - 1 - height for fragment, height in heights.items()
         }
+
+    def _keep_order_before(self, ranges: Node) -> None:
+        """Let the stage that cuts a sort's rows into ranges read those rows in their order."""
+        stage = self._stages[self._stage_of[self._fragments.of[ranges]] - 1]
+        if stage.is_shuffled is None and not stage.nodes:
+            stage.is_shuffled = False
+            stage.is_gathered = True
 
     def _declare_sides(self) -> None:
         fixed = set(map(self._stage_number, find_fixed_nodes(self._fragments.root)))
