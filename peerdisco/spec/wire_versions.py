@@ -111,6 +111,7 @@ class Feature(enum.Enum):
     SHRINK_REPORTS = 9, "A regular run may shrink an inferred load, which its schedule reports."
     COMBINED_BLOBS = 9, "An input may be a slice of a blob that holds many small files."
     TEXT_RANGES = 9, "A task may read a byte range of a text file."
+    DECODED_SIZES = 9, "The tasks after a query's shuffle are sized by their decoded rows."
     COLUMN_SORTS = 9, "A dataset's distributed sort orders its rows by the columns themselves."
 
     def __init__(self, since: int, _description: str) -> None:

@@ -35,7 +35,7 @@ from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.totals import Totals
 from peerdisco.dataset.tables.schemas import conformed, empty_table, unify_schemas, visible_schema
 from peerdisco.functions.task import Task
-from peerdisco.spec.reports.counters import ROWS_DIVIDED
+from peerdisco.spec.reports.counters import DECODED_BYTES, ROWS_DIVIDED
 from peerdisco.spec.shuffle.sides import Divisible
 
 Tables = Iterable[pa.Table]
@@ -126,6 +126,8 @@ class Sender:
         for label, table in pieces:
             self._write(step, label, table)
             has_any = True
+            if self._program.shuffles:
+                add_to_counter(DECODED_BYTES, table.nbytes)
         return has_any
 
     def divide(self) -> None:

@@ -30,6 +30,8 @@ BROADCAST, SHUFFLE, ONE_TASK = JOIN_METHODS = "broadcast", "shuffle", "one task"
 ROWS_DIVIDED = f"{INTERNAL}rows divided"
 ROWS_TAKEN = f"{INTERNAL}rows taken"
 """Count the rows that a stage has sent to a parallel step, and that this step has received."""
+DECODED_BYTES = f"{INTERNAL}decoded bytes"
+"""Counts the size in memory of the tables that a stage has sent to the next stage."""
 BUSY = f"{INTERNAL}busy "
 """Precedes the name of a step that could be parallel. A running task reports its seconds there."""
 

@@ -125,7 +125,8 @@ def group_bundles(
     if not supports(wire, Feature.SLOT_TASKS):  # Voters of earlier releases must agree.
         spec = replace(spec, slots=0)
     if auto:
-        ranges = plan_label_ranges(previous.sums, len(previous.tasks), spec)
+        sizes = tuple(size * previous.inflation for size in previous.sums.sizes)
+        ranges = plan_label_ranges(replace(previous.sums, sizes=sizes), len(previous.tasks), spec)
         return [
             InputGroup(label=first, node="", sources=(), last_label=last, share=share)
             for first, last, share in ranges

@@ -31,6 +31,9 @@ from peerdisco.spec.shuffle.sides import JOIN_LABELS
 TASK_BYTES = 64 << 20
 TASK_RECORDS = 4_000_000
 """The target size of a task, in bytes and in records. A single label may exceed it."""
+DECODED_BYTES_MAX = 256 << 20
+DECODED_FRACTION = 1 / 10
+"""The target size of a query task's decoded rows: in bytes, and as a fraction of its `memory`."""
 SMALLEST_SHARE = 1 / 16
 """The lower bound for a task's target size, as a fraction of the normal target.
 
@@ -43,6 +46,15 @@ HEAVY_FACTOR = 2
 """A label is split among several tasks if it exceeds the target size by this factor."""
 SHARES_MAX = 16
 """The maximum number of tasks for one label. It is limited because each reads the whole label."""
+
+
+def compute_inflation(stored_bytes: int, decoded_bytes: int, memory_bytes: int) -> int:
+    """Return a factor for the stored sizes of labels, so that a task's decoded rows fit in memory.
+
+    `memory_bytes` is the memory of each reading task, or 0 if it has no limit.
+    """
+    limit = min(DECODED_BYTES_MAX, memory_bytes * DECODED_FRACTION or math.inf)
+    return max(1, math.ceil(decoded_bytes / limit * TASK_BYTES / max(1, stored_bytes)))
 
 
 def plan_label_ranges(

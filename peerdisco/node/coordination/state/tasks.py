@@ -280,6 +280,8 @@ class StageState(msgspec.Struct, array_like=True):
         findings: If the stage is being repeated, the schema updates that caused the repetition
             (`repetition.py`).
         skipped: The number of tasks with `is_skipped`. It is always 0 for the first stage.
+        inflation: The factor by which the sizes in `sums` are multiplied when the next stage's
+            tasks are planned, because the outputs are far larger in memory.
     """
 
     tasks: list[JobTask]
@@ -301,6 +303,12 @@ class StageState(msgspec.Struct, array_like=True):
     put_version: int = 0
     findings: Findings = ()
     skipped: int = 0
+    inflation: int = 1
+
+    def read_counter(self, totals: Totals, name: str) -> int:
+        """Return the sum of one of the stage's counters in `totals`."""
+        names = self.counter_names
+        return totals.counts.get(names.index(name), 0) if name in names else 0
 
     @property
     def complete(self) -> bool:

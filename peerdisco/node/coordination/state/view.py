@@ -28,7 +28,7 @@ from peerdisco.node.coordination.state.status_messages import (
     RunningAttempt,
     StageStatus,
 )
-from peerdisco.node.coordination.state.tasks import StageState, TaskKey, Totals
+from peerdisco.node.coordination.state.tasks import TaskKey, Totals
 from peerdisco.spec.calls.call_limits import CallCounts
 from peerdisco.spec.messages.task_messages import TaskError
 from peerdisco.spec.reports.counters import INTERNAL, ROWS_DIVIDED, ROWS_TAKEN, STEP, name_counters
@@ -220,7 +220,7 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
     tried = (*idle.retries, *idle.delayed) if state.ended else ()
     rows = 0
     if number:
-        rows = _read_counter(state.stages[number - 1], state.totals(number - 1), ROWS_DIVIDED)
+        rows = state.stages[number - 1].read_counter(state.totals(number - 1), ROWS_DIVIDED)
     return StageStatus(
         name=state.stage_name(number),
         pending=len(idle) - waiting,
@@ -246,8 +246,8 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
         decided=describe_decisions(state, number),
         is_repeated=bool(stage.findings),
         rows=rows,
-        rows_done=_read_counter(stage, every_success.finished, ROWS_TAKEN),
-        rows_per_s=estimate_rate(every_success, _read_counter(stage, every_success, ROWS_TAKEN)),
+        rows_done=stage.read_counter(every_success.finished, ROWS_TAKEN),
+        rows_per_s=estimate_rate(every_success, stage.read_counter(every_success, ROWS_TAKEN)),
     )
 
 
@@ -258,11 +258,6 @@ def _select_totals(state: JobState, stage: int) -> Totals:
     """
     totals = state.totals(stage)
     return totals if state.has_final_totals else totals.finished
-
-
-def _read_counter(stage: StageState, totals: Totals, name: str) -> int:
-    names = stage.counter_names
-    return totals.counts.get(names.index(name), 0) if name in names else 0
 
 
 def count_waiting(state: JobState, stage: int) -> int:

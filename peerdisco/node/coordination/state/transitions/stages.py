@@ -18,6 +18,7 @@ from peerdisco.node.coordination.state.log_events import (
     StageOpened,
     StageRepeated,
 )
+from peerdisco.node.coordination.state.partitions import compute_inflation
 from peerdisco.node.coordination.state.repetition import (
     collect_findings,
     find_stage_to_repeat,
@@ -32,6 +33,7 @@ from peerdisco.node.coordination.state.transitions.revising import revise_stage
 from peerdisco.spec.inputs.findings import BYTES_MAX, TOO_LARGE, merge_findings, size_of
 from peerdisco.spec.inputs.stage_inputs import read_later
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
+from peerdisco.spec.reports.counters import DECODED_BYTES
 from peerdisco.spec.shuffle.sampling import choose_sample_inputs
 from peerdisco.spec.wire_versions import Feature, supports
 
@@ -173,6 +175,10 @@ def on_summed(state: JobState, event: OutputsSummed) -> None:
     if stage.lacks_sums and stage.changes == event.changes:
         stage.sums = event.sums
         stage.lacks_sums = False
+        if supports(state.wire, Feature.DECODED_SIZES) and event.stage + 1 < len(state.stage_specs):
+            decoded = stage.read_counter(state.totals(event.stage), DECODED_BYTES)
+            memory = state.resources(event.stage + 1).memory_bytes
+            stage.inflation = compute_inflation(sum(stage.sums.sizes), decoded, memory)
         if stage.complete:
             on_stage_complete(state, event.stage, event.at)
 
