@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -80,6 +81,8 @@ if kind == "replanned":  # 0.5.0 broadcasts the large input, and later releases 
     rows = rows.join(from_items(pa.table({"n": range(2_000_000)}), peer=peer), "n", how="semi")
 if kind == "later":  # The job fails after its first stage has finished.
     rows = rows.map(dict, schema={"n": int}).group_by("n").agg(c="count(*)").select("n")
+if kind == "sorted":
+    rows = rows.map(dict, schema={"n": int}).sort("n")
 rows = rows.map(check, schema={"n": int})
 try:
     result = rows.distinct().collect(max_cores=1, retries=0, resume=resume or None)
@@ -92,7 +95,10 @@ except AssertionError as error:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "kind", "reused"),
-    [("0.5.0", "unchanged", 2), ("0.5.0", "replanned", 0), ("0.8.0", "later", 3)],
+    [
+        *(("0.5.0", "unchanged", 2), ("0.5.0", "replanned", 0)),
+        *(("0.8.0", "later", 3), ("0.8.0", "sorted", 3)),
+    ],
 )
 def test_a_failed_query_is_resumed_after_an_upgrade(
     source_of, tmp_path, capfd, version, kind, reused
@@ -112,6 +118,46 @@ def test_a_failed_query_is_resumed_after_an_upgrade(
         failed = run(released, "").strip()
         assert f"3 {reused}\n" == run(ROOT, failed)
         assert ("planned by an earlier release" in capfd.readouterr().err) == (not reused)
+    finally:
+        node.stop()
+
+
+SORTING_RUN = """
+import os, sys, time
+from peerdisco import from_items
+
+rows = from_items([{"n": n} for n in (2, 3, 1)], tasks=3).map(dict, schema={"n": int})
+for order in ("n", "n desc"):
+    print([row["n"] for row in rows.sort(order).collect()], flush=True)
+    open(sys.argv[1] + ".sorted", "w").close()
+    while not os.path.exists(sys.argv[1]):
+        time.sleep(0.1)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_sorts_work_on_an_older_node_and_in_a_run_that_an_upgrade_restarts(source_of, tmp_path):
+    (tmp_path / "program.py").write_text(SORTING_RUN)
+    node = Node(tmp_path, "node", ("--slots", "2"))
+    upgraded = tmp_path / "upgraded"
+
+    def call(*arguments):
+        variables = os.environ | {"PEERDISCO": node.http}
+        command = [sys.executable, *arguments]
+        return subprocess.check_output(command, env=variables, cwd=tmp_path, text=True)
+
+    try:
+        node.run(source_of("0.8.0"))
+        node.wait_ready()
+        assert call("program.py", "program.py") == "[1, 2, 3]\n[3, 2, 1]\n"
+        run = call("-m", "peerdisco", "run", "--detach", "program.py", "--", upgraded).strip()
+        while not upgraded.with_suffix(".sorted").exists():
+            time.sleep(0.1)
+        node.run(ROOT)
+        node.wait_ready()
+        upgraded.touch()
+        assert call("-m", "peerdisco", "run", "--attach", run).endswith("[1, 2, 3]\n[3, 2, 1]\n")
     finally:
         node.stop()
 

@@ -6,7 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.node.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, plan_label_ranges
+from peerdisco.node.coordination.state.partitions import (
+    SHARES_MAX,
+    TASK_RECORDS,
+    compute_inflation,
+    plan_label_ranges,
+)
 from peerdisco.spec.messages.bundle_messages import Sums
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.shuffle.sides import PARTITION_LABELS, Divisible, Share, Side, find_first_label
@@ -69,3 +74,10 @@ def test_each_pair_of_outputs_of_a_partition_meets_in_exactly_one_task(pieces):
         met.update(list_pairs(own))
         unread.difference_update(own)
     assert (met, unread) == (Counter(list_pairs(outputs)), set())
+
+
+def test_sizes_are_inflated_only_if_the_decoded_rows_would_not_fit():
+    assert compute_inflation(100 << 20, 300 << 20, 0) == 1
+    assert compute_inflation(100 << 20, 4000 << 20, 0) == 10
+    assert compute_inflation(100 << 20, 300 << 20, 640 << 20) == 3
+    assert compute_inflation(0, 0, 640 << 20) == 1
