@@ -181,7 +181,9 @@ class _Checksummed(io.FileIO):
 
 def _checksum_samples(descriptor: int, size: int) -> int:
     """Return a checksum of evenly spaced samples of a file's first `size` bytes."""
-    last = max(0, size - SAMPLE_BYTES)
+    if size <= SAMPLES * SAMPLE_BYTES:  # The samples would overlap.
+        return _checksum(descriptor, 0, size)
+    last = size - SAMPLE_BYTES
     checksum = 0
     for start in sorted({last * number // (SAMPLES - 1) for number in range(SAMPLES)}):
         checksum = _checksum(descriptor, start, min(size, start + SAMPLE_BYTES), checksum)

@@ -190,6 +190,10 @@ def _locate(
     locations: list[Location] = []
     explicitly_named: set[Location] = set()
     for source in inputs:
+        if isinstance(source, Path) and _is_readable_file(source):  # A folder may have thousands.
+            locations.append(source)
+            explicitly_named.add(source)
+            continue
         if isinstance(source, str | Path) and (parts := written_table(source)):
             table = [(part,) if has_scheme(part) else Path(part) for part in parts]
             for part in parts:
@@ -460,7 +464,7 @@ def _local_files(
     A file yields itself, and a table's folder yields the table's files. `show` converts a folder's
     path to the form that the user has used.
     """
-    if os.path.isfile(path) and os.access(path, os.R_OK) and not is_windows():
+    if _is_readable_file(path):
         return [path]  # This saves opening each of thousands of files.
     try:
         if path.is_dir():
@@ -474,6 +478,10 @@ def _local_files(
     except OSError as error:
         raise BadInput(f"cannot read {path}: {error.strerror}") from None
     return [path]
+
+
+def _is_readable_file(path: Path) -> bool:
+    return os.path.isfile(path) and os.access(path, os.R_OK) and not is_windows()
 
 
 def _tag_exists(cluster: Cluster, name: str) -> bool:

@@ -130,10 +130,10 @@ def local_table(folder: Path) -> list[str]:
 
     names: list[str] = []
     for parent, folders, files in os.walk(folder, onerror=fail, followlinks=True):
-        inside = Path(parent).relative_to(folder)
-        names += [(inside / name).as_posix() for name in files]
+        inside = "".join(f"{part}/" for part in Path(parent).relative_to(folder).parts)
+        names += [inside + name for name in files]
         # Folders that are not partitions are listed but not entered: their names are enough.
-        names += [f"{(inside / name).as_posix()}/" for name in folders if not is_partition(name)]
+        names += [f"{inside}{name}/" for name in folders if not is_partition(name)]
         folders[:] = filter(is_partition, folders)
     return table_files(str(folder), names)
 

@@ -65,7 +65,7 @@ def _list_folder(folder: str) -> list[Input]:
 def _walk(folder: Path, ancestors: tuple[Path, ...]) -> Iterator[Path]:
     if folder.resolve() in ancestors:  # a link to a folder above
         return
-    for path in sorted(folder.iterdir()):
+    for path in sorted(folder.iterdir(), key=os.path.normcase):  # Comparing paths is slower.
         if path.name.lower() in _CLUTTER or path.name.startswith(_CLUTTER_PREFIXES):
             continue
         if is_plain_folder(path):

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Hashable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+import pyarrow as pa
+
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
+from peerdisco.dataflow.columns.footers import is_local, metadata_of
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataset.sources.files import File, inspect_files
 from peerdisco.spec.inputs.splits import MAGIC, footer_size
 from peerdisco.spec.table_changes import parse_part_path
+from peerdisco.spec.writing.written_output import is_part
 from peerdisco_common.range_file import reading_at
 from peerdisco_common.rest.file_names import is_written_part, upload_stamp
 from peerdisco_common.urls import BLOB
@@ -21,6 +26,8 @@ T = TypeVar("T")
 
 OPENED_FILES_MAX = 4
 """A source with no more files than this has all of them opened."""
+SCHEMAS_MAX = 64
+"""The number of different schemas whose inspection is remembered."""
 
 
 def inspect_columns(
@@ -32,8 +39,10 @@ def inspect_columns(
     therefore serves for all parts of a tag that have the same ID.
     """
     schema_ids = [_schema_id(file) for file in files]
-    if len(files) <= OPENED_FILES_MAX or None in schema_ids:
+    if len(files) <= OPENED_FILES_MAX:
         return inspect_files(cluster, files, inspect)
+    if None in schema_ids:
+        return inspect_files(cluster, files, partial(_inspect_new_schema, inspect, {}))
     samples = dict(zip(schema_ids, files, strict=True))
     footers = inspect_files(cluster, list(samples.values()), _read_footer)
     if isinstance(footers, Exception):
@@ -52,6 +61,30 @@ def inspect_columns(
                 raise BadInput(str(error)) from None
         results.append(known[key])
     return results
+
+
+def _inspect_new_schema(
+    inspect: Callable[[Any, File], T], known: dict[Hashable, T], content: Any, file: File
+) -> T:
+    """Inspect a file, unless it is local and has the folder and the schema of an earlier file."""
+    if not is_local(content) or not content.seekable():
+        return inspect(content, file)
+    try:
+        footer = metadata_of(content)
+        notes = footer.metadata or {}
+        # The schema's own `equals` ignores the names of structs. Its first line is an address.
+        layout = str(footer.schema).partition("\n")[2]
+    except (OSError, ValueError, pa.ArrowException):  # Let `inspect` describe the problem.
+        return inspect(content, file)
+    folder, _, name = file.name.rpartition("/")
+    rows = footer.num_rows if b"pandas" in notes else 0  # A range index must have this length.
+    key = folder, is_part(name), layout, tuple(notes.items()), rows
+    if (result := known.get(key)) is None:
+        result = inspect(content, file)
+        if len(known) >= SCHEMAS_MAX:
+            known.clear()
+        known[key] = result
+    return result
 
 
 def _schema_id(file: File) -> tuple[str, str] | None:

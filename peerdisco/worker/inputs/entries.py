@@ -83,7 +83,7 @@ from peerdisco.spec.input_versions import (
 )
 from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.job_options import BYTES
-from peerdisco.util import call_reader
+from peerdisco.util import optional_params
 from peerdisco.worker.inputs.early_ends import watch_early_end
 from peerdisco.worker.inputs.gauge import Gauge
 from peerdisco.worker.inputs.key_kinds import KeyKinds
@@ -190,6 +190,8 @@ class Entries:
         self._inputs = inputs
         self._reader = reader
         self._params = params
+        self._called: tuple[Reader | None, tuple[Any, ...]] = None, ()
+        """The latest reader, and the arguments that it takes after the file's name."""
         self._decode_as(encoding)
         self._counter = ticks or EntryCounter()
         self._remote = remote or RemoteInputs(files, "", {})
@@ -568,7 +570,10 @@ class Entries:
             reader = partial(reader, split=(local.split.number, local.split.count))
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
-            returned = call_reader(resolve_per_process(reader), file, size, name, self._params)
+            function = resolve_per_process(reader)
+            if self._called[0] is not function:  # A signature costs more than a small file.
+                self._called = function, optional_params(function, self._params)
+            returned = function(file, size, name, *self._called[1])
             entries = iter(watch_early_end("the reader", self.warn, returned))
             self._position.read_by(reader, file)
             if self.gauge is None or kind is not ReaderKind.ROW_GROUPS:
