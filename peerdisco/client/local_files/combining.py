@@ -21,6 +21,7 @@ from peerdisco.client.storage.upload import identify_blob
 from peerdisco.messages import Slice
 from peerdisco.spec.input_versions import version_of_file
 from peerdisco_common.range_file import RangeFile
+from peerdisco_common.rest.messages import BlobView
 
 FILE_BYTES_MAX = 256 << 10
 """A larger file is sent alone, so that its remembered hash can save reading it again."""
@@ -71,8 +72,20 @@ def plan_batches(sizes: Mapping[Path, int]) -> Iterator[list[dict[Path, int]]]:
             blob_bytes = 0
 
 
-def read_unchanged(path: Path, size: int) -> bytes | None:
-    """Return the contents of a file of this size, or None if it is changing or cannot be read."""
+def read_files(
+    sizes: Mapping[Path, int], on_read: Callable[[int], None]
+) -> Iterator[tuple[Path, BlobView, bytes]]:
+    """Yield each file with its blob and contents, unless it is changing or cannot be read.
+
+    The caller sends any other file alone, which reports the problem if it persists.
+    """
+    for path, size in sizes.items():
+        on_read(size)
+        if (data := _read_unchanged(path, size)) is not None:
+            yield path, identify_blob(io.BytesIO(data)), data
+
+
+def _read_unchanged(path: Path, size: int) -> bytes | None:
     with suppress(OSError), io.FileIO(path) as file:
         version = version_of_file(os.fstat(file.fileno()))
         contents = file.read(size + 1)
@@ -84,23 +97,46 @@ def read_unchanged(path: Path, size: int) -> bytes | None:
     return None
 
 
-class CombinedBlob:
-    """A combined blob in memory, built from the contents of single blobs by their IDs.
+def find_slices(url: str, blobs: Iterable[BlobView]) -> dict[str, Slice]:
+    """Return the place of each single blob in the combined blob `url`, by the single blob's ID."""
+    slices = {}
+    offset = len(HEADER)
+    for blob, size in {blob.id: blob.size for blob in blobs}.items():  # Duplicates share a slice.
+        slices[blob] = Slice(url, offset, size)
+        offset += size
+    return slices
 
-    Attributes:
-        blob: The ID and size of the combined blob.
-        slices: The place of each single blob, by its ID.
+
+class ChunkBuffer:
+    """Keeps small chunks of text in memory, and passes all other chunks to `put_single`.
+
+    A compressed file may expand, so the total size is limited too. Several threads may use it.
     """
 
-    def __init__(self, contents: Mapping[str, bytes], on_read: Callable[[int], None]) -> None:
-        self._data = b"".join([HEADER, *contents.values()])
+    def __init__(self, put_single: Callable[[Callable[[], BinaryIO]], BlobView]) -> None:
+        self.contents: dict[str, bytes] = {}
+        self._put_single = put_single
+        self._free_bytes = 2 * BATCH_BYTES
+        self._lock = threading.Lock()
+
+    def put(self, body: Callable[[], BinaryIO]) -> BlobView:
+        with self._lock, body() as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+            if len(data) <= min(self._free_bytes, FILE_BYTES_MAX):
+                self._free_bytes -= len(data)
+                blob = identify_blob(io.BytesIO(data))
+                self.contents[blob.id] = data
+                return blob
+        return self._put_single(body)
+
+
+class CombinedBlob:
+    """A combined blob in memory. `blob` has its ID and size."""
+
+    def __init__(self, contents: Iterable[bytes], on_read: Callable[[int], None]) -> None:
+        self._data = b"".join([HEADER, *contents])
         self._on_read = on_read
         self.blob = identify_blob(io.BytesIO(self._data))
-        self.slices: dict[str, Slice] = {}
-        url, offset = self.blob.url, len(HEADER)
-        for blob, data in contents.items():
-            self.slices[blob] = Slice(url, offset, len(data))
-            offset += len(data)
 
     def open(self, stopped: threading.Event | None = None) -> BinaryIO:
         """Open the blob for an upload. Reading raises Stopped once `stopped` is set."""

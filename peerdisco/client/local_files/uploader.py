@@ -6,12 +6,12 @@ which protects the blob exactly as an upload would, and sends whatever could not
 
 from __future__ import annotations
 
-import io
 import threading
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from importlib.util import find_spec
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -40,6 +40,8 @@ ASKED_BYTES_MIN = 16 << 10
 
 Blobs = list[tuple[BlobView, Part | None]]
 """The blobs of one file, each with the part of the file that it holds (None for the whole file)."""
+Sizes = Mapping[Path, int]
+"""The files of one combined blob, with their sizes."""
 
 
 class Uploader:
@@ -64,7 +66,7 @@ class Uploader:
         may_combine: bool = False,
     ) -> None:
         self.slices: dict[tuple[Path, str], Slice] = {}
-        self._may_combine = may_combine and not is_inline
+        self._may_combine = may_combine and not is_inline and bool(find_spec("_sqlite3"))
         self._cluster = cluster
         self._job = job
         self._known = known
@@ -82,7 +84,10 @@ class Uploader:
             stored = self._stored.setdefault(chunking, {})
             new = [path for path in dict.fromkeys(paths) if path not in stored]
             for batch in combining.plan_batches(self._choose_combined(new)):
-                stored.update(self._store_combined(batch, chunking))
+                if chunking:
+                    stored.update(self._store_combined_chunks(batch, chunking))
+                else:
+                    stored.update(self._store_combined(batch))
             new = [path for path in new if path not in stored]
             stored.update(self._store_chunks(new, chunking) if chunking else self._store_whole(new))
             return {path: stored[path] for path in paths}
@@ -98,48 +103,75 @@ class Uploader:
         wire = self._cluster.status().facts.wire
         return sizes if supports(wire, Feature.COMBINED_BLOBS) else {}
 
-    def _store_combined(
-        self, batch: Sequence[Mapping[Path, int]], chunking: Chunking | None
-    ) -> dict[Path, Blobs]:
-        """Store the files of several combined blobs, except for files that are changing."""
+    def _store_combined(self, batch: Sequence[Sizes]) -> dict[Path, Blobs]:
+        """Store the files of several combined blobs whole, except for files that are changing."""
         sizes = {path: size for files in batch for path, size in files.items()}
-        stored, contents = self._make_chunks(sizes, chunking) if chunking else _read_files(sizes)
-        self._progress.add_hashed(sum(sizes.values()))
-        combined = []
-        for files in batch:
-            blobs = ((path, blob.id) for path in files for blob, _ in stored.get(path, ()))
-            if members := [(path, blob) for path, blob in blobs if blob in contents]:
-                parts = {blob: contents[blob] for _, blob in members}
-                combined.append(combining.CombinedBlob(parts, self._progress.add_sent))
-                self.slices.update((member, combined[-1].slices[member[1]]) for member in members)
-        pinned = self._pin(one.blob for one in combined)
-        missing = [one for one in combined if one.blob.id not in pinned]
-        upload(self._cluster, missing, owner=self._job)
+        stored: dict[Path, Blobs] = {}
+        contents: dict[str, bytes] = {}
+        for path, blob, data in combining.read_files(sizes, self._progress.add_hashed):
+            stored[path], contents[blob.id] = [(blob, None)], data
+        self._send_combined(batch, stored, contents)
         return stored
 
-    def _make_chunks(
-        self, paths: Iterable[Path], chunking: Chunking
-    ) -> tuple[dict[Path, Blobs], dict[str, bytes]]:
-        """Return the chunks of small text files, and the contents of the chunks that were not sent.
+    def _store_combined_chunks(
+        self, batch: Sequence[Sizes], chunking: Chunking
+    ) -> dict[Path, Blobs]:
+        """Store text files, without splitting them again if the cluster has their combined blob."""
+        from peerdisco.client.local_files import hash_cache  # It loads SQLite.
 
-        A compressed file may expand, so chunks are sent as single blobs once the memory is used up.
-        """
-        contents: dict[str, bytes] = {}
-        lock = threading.Lock()
-        free_bytes = 2 * combining.BATCH_BYTES
+        def make_key(files: Sizes) -> bytes:
+            found = combining.read_files(files, self._progress.add_hashed)
+            ids = [(blob.id, path.name) for path, blob, _ in found]
+            is_settled = len(ids) == len(files)
+            return hash_cache.make_key(ids, repr(chunking), __version__) if is_settled else b""
 
-        def keep(body: Callable[[], BinaryIO]) -> BlobView:
-            nonlocal free_bytes
-            with lock, body() as file:
-                data = file.read(combining.FILE_BYTES_MAX + 1)
-                if len(data) <= min(free_bytes, combining.FILE_BYTES_MAX):
-                    free_bytes -= len(data)
-                    blob = identify_blob(io.BytesIO(data))
-                    contents[blob.id] = data
-                    return blob
-            return self._put_chunk(body)
+        keys = list(map(make_key, batch))
+        decode = msgspec.msgpack.Decoder(tuple[BlobView, list[Blobs]]).decode
+        known = {key: decode(value) for key, value in hash_cache.load(filter(None, keys)).items()}
+        pinned = self._pin(blob for blob, _ in known.values())
+        stored: dict[Path, Blobs] = {}
+        missing: list[Sizes] = []
+        new_keys = []
+        for key, files in zip(keys, batch, strict=True):
+            if key in known and known[key][0].id in pinned:
+                stored.update(zip(files, known[key][1], strict=True))
+                self._note_slices(known[key][0], _list_members(files, stored))
+            else:
+                missing.append(files)
+                new_keys.append(key)
+        buffer = combining.ChunkBuffer(self._put_chunk)
+        sent, warned = self._split_and_send(list(chain(*missing)), chunking, buffer.put)
+        combined = self._send_combined(missing, sent, buffer.contents)
+        entries = {}
+        for key, files, blob in zip(new_keys, missing, combined, strict=True):
+            is_whole = all(chunk.id in buffer.contents for _, chunk in _list_members(files, sent))
+            # A file that caused a warning is split again, so that every job repeats the warning.
+            if key and is_whole and warned.isdisjoint(files) and key == make_key(files):
+                entries[key] = msgspec.msgpack.encode((blob, [sent[path] for path in files]))
+        hash_cache.save(entries)
+        return stored | sent
 
-        return self._split_and_send(list(paths), chunking, keep)[0], contents
+    def _send_combined(
+        self, batch: Sequence[Sizes], stored: Mapping[Path, Blobs], contents: Mapping[str, bytes]
+    ) -> list[BlobView]:
+        """Combine those blobs of the files whose `contents` are given, and send what is missing."""
+        combined = []
+        for files in batch:
+            members = [
+                member for member in _list_members(files, stored) if member[1].id in contents
+            ]
+            parts = {blob.id: contents[blob.id] for _, blob in members}
+            combined.append(combining.CombinedBlob(parts.values(), self._progress.add_sent))
+            self._note_slices(combined[-1].blob, members)
+        pinned = self._pin(one.blob for one in combined)
+        upload(
+            self._cluster, [one for one in combined if one.blob.id not in pinned], owner=self._job
+        )
+        return [one.blob for one in combined]
+
+    def _note_slices(self, combined: BlobView, members: Sequence[tuple[Path, BlobView]]) -> None:
+        slices = combining.find_slices(combined.url, (blob for _, blob in members))
+        self.slices.update(((path, blob.id), slices[blob.id]) for path, blob in members)
 
     def _store_whole(self, paths: Sequence[Path]) -> dict[Path, Blobs]:
         hashed = self._hash(paths)
@@ -242,12 +274,5 @@ class Uploader:
         return pinned
 
 
-def _read_files(sizes: Mapping[Path, int]) -> tuple[dict[Path, Blobs], dict[str, bytes]]:
-    """Return the blob of each small file that is not changing, and the contents of those blobs."""
-    blobs: dict[Path, Blobs] = {}
-    contents: dict[str, bytes] = {}
-    for path, size in sizes.items():
-        if (data := combining.read_unchanged(path, size)) is not None:
-            blob = identify_blob(io.BytesIO(data))
-            blobs[path], contents[blob.id] = [(blob, None)], data
-    return blobs, contents
+def _list_members(files: Sizes, stored: Mapping[Path, Blobs]) -> list[tuple[Path, BlobView]]:
+    return [(path, blob) for path in files for blob, _ in stored.get(path, ())]

@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager
 from hashlib import blake2b
 from itertools import accumulate
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import Any, BinaryIO, NamedTuple
 
 import pyarrow as pa
@@ -92,12 +93,21 @@ def open_direct_scan(
         return None
     opened = files.entries.open_local(files.name, ending)
     try:
+        opened = [(local, _copy(file, ending) if local.slice else file) for local, file in opened]
         footers = [footer_of(file) for _, file in opened]
         if not footers or not all(footers):
             return None
         return _scan(schema, opened, footers, reader.keywords.get("skip_unless", ()), ending)
     except (OSError, pa.ArrowException):  # The Arrow reader will describe the problem.
         return None
+
+
+def _copy(contents: BinaryIO, ending: ExitStack) -> BinaryIO:
+    """Copy a small file of a combined blob to a temporary file, which DuckDB can open."""
+    file = ending.enter_context(TemporaryFile(dir=RUNNING.temporary_folder))  # noqa: SIM115
+    file.write(contents.read())
+    file.flush()
+    return file
 
 
 def _scan(

@@ -115,6 +115,8 @@ WARNINGS_MAX = 20
 
 OPEN_FRACTION_MAX = 0.25
 """The fraction of the limit on open files that inputs may use. DuckDB opens each of them again."""
+OPEN_SLICES_BYTES_MAX = 64 << 20
+"""The limit on the files from combined blobs that are open at once, since these are in memory."""
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
@@ -328,7 +330,9 @@ class Entries:
         reports what it has read with `count_read`.
         """
         inputs = [local for local in self._inputs if local.name == name]
-        if any(local.stream or local.slice or not local.path for local in inputs):
+        if any(local.stream or not local.path for local in inputs):
+            return []
+        if sum(local.slice.size for local in inputs if local.slice) > OPEN_SLICES_BYTES_MAX:
             return []
         if sys.platform != "linux":  # Elsewhere, `sysconf` may be missing or report no limit.
             return []

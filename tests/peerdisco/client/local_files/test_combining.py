@@ -20,6 +20,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs import small_files
 from peerdisco.client.local_files import combining, uploader
 from peerdisco.client.local_files.uploader import Uploader
+from peerdisco.client.storage import chunking as chunking_module
 from peerdisco.client.storage.chunk_contents import Chunking
 from peerdisco.messages import Slice, SliceTable
 from peerdisco.node.coordination.inputs import resolving
@@ -178,6 +179,33 @@ def test_only_the_blob_of_a_changed_file_is_sent_again(cluster, files, sent, chu
     files[-1].write_text("e" * 10)
     store(cluster, files, chunking)
     assert len(sent) == 3
+
+
+def test_texts_are_split_again_only_after_a_change_or_a_warning(cluster, files, monkeypatch):
+    split, original = [], chunking_module.chunk_and_put
+
+    def watch(cluster, sources, *others):
+        split.extend(source.path for source in sources)
+        return original(cluster, sources, *others)
+
+    monkeypatch.setattr(chunking_module, "chunk_and_put", watch)
+    first, blobs = store(cluster, files, Chunking(for_job=True))
+    split.clear()
+    second, same_blobs = store(cluster, files, Chunking(for_job=True))
+    assert (second.slices, same_blobs, split) == (first.slices, blobs, [])
+    files[-1].write_bytes(b"\0" + b"d" * 9)
+    for _ in range(2):
+        split.clear()
+        with pytest.warns(UserWarning, match=r"5\.bin"):
+            store(cluster, files, Chunking(for_job=True))
+        assert split == files[3:]
+
+
+def test_one_task_aggregates_the_parquet_files_of_several_combined_blobs(tmp_path, cluster):
+    for number in range(FILES):
+        write_rows(tmp_path / f"{number}.parquet", [{"n": number, "word": "w"}])
+    total = read(f"{tmp_path}/*.parquet").agg(total="sum(n)")
+    assert list(total.collect(peer=cluster, single_task=True)) == [{"total": 15}]
 
 
 def test_a_few_changes_affect_a_few_blobs(monkeypatch):
