@@ -6,8 +6,9 @@ from random import Random
 import pytest
 
 import peerdisco
+from peerdisco.client.local_files.combining import FILES_MIN
 from peerdisco.demo.nodes import join_token_of
-from tests.released.nodes import ROOT, Node
+from tests.released.nodes import RELEASES, ROOT, Node
 
 pytestmark = pytest.mark.slow
 
@@ -26,6 +27,7 @@ def test_shuffles_and_blobs_cross_between_releases(source_of, tmp_path):
         for node in nodes:
             check_blob(node, nodes)
             check_shuffle(node, nodes)
+            check_small_files(node, tmp_path / f"files-of-{node.name}")
     finally:
         for node in nodes:
             node.stop()
@@ -39,6 +41,17 @@ def check_blob(writer, readers):
     for reader in readers:
         pulled = peerdisco.DDFS(reader.http).pull(writer.name)
         assert sorted(file.read() for file in pulled) == sorted(blobs)
+
+
+def check_small_files(submitter, folder):
+    """A job with combined blobs could not use the older node, so the files are sent singly."""
+    folder.mkdir()
+    contents = [f"{folder.name} {number}".encode() for number in range(FILES_MIN)]
+    for number, content in enumerate(contents):
+        (folder / f"{number:02}").write_bytes(content)
+    rows = peerdisco.read(folder, "files").collect(peer=submitter.http)
+    assert [row["content"] for row in rows] == contents
+    assert rows.jobs[0].status().wire == RELEASES["0.8.0"].wire
 
 
 def check_shuffle(submitter, readers):

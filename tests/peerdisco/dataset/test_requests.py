@@ -11,10 +11,11 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import connect, from_items, read
+from peerdisco import BadInput, connect, from_items, read
 from peerdisco.client import file_cache
 from peerdisco.client.transport.connection import Connection
-from peerdisco.dataset.sources import statistics
+from peerdisco.dataset.sources import files, statistics
+from peerdisco.dataset.sources import parquet as sources
 
 BARRIER_TIMEOUT_S = 30
 
@@ -65,6 +66,24 @@ def test_a_repeated_query_reads_no_footer_but_sees_new_parts(whole_node, request
     assert requests == ["GET tags", "GET status", "POST jobs", "GET jobs", "GET blobs"]
     from_items({"id": [1]}, peer=peer).write("tag://requests:ids", mode="append")
     assert joined.count(single_task=True) == 2
+
+
+@pytest.mark.ci
+def test_equal_parquet_schemas_are_inspected_once(tmp_path, monkeypatch):
+    """Arrow calls schemas equal that differ only in the name of a struct."""
+    inspected, inspect = [], sources.read_parquet
+    monkeypatch.setattr(files, "FILES_AT_ONCE", 1)
+    monkeypatch.setattr(
+        sources, "read_parquet", lambda *a, **k: inspected.append(a[1]) or inspect(*a, **k)
+    )
+    for number, name in enumerate("aaaaab"):
+        table = pa.table({name: [{"x": 1}] * (number + 1)})
+        parquet.write_table(table, tmp_path / f"{number}.parquet", store_schema=False)
+    assert read(tmp_path).schema.names == ["a", "b"]
+    assert len(inspected) == 2
+    (tmp_path / "3.parquet").write_bytes((tmp_path / "3.parquet").read_bytes()[:-1])
+    with pytest.raises(BadInput, match=r"3\.parquet"):
+        read(tmp_path)
 
 
 @pytest.mark.ci

@@ -14,7 +14,6 @@ from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.inputs.resolving import (
     Unresolvable,
     in_one_entry,
-    named_inputs,
     places,
     resolve,
 )
@@ -61,7 +60,7 @@ class InputLister:
         backoff = self._config.backoff()
         while True:
             try:
-                inputs = await resolve(named_inputs(spec), self._ports.tags.get)
+                inputs = await resolve(list(spec.listed_inputs()), self._ports.tags.get)
                 if not supports(self._wire, Feature.LONG_INPUT_LISTS):
                     inputs = iter(in_one_entry(list(inputs)))
                 if supports(self._wire, Feature.SPLITS) and spec.splits:

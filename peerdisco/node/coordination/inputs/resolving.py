@@ -50,7 +50,7 @@ def names_tag(urls: Sequence[str]) -> bool:
 
 
 def named_inputs(spec: JobSpec) -> list[Input]:
-    """Return a job's inputs as submitted, each paired with a name to show to the user."""
+    """Return a job's inputs as submitted, with their file names if these fit in one log entry."""
     return _fit_size_limit(list(spec.listed_inputs()))
 
 
@@ -128,7 +128,7 @@ def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
 def _fit_size_limit(inputs: list[Input]) -> list[Input]:
     """Return the inputs, dropping their display names (origins) if the list is too large.
 
-    The job can run without the display names.
+    A list that is logged in pieces keeps the names, because the rows of a query may contain them.
     """
     if (
         _count_bytes(given.origin + given.name + "".join(given.urls) for given in inputs)

@@ -24,6 +24,7 @@ from peerdisco.client.storage import chunking as chunking_module
 from peerdisco.client.storage.chunk_contents import Chunking
 from peerdisco.messages import Slice, SliceTable
 from peerdisco.node.coordination.inputs import resolving
+from peerdisco.node.coordination.leader import coordinator
 from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.urls import blob_id
 
@@ -94,6 +95,14 @@ def test_each_file_keeps_its_name_and_contents(cluster, files, sent):
     assert spec.slices.urls == tuple(entry[0] for entry in cluster.tag(spec.temporary_tag).urls)
     assert {blob.url for blob in sent} == set(spec.slices.urls)
     assert spec.nodes_wire == Feature.COMBINED_BLOBS.since > spec.wire
+
+
+def test_a_long_list_of_inputs_keeps_the_names_of_its_files(cluster, files, monkeypatch):
+    """Regression: above 12 MiB of URLs and names, each file was named by its blob's URL."""
+    monkeypatch.setattr(coordinator, "PIECE_INPUTS", 1)
+    monkeypatch.setattr(resolving, "INPUTS_BYTES_MAX", FILES * 100)
+    rows = read(files, "files").collect(peer=cluster)
+    assert [row["name"] for row in rows] == list(map(str, files))
 
 
 @pytest.mark.parametrize(

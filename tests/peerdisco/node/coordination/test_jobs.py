@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.messages import RunOptions
+from peerdisco.messages import RunOptions, Slice, SliceTable
 from peerdisco.node.coordination import JobPhase, JobRefused, NoSuchJob
 from peerdisco.node.coordination.leader import coordinator
 from peerdisco.node.coordination.state.log_events import Assigned, CoordinatorElected
@@ -143,6 +143,18 @@ async def test_a_long_job_holds_the_blobs_that_it_names_only_until_it_ends(world
     world.gates["map"].set()
     assert await world.counts(await world.ended("n0", "job@1")) == {"a": 2}
     await world.until(lambda: blob.id not in world.blob_ids())
+
+
+@pytest.mark.ci
+async def test_a_long_job_holds_the_combined_blob_of_an_input(world, pack):
+    world.config = replace(world.config, keep_inputs_after_s=0.02)
+    await world.start("n0")
+    world.gates["map"] = asyncio.Event()
+    url = f"blob:{(await world.blobs.put_bytes(b'files', owner='job@1')).id}"
+    slices = SliceTable.build([Slice(url, 1, 2)])
+    await submit(world, "n0", pack(inputs=(f"blob:b3-{0:064}",), slices=slices))
+    await world.until(lambda: world.tag("disco:inputs:job@1"))
+    assert await world.tag("disco:inputs:job@1") == ((url,),)
 
 
 @pytest.mark.quick
