@@ -21,12 +21,13 @@ from typing import Any
 from common_parts.comparison import OURS, are_equal
 from common_parts.ratios import in_turn
 from common_parts.system import System
+from common_parts.trial import usually
 from jobs_parts.data import make_once
 from scaling_parts.model import Trace, compute_elapsed
 from scaling_parts.releases import Pair
 from scaling_parts.running import PACKAGE, Workloads, describe
 
-FILE_BYTES = 2e9
+FILE_BYTES = usually(2_000_000_000, trial=50_000_000)
 FILES = ("orders.csv", "orders.jsonl")
 DISTINCT_ROWS = 50_000
 """A file repeats these rows, because generating each row would take longer than the benchmark."""

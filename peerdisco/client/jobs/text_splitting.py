@@ -34,6 +34,8 @@ RANGE_BYTES = 32 << 20
 """The default size of a range. A file is split by default if it is more than twice as large."""
 RANGES_MAX = 2048
 """The default ranges of a file are larger if there would be more than this many."""
+LARGE_FILES_MAX = 256
+"""An input with more large files has enough tasks, and examining each file would take long."""
 
 
 @dataclass(frozen=True)
@@ -61,9 +63,10 @@ class TextSplitter:
         splits: dict[str, Split] = {}
         # Stop at the first failure, because each further file could cost a timeout. The errors of
         # fsspec have no common base class.
-        with suppress(Exception):
-            large = [url for url in urls if self._count_ranges(_find_size(url)) > 1]
-            with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
+        with suppress(Exception), ThreadPoolExecutor(FILES_AT_ONCE) as pool:
+            sizes = zip(urls, pool.map(_find_size, urls), strict=True)
+            large = [url for url, size in sizes if self._count_ranges(size) > 1]
+            if len(large) <= LARGE_FILES_MAX:
                 splits.update(zip(large, pool.map(self._inspect, large), strict=True))
         return splits
 

@@ -198,6 +198,12 @@ def test_default_ranges_depend_only_on_the_size(cluster, store, monkeypatch):
     assert count_readers(rows.collect(cache=True)) == 3
 
 
+def test_an_input_with_many_large_files_stays_whole(cluster, store, monkeypatch):
+    monkeypatch.setattr(text_splitting, "LARGE_FILES_MAX", 1)
+    urls = [store(name, as_json(make_rows())) for name in ("a.jsonl", "b.jsonl")]
+    assert count_readers(read(urls, peer=cluster).collect(**SPLIT)) == 2
+
+
 def test_older_nodes_receive_no_range(cluster, store, monkeypatch):
     from peerdisco import jobpack
 
