@@ -33,7 +33,7 @@ from peerdisco.dataset.plan.sql_steps import (
     SortRange,
 )
 from peerdisco.dataset.plan.totals import Totals, TotalsWindow
-from peerdisco.dataset.tables.schemas import is_wanted, lowercase_names
+from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted, lowercase_names
 
 
 @dataclass(eq=False)
@@ -124,7 +124,7 @@ class Fragments:
         """Add a distributed sort, in which each task sorts one range of the rows."""
         if self._sorts_by_key:
             first, last = sort.key_step(), SortRange(sort)
-            wanted = None if node.wanted is None else [*node.wanted, KEY]
+            wanted: RequiredColumns = None if node.wanted is None else [*node.wanted, KEY]
         else:
             first, last = divide_sort(sort)
             wanted = last.needs(0, node.wanted)

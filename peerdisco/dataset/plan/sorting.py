@@ -56,7 +56,9 @@ class SortByColumns(SortRange):
     def shuffle_keys(self, _side: int) -> Keys:
         return tuple(name for term in self.order for name in term.columns)
 
-    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+    def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
+        if self.order == self.whole.order:
+            self.whole.statement(engine, *schemas)  # This refuses a user's column named like `KEY`.
         names = [name for name in schemas[0].names if name != KEY]
         results = ", ".join(map(quoted, names)) or f"NULL AS {quoted(FILLER)}"
         order = ", ".join([*list_sort_terms(schemas[0], self.order), ROW_NUMBER])
