@@ -491,7 +491,7 @@ def _may_split_text(source: _Source) -> bool:
         return False
     if "text_inputs" in plan.values:
         return source.name in plan.values["text_inputs"]
-    # Only a dataset can recover from a cut inside quotes, because it calls none of the user's code.
+    # Only a dataset can recover from a cut inside quotes, because no user code sees its ranges.
     has_quotes = plan.rows is not None and plan.rows.quoting
     is_plain = not (has_quotes or plan.worker or plan.values.get("max_bad_records"))
     is_scanned = plan.stages[0].grouping is Grouping.SPLIT
@@ -516,8 +516,8 @@ def _choose_text_ranges(
         size = size or next((c.split_bytes for c in resumed.spec.cuts if c.name == source.name), 0)
     splitter = text_splitting.TextSplitter(source.plan.reader, values.get("encoding"), size)
     candidates = [(url,) for url in groups.large] if groups else pushed.inputs
-    chosen = splitter.choose(candidates, values.get("schemes", ()))
-    splits = [(source.name, url, split) for url, split in chosen.items() if split.count > 1]
+    chosen, _ = splitter.choose(candidates, values.get("schemes", ()))
+    splits = [(source.name, url, split) for url, split in chosen.items()]
     if not splits or text_splitting.find_cluster_obstacle(cluster, values.get("max_failed_inputs")):
         return [], pushed.cut, 0
     surplus = sum(text_splitting.count_surplus(split) for _, _, split in splits)

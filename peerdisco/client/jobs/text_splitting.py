@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Container, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
@@ -37,6 +37,8 @@ RANGES_MAX = 2048
 LARGE_FILES_MAX = 256
 """An input with more large files has enough tasks, and examining each file would take long."""
 
+_UNSUITABLE = "the compression, encoding or layout allows no byte ranges"
+
 
 @dataclass(frozen=True)
 class TextSplitter:
@@ -48,8 +50,8 @@ class TextSplitter:
 
     def choose(
         self, inputs: Sequence[Sequence[str]], schemes: Container[str] = ()
-    ) -> dict[str, Split]:
-        """Return the first `Split` of each large file, by URL. A count of 1 means unsplittable.
+    ) -> tuple[dict[str, Split], str]:
+        """Return the first `Split` of each split file by URL, and why other large files stay whole.
 
         URLs with one of `schemes` are left out, because the job's own functions open them.
         """
@@ -60,31 +62,35 @@ class TextSplitter:
             if (url.startswith(FILE) and FILE_VERSION not in url)
             or (is_foreign(url) and not split_chain(url)[1])
         ]
-        splits: dict[str, Split] = {}
+        try:
+            with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
+                sizes = zip(urls, pool.map(_find_size, urls), strict=True)
+                large = [url for url, size in sizes if self._count_ranges(size) > 1]
+                if len(large) > LARGE_FILES_MAX:
+                    return {}, f"more than {LARGE_FILES_MAX} files are large"
+                found = zip(large, pool.map(self._inspect, large), strict=True)
+                splits = {url: split for url, split in found if split}
         # Stop at the first failure, because each further file could cost a timeout. The errors of
         # fsspec have no common base class.
-        with suppress(Exception), ThreadPoolExecutor(FILES_AT_ONCE) as pool:
-            sizes = zip(urls, pool.map(_find_size, urls), strict=True)
-            large = [url for url, size in sizes if self._count_ranges(size) > 1]
-            if len(large) <= LARGE_FILES_MAX:
-                splits.update(zip(large, pool.map(self._inspect, large), strict=True))
-        return splits
+        except Exception as error:
+            return {}, f"this machine cannot examine a file ({type(error).__name__})"
+        return splits, "" if len(splits) == len(large) else _UNSUITABLE
 
     def _count_ranges(self, size: int) -> int:
         if self.range_bytes:
             return -(-size // self.range_bytes)
         return min(RANGES_MAX, -(-size // RANGE_BYTES)) if size > 2 * RANGE_BYTES else 1
 
-    def _inspect(self, url: str) -> Split:
+    def _inspect(self, url: str) -> Split | None:
         with _open(url) as (file, size, validator):
             start = file.read(START_BYTES_MAX)
             encoding = None if self.encoding == BYTES else self.encoding
             if not (validator and can_split(start, url, encoding, splits_of(self.reader)[1])):
-                return Split(1)
+                return None
             file.seek(0)
             reads_json = self.reader is not None and kind_of(self.reader) is ReaderKind.LINES
             if reads_json and is_document(peek_start(utf8(file))[0]):
-                return Split(1)
+                return None
             return Split(self._count_ranges(size), f"{TEXT_RANGE}{size}", validator)
 
 

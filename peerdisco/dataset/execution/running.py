@@ -159,7 +159,7 @@ class Run:
             failure = error if isinstance(error, JobError) else error.__cause__
             if not (arguments["text_inputs"] and isinstance(failure, JobError)):
                 raise
-            if not may_be_caused_by_ranges(job):
+            if not may_be_caused_by_ranges(job, plan, error):
                 raise
             write_warnings([RERUN_WARNING.format(job=job.name, error=failure.message)])
         job = self._previous_job = Job(self._name, self._peer)

@@ -1,9 +1,9 @@
 """Decides which text sources of a query may be read in byte ranges, and what follows a failure.
 
-A source is split only if that cannot change the result. If the job fails before all ranges are
-read, the cause may be a cut inside a quoted CSV field, or a file that has changed since its version
-was noted. The query then runs again with whole files, which gives either the rows or the error of
-an unsplit read.
+A source is split only if that cannot change the result. If a task fails while it reads ranges, the
+cause may be a cut inside a quoted CSV field, or a file that has changed since its version was
+noted. The query then runs again with whole files, which gives either the rows or the error of an
+unsplit read.
 """
 
 from __future__ import annotations
@@ -16,14 +16,18 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.text_splitting import TextSplitter, find_cluster_obstacle
 from peerdisco.dataflow.reader_kinds import splits_of
-from peerdisco.dataset.plan.nodes import walk
-from peerdisco.dataset.plan.python_steps import Function, Read
-from peerdisco.dataset.plan.shortcuts import find_combinable_inputs
-from peerdisco.dataset.plan.stages import PhysicalPlan
+from peerdisco.dataset.plan.dividing import Divide
+from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
+from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
+from peerdisco.dataset.plan.shortcuts import find_limited_reads
+from peerdisco.dataset.plan.sql_steps import Aggregate, Group, Sort
+from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+from peerdisco.errors import BadQuery
 from peerdisco.spec import amounts
 from peerdisco.spec.amounts import BadOption
 from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.messages.task_messages import ErrorKind
+from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
 
 RERUN_WARNING = (
     "peerdisco: job {job} has failed while it read a text file in byte ranges, which may be the "
@@ -48,38 +52,53 @@ def describe_text_inputs(
         assert source is not None
         inputs = [(entry,) if isinstance(entry, str) else entry for entry in source.inputs]
         splitter = TextSplitter(source.reader, source.encoding or None, _get_split_size(options))
-        splits = splitter.choose([entry for entry in inputs if isinstance(entry, tuple)])
-        if splits:
-            ranges = sum(split.count for split in splits.values() if split.count > 1)
-            obstacle = known_obstacle or find_cluster_obstacle(
-                cluster, options.get("max_failed_inputs")
-            )
-            if not (obstacle or ranges):
-                obstacle = "its compression, encoding or layout allows no byte ranges"
-            remarks[name] = (
-                f"; one task for each file, because {obstacle}"
-                if obstacle
-                else f"; split into {ranges} byte ranges"
-            )
+        splits, reason = splitter.choose([entry for entry in inputs if isinstance(entry, tuple)])
+        if splits and (
+            obstacle := known_obstacle
+            or find_cluster_obstacle(cluster, options.get("max_failed_inputs"))
+        ):
+            splits, reason = {}, obstacle
+        ranges = sum(split.count for split in splits.values())
+        remarks[name] = f"; split into {ranges} byte ranges" if splits else ""
+        if reason:
+            remarks[name] += f"; one task for each {'other ' * bool(splits)}file, because {reason}"
     return remarks
 
 
-def may_be_caused_by_ranges(job: Job) -> bool:
-    """Return True if a failed job might have succeeded, or failed otherwise, with whole files."""
+def may_be_caused_by_ranges(job: Job, plan: PhysicalPlan, raised: Exception) -> bool:
+    """Return True if a failed job might have succeeded, or failed otherwise, with whole files.
+
+    `raised` is the error that the user would otherwise receive.
+    """
     from peerdisco.client.jobs.resumed_job import ended_job_spec  # Few actions need it.
 
     status = job.status()
     error = status.error
-    if error is None or error.kind not in (ErrorKind.USER, ErrorKind.INPUT):
+    if error is None:  # The job was killed.
+        return False
+    # A range is read again if its outputs were lost. A second job would then repeat the calls.
+    stages = zip(status.stages, plan.stages, strict=False)
+    if any(_calls_function(stage) and view.done for view, stage in stages):
         return False
     spec = ended_job_spec(job.cluster, job.name)
     names = {name for name, _, split in spec.splits if is_text_range(split)}
-    scans = {stage.name for stage in spec.stages if any(i.name in names for i in stage.inputs)}
-    # A later stage may have received rows from a range whose start was not yet proved.
-    return error.stage in scans or any(
-        stage.name in scans and stage.done and stage.waiting + stage.pending + stage.running
-        for stage in status.stages
-    )
+    if INFERRED_TYPES in error.message:  # The types of all JSON ranges may exceed a size limit.
+        return bool(names)
+    if error.kind not in (ErrorKind.USER, ErrorKind.INPUT):
+        return False
+    if isinstance(raised, BadQuery):  # Only a wrong cut could change the rows that SQL receives.
+        names = {name for name in names if _has_quoting(plan.reads[name])}
+    failed = (stage for stage in spec.stages if stage.name == error.stage)
+    return any(entry.name in names for stage in failed for entry in stage.inputs)
+
+
+def _has_quoting(read: Node) -> bool:
+    dialect = splits_of(read.source.reader)[1] if read.source else None
+    return dialect is not None and dialect.quoting
+
+
+def _calls_function(stage: Stage) -> bool:
+    return any(isinstance(node.step, Function) for node in stage.program.operators)
 
 
 def _get_split_size(options: Mapping[str, Any]) -> int | None:
@@ -92,32 +111,56 @@ def _get_split_size(options: Mapping[str, Any]) -> int | None:
 
 def _list_text_reads(plan: PhysicalPlan, options: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the name of each text input, with the reason why its files must stay whole, or ""."""
-    steps = {
-        name: node.step
-        for name, node in plan.reads.items()
-        if node.source and node.source.is_files and splits_of(node.source.reader)[0]
-    }
-    if not steps or plan.is_single_task:
+    if plan.is_single_task:
         return
-    obstacle = _find_obstacle(plan, options)
-    combinable = set(find_combinable_inputs(plan))
-    for name, step in steps.items():
-        if isinstance(step, Read) and step.draws:
-            yield name, obstacle or "a sample depends on line numbers"
-        elif name not in combinable:
-            yield name, obstacle or "a limit or type inference needs the file from its start"
-        else:
-            yield name, obstacle
+    for name, node in plan.reads.items():
+        if node.source and node.source.is_files and splits_of(node.source.reader)[0]:
+            yield name, _find_obstacle_in_options(options) or _find_obstacle_in_plan(plan, name)
 
 
-def _find_obstacle(plan: PhysicalPlan, options: Mapping[str, Any]) -> str:
+def _find_obstacle_in_options(options: Mapping[str, Any]) -> str:
     if _get_split_size(options) == 0:
         return "split_size is 0"
     if "runner" in options:
         return "the query runs inline"
     if options.get("max_bad_records"):
         return "max_bad_records reports the lines of the whole file"
-    # A function must keep the rows of its tasks, and must not be called again by a second job.
-    if any(isinstance(node.step, Function) for node in walk(plan.root)):
-        return "the query calls a Python function"
     return ""
+
+
+def _find_obstacle_in_plan(plan: PhysicalPlan, name: str) -> str:
+    consumers = find_consumers(plan.root)
+    read = next(node for node in walk(plan.root) if node.name == name)
+    if isinstance(read.step, Read) and read.step.draws:
+        return "a sample depends on line numbers"
+    if read in find_limited_reads(plan):
+        return "a limit may stop reading early"
+    if read in _find_nodes_that_divide_rows(plan.root):
+        return "a Python function without parallel=True would receive other rows in each task"
+    # Stages do not overlap, so the cuts are proved before a later stage begins. No function may
+    # receive an invented row, or be called again by a second job.
+    last = max(n for n, stage in enumerate(plan.stages) if name in (i.name for i in stage.inputs))
+    if any(map(_calls_function, plan.stages[: last + 1])):
+        return "a Python function runs before the whole file has been read"
+    steps = [type(reader.step) for reader in consumers[read]]
+    if not read.is_typed and steps not in ([Tabulate], [Divide]):
+        return "type inference needs the whole file"
+    return ""
+
+
+def _find_nodes_that_divide_rows(root: Node) -> set[Node]:
+    """Return the nodes whose tasks decide which rows share a task in a function with state.
+
+    That includes the nodes before most shuffles: each range sends its own partial aggregates, and
+    more bytes lead to more tasks. It excludes the nodes before a step that has only one task, and
+    before `map_groups`, whose tasks already vary with the cluster's size.
+    """
+    found = set()
+    for node in reversed(walk(root)):
+        step = node.step
+        if isinstance(step, Function) and not step.parallel:
+            found.add(node)
+        has_one_task = isinstance(step, Aggregate | Sort | Limit) and step.shuffle_keys(0) == ()
+        if node in found and not (has_one_task or isinstance(step, Group)):
+            found.update(node.inputs)
+    return found

@@ -35,15 +35,20 @@ def find_combinable_inputs(plan: PhysicalPlan) -> list[str]:
     """Return the names of the inputs of which one task may read several files."""
     consumers = find_consumers(plan.root)
     excluded = set(walk(*(node for node in consumers if isinstance(node.step, Function))))
+    # A limit would stop before the later files, and miss their types and bad records.
+    excluded.update(find_limited_reads(plan))
     for node, readers in consumers.items():
-        # A limit would stop before the later files, and miss their types and bad records.
-        if isinstance(node.step, Limit) and not node.step.is_final:
-            excluded.update(_sources_in_same_task(node))
         # Types are inferred file by file, which needs a direct link from the source.
         if not node.is_typed and [type(reader.step) for reader in readers] != [Tabulate]:
             excluded.add(node)
     reads = (node for node in walk(plan.root) if isinstance(node.step, Read))
     return [node.name for node in reads if node not in excluded]
+
+
+def find_limited_reads(plan: PhysicalPlan) -> set[Node]:
+    """Return the sources that a limit may stop reading before their end."""
+    limits = (n for n in walk(plan.root) if isinstance(n.step, Limit) and not n.step.is_final)
+    return {read for limit in limits for read in _sources_in_same_task(limit)}
 
 
 def may_multiply_rows(query: Node) -> bool:

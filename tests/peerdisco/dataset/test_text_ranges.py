@@ -15,10 +15,12 @@ pytest.importorskip("duckdb")
 
 from msgspec.structs import replace
 
-from peerdisco import BadQuery, Job, JobError, connect, csv_reader, read
+from peerdisco import BadQuery, Job, JobError, connect, csv_reader, from_items, read
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.jobs import text_splitting
 from peerdisco.functions import json_reader
+from peerdisco.node.coordination import outputs
+from peerdisco.node.coordination.state.giving_up import NodeFaults
 
 pytestmark = pytest.mark.ci
 
@@ -131,6 +133,87 @@ def test_an_error_names_the_line_of_the_whole_file(cluster, store, capsys, name,
     assert re.search(rf"{RERUN}.*bytes \d+ to {len(text.encode())} of ", capsys.readouterr().err)
 
 
+def test_an_error_of_the_sql_does_not_repeat_a_file_without_quotes(cluster, store, capsys):
+    url = store("a.jsonl", as_json(make_rows()))
+    with pytest.raises(BadQuery, match="Conversion"):
+        read(url, peer=cluster, schema={"n": int}).select(tiny="n::tinyint").collect(**SPLIT)
+    assert RERUN not in capsys.readouterr().err
+
+
+def test_the_types_of_many_wide_ranges_do_not_fail_a_query(cluster, store, monkeypatch, capsys):
+    monkeypatch.setattr(outputs, "STORED_BYTES_MAX", 20_000)
+    find_error = NodeFaults.find_error  # Give up without waiting for the nodes to recover.
+    monkeypatch.setattr(NodeFaults, "find_error", lambda *given: find_error(*given[:-1], 0))
+    wide = {random.Random(n).randbytes(16).hex(): 1 for n in range(200)}
+    rows = read(store("a.jsonl", as_json([wide] * 40)), peer=cluster)
+    assert list(rows.collect(retries=0, **SPLIT)) == [wide] * 40
+    assert RERUN in capsys.readouterr().err
+
+
+def test_a_killed_job_is_not_submitted_again(cluster, store, monkeypatch):
+    submit = Job._submit_job
+    names = []
+
+    def submit_and_kill(job, arguments):
+        names.append(submit(job, arguments).name)
+        job.kill()
+
+    rows = read(store("a.csv", as_csv(make_rows())), peer=cluster)
+    monkeypatch.setattr(Job, "_submit_job", submit_and_kill)
+    with pytest.raises(JobError, match="killed"):
+        rows.collect(split_size="1K")
+    assert len(names) == 1
+
+
+@pytest.mark.parametrize(("name", "encode"), [("a.csv", as_csv), ("a.jsonl", as_json)])
+def test_a_parallel_function_receives_the_rows_of_ranges(cluster, store, name, encode):
+    rows = read(store(name, encode(make_rows())), peer=cluster)
+    assert compare(rows.map(dict, parallel=True, task_rows=2000)) == make_rows()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda rows: rows.group_by("k").count().sort("k desc").limit(3).map(dict),
+        lambda rows: rows.agg(n="sum(n)").map(dict),
+        lambda rows: rows.group_by("k").map_groups(lambda group: group[:2]).sort("n"),
+    ],
+)
+def test_a_function_whose_rows_stay_together_allows_ranges(cluster, store, change):
+    assert compare(change(read(store("a.csv", as_csv(make_rows())), peer=cluster)))
+
+
+def test_no_function_receives_an_invented_row(cluster, store, tmp_path, capsys):
+    rows = make_rows()
+    rows[-2]["note"] = "".join(f"{n},99,invented\n" for n in range(100_000))
+    log = str(tmp_path / "calls")
+
+    def record(row):
+        with open(log, "a") as file:
+            print(row["k"], file=file)
+        return row
+
+    wanted = read(store("a.csv", as_csv(rows)), peer=cluster).filter("n < 9").select("k")
+    wanted.map(record, parallel=True, task_rows=9).collect(split_size="300K")
+    assert RERUN in capsys.readouterr().err
+    assert (tmp_path / "calls").read_text().split() == list("012345601")
+
+
+def test_a_function_before_the_scan_keeps_a_file_whole(cluster, store):
+    rows = read(store("a.csv", as_csv(make_rows())), peer=cluster)
+    keys = from_items([{"k": 1}], peer=cluster).map(dict)
+    assert "because a Python function runs before" in rows.join(keys, on="k").explain(**SPLIT)
+
+
+def test_the_plan_says_why_some_files_stay_whole(cluster, store, tmp_path):
+    text = as_json(make_rows())
+    urls = [store("a.jsonl", text), store("b.jsonl", gzip.compress(text.encode(), 0))]
+    rows = read(urls, peer=cluster)
+    assert "6 byte ranges; one task for each other file, because the" in rows.explain(**SPLIT)
+    (tmp_path / "b.jsonl").unlink()
+    assert "cannot examine a file (FileNotFoundError)" in rows.explain(**SPLIT)
+
+
 def test_an_error_after_the_scan_does_not_repeat_it(cluster, store, capsys):
     sums = read(store("a.csv", as_csv(make_rows())), peer=cluster).group_by("k").count()
     with pytest.raises(BadQuery, match="Conversion"):
@@ -162,7 +245,9 @@ def test_all_ranges_read_one_version(cluster, store, tmp_path, monkeypatch, caps
     [
         (lambda rows: rows.sample(0.5, seed=1), {}, "a sample"),
         (lambda rows: rows.limit(5), {}, "a limit"),
-        (lambda rows: rows.map_batches(lambda batch: batch), {}, "the query calls a Python"),
+        (lambda rows: rows.map_batches(lambda batch: batch), {}, "a Python function without"),
+        (lambda rows: rows.group_by("k").count().map(dict), {}, "a Python function without"),
+        (lambda rows: rows.map(dict, parallel=True).map(dict), {}, "a Python function without"),
         (lambda rows: rows, {"max_bad_records": 1}, "max_bad_records"),
         (lambda rows: rows, {"max_failed_inputs": 0.5}, "max_failed_inputs"),
     ],
@@ -202,6 +287,7 @@ def test_an_input_with_many_large_files_stays_whole(cluster, store, monkeypatch)
     monkeypatch.setattr(text_splitting, "LARGE_FILES_MAX", 1)
     urls = [store(name, as_json(make_rows())) for name in ("a.jsonl", "b.jsonl")]
     assert count_readers(read(urls, peer=cluster).collect(**SPLIT)) == 2
+    assert "because more than 1 files are large" in read(urls, peer=cluster).explain(**SPLIT)
 
 
 def test_older_nodes_receive_no_range(cluster, store, monkeypatch):
