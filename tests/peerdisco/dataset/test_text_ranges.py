@@ -247,7 +247,11 @@ def test_all_ranges_read_one_version(cluster, store, tmp_path, monkeypatch, caps
         (lambda rows: rows.limit(5), {}, "a limit"),
         (lambda rows: rows.map_batches(lambda batch: batch), {}, "a Python function without"),
         (lambda rows: rows.group_by("k").count().map(dict), {}, "a Python function without"),
-        (lambda rows: rows.map(dict, parallel=True).map(dict), {}, "a Python function without"),
+        (
+            lambda rows: rows.map(dict, parallel=True, task_rows=ROWS).map(dict),
+            {},
+            "a Python function without",
+        ),
         (lambda rows: rows, {"max_bad_records": 1}, "max_bad_records"),
         (lambda rows: rows, {"max_failed_inputs": 0.5}, "max_failed_inputs"),
     ],
