@@ -43,8 +43,9 @@ Record = tuple[str, str | None]
 class Command:
     """A shell command that serves as the `map` or `reduce` function of a job.
 
-    The command runs once for each task, in a directory that contains only the job's
-    `required_files`. It reads records from standard input and writes records to standard output.
+    The command runs once for each task, or for each file with `group_files`, in a directory that
+    contains only the job's `required_files`. It reads records from standard input and writes
+    records to standard output.
 
     Attributes:
         line: The command line, which is run with `sh -c`.

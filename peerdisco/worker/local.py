@@ -128,7 +128,7 @@ class LocalRunner:
         self._attempts = 0
         self._persistent: Persistent | None = None
         self._shared_copies: dict[str, Path] = {}
-        """The local copy of each split file, which all of its splits read."""
+        """The local copy of each split file or combined blob, which several inputs share."""
         self._sample_keys = 0
         self._ranges = ""
         self._column_orders: dict[str, int] = {}

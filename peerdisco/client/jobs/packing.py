@@ -311,11 +311,16 @@ def _push_all(
     paths = [[entry for entry in source.locations if isinstance(entry, Path)] for source in sources]
     in_place = find_urls(chain.from_iterable(paths)) if values.get("in_place") else {}
     known = resumed.uploaded if resumed is not None else ()
-    # The readers of other jobs may need real files. With `max_failed_inputs`, one lost blob should
-    # cost one file. A resumed job's single blobs need not be sent again.
-    may_combine = "sql_inputs" in values and not values.get("max_failed_inputs")
-    may_combine &= resumed is None or resumed.spec.slices is not None
-    uploader = Uploader(cluster, job, known, is_inline="runner" in values, may_combine=may_combine)
+    is_dataset = "sql_inputs" in values  # The readers of other jobs may need real files.
+    uploader = Uploader(
+        cluster,
+        job,
+        known,
+        is_inline="runner" in values,
+        # The cluster still has the single blobs of a resumed job.
+        may_combine=is_dataset and (resumed is None or resumed.spec.slices is not None),
+        max_failed_inputs=values.get("max_failed_inputs"),
+    )
     with closing(uploader):
         uploads = [
             partial(_push, cluster, job, source, cuts, uploader, in_place) for source in sources

@@ -51,6 +51,7 @@ class Uploader:
         known: The URLs of chunks that a resumed job keeps, which older nodes could not confirm.
         is_inline: Whether `cluster` only copies files for a job that runs in this process.
         may_combine: Whether small files may be sent in combined blobs; see `combining.py`.
+        max_failed_inputs: The job's option of that name, or None for the cluster's default.
 
     Attributes:
         slices: The places of the blobs that exist only within a combined blob, by file and ID.
@@ -64,9 +65,11 @@ class Uploader:
         *,
         is_inline: bool = False,
         may_combine: bool = False,
+        max_failed_inputs: float | None = None,
     ) -> None:
         self.slices: dict[tuple[Path, str], Slice] = {}
         self._may_combine = may_combine and not is_inline and bool(find_spec("_sqlite3"))
+        self._max_failed_inputs = max_failed_inputs
         self._cluster = cluster
         self._job = job
         self._known = known
@@ -100,8 +103,10 @@ class Uploader:
         sizes = combining.measure_small_files(paths) if self._may_combine else {}
         if len(sizes) < combining.FILES_MIN:
             return {}
-        wire = self._cluster.status().facts.wire
-        return sizes if supports(wire, Feature.COMBINED_BLOBS) else {}
+        facts, given = self._cluster.status().facts, self._max_failed_inputs
+        # If the job may skip failed inputs, one lost blob must not cost it many files.
+        may_skip = facts.max_failed_inputs if given is None else given
+        return sizes if supports(facts.wire, Feature.COMBINED_BLOBS) and not may_skip else {}
 
     def _store_combined(self, batch: Sequence[Sizes]) -> dict[Path, Blobs]:
         """Store the files of several combined blobs whole, except for files that are changing."""
@@ -154,7 +159,7 @@ class Uploader:
     def _send_combined(
         self, batch: Sequence[Sizes], stored: Mapping[Path, Blobs], contents: Mapping[str, bytes]
     ) -> list[BlobView]:
-        """Combine those blobs of the files whose `contents` are given, and send what is missing."""
+        """Build the batch's combined blobs from `contents`, and send those the cluster lacks."""
         combined = []
         for files in batch:
             members = [

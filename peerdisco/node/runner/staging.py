@@ -371,7 +371,7 @@ async def _stage_slices(
     try:
         path = await staging.hold(url)
     except Exception as error:  # any error of the storage
-        reasons = (f"blob: {why_unreadable(error)}",)
+        reasons = (f"its combined blob is unavailable: {why_unreadable(error)}",)
         return [Unreadable(given, reasons, isinstance(error, GONE)) for given in inputs]
     return [LocalInput(given.urls[0], InputKind.LINES, path, slice=given.slice) for given in inputs]
 

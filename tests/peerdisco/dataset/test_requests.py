@@ -87,6 +87,18 @@ def test_equal_parquet_schemas_are_inspected_once(tmp_path, monkeypatch):
 
 
 @pytest.mark.ci
+def test_equal_parquet_schemas_with_different_metadata_are_each_inspected(tmp_path, monkeypatch):
+    monkeypatch.setattr(files, "FILES_AT_ONCE", 1)
+    table = pa.table({"shape": [b"1"]})
+    for number in range(5):
+        parquet.write_table(table, tmp_path / f"{number}.parquet")
+    geoparquet = table.replace_schema_metadata({"geo": '{"columns": {"shape": {}}}'})
+    parquet.write_table(geoparquet, tmp_path / "5.parquet")
+    with pytest.warns(UserWarning, match="geometry type of 'shape'"):
+        read(tmp_path)
+
+
+@pytest.mark.ci
 def test_a_footer_is_parsed_again_only_after_its_file_has_changed(tmp_path, monkeypatch):
     parsed = []
     parse = statistics.metadata_of

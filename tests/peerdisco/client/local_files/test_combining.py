@@ -14,9 +14,9 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import feather, parquet
 
-from peerdisco import Job, jobpack, read
+from peerdisco import Command, Job, jobpack, read
 from peerdisco.client import Cluster
-from peerdisco.client.errors import BadInput
+from peerdisco.client.errors import BadInput, JobError
 from peerdisco.client.jobs import small_files
 from peerdisco.client.local_files import combining, uploader
 from peerdisco.client.local_files.uploader import Uploader
@@ -25,6 +25,7 @@ from peerdisco.client.storage.chunk_contents import Chunking
 from peerdisco.messages import Slice, SliceTable
 from peerdisco.node.coordination.inputs import resolving
 from peerdisco.node.coordination.leader import coordinator
+from peerdisco.node.runner import job_blobs
 from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.urls import blob_id
 
@@ -181,6 +182,22 @@ def test_some_jobs_send_single_files(cluster, files, monkeypatch):
     assert spec_of(cluster, job).slices is None
 
 
+def test_the_default_of_max_failed_inputs_also_sends_single_files(cluster, files, monkeypatch):
+    status = cluster.status()
+    lenient = replace(status, facts=replace(status.facts, max_failed_inputs=0.5))
+    monkeypatch.setattr(Cluster, "status", lambda _: lenient)
+    (job,) = read(files, "files").collect(peer=cluster).jobs
+    assert spec_of(cluster, job).slices is None
+    (job,) = read(files, "files").collect(peer=cluster, max_failed_inputs=0).jobs
+    assert spec_of(cluster, job).slices
+
+
+def test_the_error_for_a_lost_combined_blob_names_a_file(cluster, files, monkeypatch):
+    monkeypatch.setattr(job_blobs, "blob_id", lambda _: f"b3-{0:064}")
+    with pytest.raises(JobError, match=r"(?s)its combined blob is unavailable.*files/\d\.bin"):
+        read(files, "files").collect(peer=cluster, retries=0)
+
+
 @pytest.mark.parametrize("chunking", [None, Chunking(for_job=True)], ids=["whole", "chunks"])
 def test_only_the_blob_of_a_changed_file_is_sent_again(cluster, files, sent, chunking):
     store(cluster, files, chunking)
@@ -288,3 +305,5 @@ def test_a_classic_job_groups_files_only_on_request(cluster, tmp_path, monkeypat
 
     assert count_tasks(group_files=True) < count_tasks() == len(names)
     assert count_tasks(group_files=True, max_failed_inputs=0.5) == len(names)
+    job = Job(peer=cluster).run(input=names, map=Command("wc -l"), group_files=True)
+    assert len(list(job.result())) == len(names) > job.status().stages[0].done
