@@ -154,7 +154,7 @@ class TaskContext:
         """Return the input versions and task attributes that the finished task has depended on."""
         facts = self._facts
         assignment = self._request.assignment
-        asked = set(facts.asked)
+        asked = {*facts.asked, *facts.asked_now}
         if facts.programs:
             texts = [*map(os.fsencode, facts.programs), *self._scripts]
             named = (

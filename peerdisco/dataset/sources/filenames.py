@@ -79,7 +79,7 @@ def _decode(decode: Decode, column: str, entries: Iterator[Any]) -> Iterator[Any
 def _current_file() -> str:
     """Return the name of the file being read, without credentials or `/./` markers."""
     assert Task.unasked is not None
-    Task.unasked.asked["inputs"] = None  # The cache must know that the rows depend on the name.
+    Task.unasked.asked_now.add("inputs")  # The cache must know that the rows depend on the name.
     name = Task.unasked.file_name()
     if has_scheme(name):
         name = shown(name)

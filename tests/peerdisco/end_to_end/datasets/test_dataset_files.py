@@ -151,3 +151,15 @@ def test_only_a_partial_variance_needs_the_nodes_that_can_merge_it(cluster):
         spec = jobpack.parse(cluster.job_pack(result.jobs[0].name)).spec
         assert [{"x": value}] == list(result)
         assert needs_new_nodes == supports(spec.wire, Feature.PARTIAL_VARIANCES)
+
+
+def test_the_stages_after_a_column_of_file_names_are_cached(cluster, tmp_path):
+    """Regression: once a worker had read a file's name, its later tasks were not cached."""
+    for number in range(6):
+        (tmp_path / f"{number}.txt").write_text(f"{number}\n")
+    lines = read(f"{tmp_path}/*.txt", filename=True, peer=cluster)
+    counts = lines.group_by("filename").agg(lines="count(*)")
+    counts.collect(cache=True, single_task=False)
+    (job,) = counts.collect(cache=True, single_task=False).jobs
+    first, second = job.status().stages
+    assert (first.reused, second.reused) == (first.done, second.done)
