@@ -64,6 +64,7 @@ class _Works:
         self._peers = peers
         self._data = data
         self._recorder = Recorder(peers)
+        self._stored: set[str] = set()
 
     def trace(self) -> list[Any]:
         return [asdict(self._recorder.read_trace())]
@@ -135,7 +136,8 @@ class _Works:
         self._run(input=["raw://0"], pipeline=pipeline)
 
     def _run(self, *names: str, **options: Any) -> Iterable[Any]:
-        for name in names:
+        for name in sorted(set(names) - self._stored):  # `chunk` appends to a tag.
+            self._stored.add(name)
             # These are the chunks that a job would make of local files.
             paths = files(self._data, name)
             size = peerdisco.connect(self._peers).chunk_bytes(sum(map(os.path.getsize, paths)))
