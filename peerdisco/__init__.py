@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from peerdisco.dataset.creating import read_sql as read_sql
     from peerdisco.dataset.databases.address import secret as secret
     from peerdisco.dataset.dataset import Dataset as Dataset
+    from peerdisco.dataset.lookup.api import Lookup as Lookup
     from peerdisco.dataset.query.api import query as query
     from peerdisco.dataset.sql.expressions import sql as sql
     from peerdisco.errors import BadQuery as BadQuery
@@ -116,6 +117,7 @@ _NOT_STARRED = [
     "from_items",
     "sql",
     "Dataset",
+    "Lookup",
     "BadQuery",
     "Remembered",
     "run_program",
@@ -129,6 +131,7 @@ _NOT_STARRED = [
 _HOMES = {
     **dict.fromkeys(("read", "read_sql", "from_items"), "peerdisco.dataset.creating"),
     "Dataset": "peerdisco.dataset.dataset",
+    "Lookup": "peerdisco.dataset.lookup.api",
     **dict.fromkeys(("run_program", "Run"), "peerdisco.client.runs.run"),
     **dict.fromkeys(("run_time", "run_interval"), "peerdisco.client.runs.interval"),
     "once": "peerdisco.client.runs.once",

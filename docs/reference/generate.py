@@ -245,6 +245,7 @@ def datasets() -> Blocks:
         for name, method in (*vars(kind).items(), *inherited.items()):
             if name[0] != "_" and callable(method):
                 yield from _definition("###", f"{kind.__name__}.{name}", method)
+    yield from _definition("##", "Lookup", peerdisco.Lookup)
 
 
 def _definition(level: str, name: str, value: Any) -> Blocks:

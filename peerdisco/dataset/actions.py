@@ -65,6 +65,7 @@ class DatasetActions:
         replace_where: str | Sql | None = None,
         evolve_schema: bool = False,
         allow_shrink: bool = False,
+        row_group_rows: int | None = None,
         **options: Any,
     ) -> Job:
         """Run the query and write its rows to a tag, a folder or a local file.
@@ -86,6 +87,8 @@ class DatasetActions:
             evolve_schema: Whether the write may add columns and struct fields, and widen types.
             allow_shrink: Whether the load of a run's interval may replace the rows of an earlier
                 load with fewer rows. By default, such a write fails.
+            row_group_rows: The maximum number of rows in each Parquet row group, for a tag or a
+                folder. Small row groups, such as 4,096 rows, make a `Lookup` fast.
             options: The job options that all actions accept. See `Dataset`.
 
         Returns:
@@ -111,6 +114,7 @@ class DatasetActions:
             replace_where,
             evolve_schema,
             allow_shrink,
+            row_group_rows,
         )
         return write(self._table, self._peer, request, options)
 

@@ -11,7 +11,7 @@ from peerdisco.disco.settings import peer_of
 from peerdisco.functions import Task
 
 REPLACED = {
-    "discodb": "an index is a job's results, partitioned and sorted by key",
+    "discodb": "write a sorted Parquet table to a tag, and read it with peerdisco.Lookup",
     "redis": "let the functions of the job connect to it",
 }
 

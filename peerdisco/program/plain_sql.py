@@ -19,7 +19,7 @@ from peerdisco.program.pickling import Contents
 from peerdisco.spec.writing.written_output import is_tag
 from peerdisco_common.urls import BLOB, FILE, JOB, RAW, TAG
 
-OPTIONS = frozenset({STAGES, "by_input", "encoding", "output", "output_format"})
+OPTIONS = frozenset({STAGES, "by_input", "encoding", "output", "output_format", "row_group_rows"})
 """The options for workers that such a job may have."""
 SCHEMES = (BLOB, FILE, JOB, RAW, TAG)
 

@@ -503,6 +503,13 @@ _TABLE = (
         internal=True,
     ),
     Option(
+        "row_group_rows",
+        "The maximum number of rows in each Parquet row group that a dataset's write stores.",
+        Destination.WORKER,
+        wire=Feature.ROW_GROUP_SIZES.since,
+        internal=True,
+    ),
+    Option(
         "temporary",
         "Whether to leave the results unreplicated on the nodes that produced them, as input "
         "for a following job. Lost results are recomputed until the job is killed or purged.",

@@ -127,6 +127,7 @@ class WorkerOptions:
     output: str = ""
     output_format: str = ""
     output_columns: Sequence[str] = ()
+    row_group_rows: int | None = None
     by_input: Mapping[str, WorkerOptions] = field(default_factory=dict)
     items: tuple[Any, ...] = ()
 

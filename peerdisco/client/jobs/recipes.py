@@ -69,7 +69,7 @@ NOT_IN_KEY = frozenset(
     }
 )
 """The options that do not affect the output of a successful task."""
-OF_RESULTS = frozenset({"output", "output_format", "output_columns", "temporary"})
+OF_RESULTS = frozenset({"output", "output_format", "output_columns", "row_group_rows", "temporary"})
 """The options that affect only the last stage."""
 _HASHED_IN_PARTS = frozenset({"pipeline", STAGES, "by_input", DISCO_PACK})
 _READER_OPTIONS = ("reader", "input_stream")

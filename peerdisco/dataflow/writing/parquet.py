@@ -27,6 +27,8 @@ from peerdisco.dataflow.writing.widening import concatenate_and_widen
 
 GROUP_BYTES = 32 << 20
 """Rows are buffered until they take this much memory, and then written as a row group."""
+GROUPS_MAX = 10_000
+"""A file with a limit on its row groups' rows ends at this many groups, to bound its footer."""
 TABLE_BYTES = 1 << 12
 """The least memory that a buffered table counts as."""
 SAMPLE_ROWS, DISTINCT_SHARE = 4096, 0.99
@@ -40,6 +42,7 @@ class ParquetWriter:
         next_file: Opens the next file, which the caller closes; the previous one is then complete.
         bytes_max: A file ends with the row group that reaches this size.
         shape: The narrowest shape that the files may have.
+        group_rows: The maximum number of rows in a row group, if it should be lower than usual.
 
     Attributes:
         counts: The records in each file.
@@ -49,8 +52,14 @@ class ParquetWriter:
     """
 
     def __init__(
-        self, next_file: Callable[[], BinaryIO], bytes_max: float = math.inf, shape: pa.Table = None
+        self,
+        next_file: Callable[[], BinaryIO],
+        bytes_max: float = math.inf,
+        shape: pa.Table = None,
+        group_rows: int | None = None,
     ) -> None:
+        self._group_rows = group_rows
+        self._groups = 0
         self._next_file = next_file
         self._bytes_max = bytes_max
         self._file: Any = None
@@ -113,10 +122,23 @@ class ParquetWriter:
         try:
             if is_wider or self._writer is None or self._file.tell() >= self._bytes_max:
                 self._begin(table)
-            self._writer.write_table(table)
+            self._write(table)
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
             raise BadRecord(f"Parquet cannot hold these records: {error}") from error
-        self.counts[-1] += table.num_rows
+
+    def _write(self, table: pa.Table) -> None:
+        if not (self._group_rows and table.num_rows):
+            self._writer.write_table(table)
+            self.counts[-1] += table.num_rows
+            return
+        rows = min(self._group_rows, table.num_rows)
+        for start in range(0, table.num_rows, rows):
+            if self._groups == GROUPS_MAX:
+                self._begin(table)
+            group = table.slice(start, rows)
+            self._writer.write_table(group, rows)
+            self._groups += 1
+            self.counts[-1] += group.num_rows
 
     def finish(self) -> None:
         self.flush()
@@ -136,6 +158,7 @@ class ParquetWriter:
         schema = _stored_schema(self.shape, self.note)
         self._writer = parquet.ParquetWriter(self._file, schema, use_dictionary=_repeating(first))
         self.counts.append(0)
+        self._groups = 0
 
     def _end(self) -> None:
         writer = self._writer

@@ -47,9 +47,7 @@ def commit(
         change = replace(change, wire=Feature.SAFE_WRITES.since)
     target = request.target
     try:
-        return run.result(
-            rows, layout, output=target.location, output_format=request.format, output_change=change
-        )
+        return run.result(rows, layout, **request.output_options, output_change=change)
     except Exception as error:  # an inline job raises the errors of its tasks as they are
         failure = error.__cause__ if isinstance(error.__cause__, JobError) else error
         message = failure.message if isinstance(failure, JobError) else str(failure)

@@ -11,7 +11,7 @@ from typing import Any
 from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.writing.texts import JSON
-from peerdisco.dataset.arguments import check_column_names
+from peerdisco.dataset.arguments import check_column_names, check_integer
 from peerdisco.dataset.sources.formats import EXCEL
 from peerdisco.dataset.sql.expressions import Expression, Sql, expression
 from peerdisco.dataset.tables.schemas import lowercase_names
@@ -52,12 +52,19 @@ class Request:
     condition: Expression | None
     evolve_schema: bool
     allow_shrink: bool
+    row_group_rows: int | None = None
     is_from_csv: bool = False
 
     @property
     def is_plain(self) -> bool:
         """Whether the write replaces the whole target with unpartitioned files."""
         return self.mode == REPLACE and not self.partition_by
+
+    @property
+    def output_options(self) -> dict[str, Any]:
+        """The options of the job that writes the target's files."""
+        options = {"output": self.target.location, "output_format": self.format}
+        return options | ({"row_group_rows": self.row_group_rows} if self.row_group_rows else {})
 
 
 def build_request(
@@ -69,6 +76,7 @@ def build_request(
     replace_where: str | Sql | None,
     evolve_schema: object,
     allow_shrink: object,
+    row_group_rows: int | None,
 ) -> Request:
     """Validate the arguments of `Dataset.write`, and return them as a `Request`."""
     _check_mode(mode, key, replace_where)
@@ -86,7 +94,15 @@ def build_request(
         condition=None if replace_where is None else _parse_condition(replace_where),
         evolve_schema=evolve_schema,
         allow_shrink=allow_shrink,
+        row_group_rows=None
+        if row_group_rows is None
+        else check_integer("row_group_rows", row_group_rows, 1),
     )
+    if request.row_group_rows and (target.is_file or request.format != PARQUET):
+        raise BadJob(
+            "row_group_rows needs Parquet files in a tag or a folder: write Parquet to tag://name, "
+            "or leave out row_group_rows"
+        )
     if not request.is_plain:
         _check_target(request)
     return request

@@ -192,7 +192,7 @@ def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) ->
 
 def _replace(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
     if request.is_plain and not listings:
-        return run.result(rows, output=request.target.location, output_format=request.format).job
+        return run.result(rows, **request.output_options).job
     change = TableChange(
         REPLACE,
         snapshot=build_snapshot(request.target, listings),

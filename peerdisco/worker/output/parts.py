@@ -96,6 +96,7 @@ class Parts:
         self._warn = warn
         self.form = options.output_format
         self.columns = options.output_columns or COLUMNS
+        self._group_rows = options.row_group_rows
         job = request.assignment.job
         self.write = None if change is None else Write(job, change)
         self._url = options.output
@@ -104,6 +105,8 @@ class Parts:
             self.folder = ChangedFolder(url, self.write) if self.write else Folder(url, job)
         place = "" if self.folder is None else shown_url(options.output)
         basis: list[object] = [place, self.form, self.columns]
+        if self._group_rows:
+            basis.append(self._group_rows)
         if change is not None and change.checked is not None:
             # The commit accepts any evolved schema, so the parts must be made for today's table.
             basis += [change.kind, change.checked if change.depends_on_values else ()]
@@ -133,7 +136,7 @@ class Parts:
             from peerdisco.dataflow.writing.parquet import ParquetWriter
         except ImportError as error:
             raise MissingHere(f"Parquet needs 'peerdisco[arrow]' {WHERE_NEEDED}: {error}") from None
-        return ParquetWriter(self._next_file, PART_BYTES)
+        return ParquetWriter(self._next_file, PART_BYTES, group_rows=self._group_rows)
 
     def enter(self, place: str, note: bytes) -> None:
         """Write later rows to the given partition folder.

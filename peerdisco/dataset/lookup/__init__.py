@@ -1,0 +1,1 @@
+"""Reads the rows of given keys directly from the Parquet files of a tag, without a job."""
