@@ -12,6 +12,7 @@ from itertools import chain, groupby
 from operator import itemgetter
 from typing import IO, Any, TypeVar
 
+from peerdisco.dataflow.key_sample import KeySample
 from peerdisco.dataflow.nan_keys import check_together
 
 K = TypeVar("K", bound=Hashable)
@@ -26,6 +27,7 @@ def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
     """Group consecutive pairs that have equal keys, and yield `(key, values)` for each group.
 
     This function does not sort, so call `kvgroup(sorted(pairs))` or run the job with `sort=True`.
+    It warns once if it notices that a key returns after other keys.
     As with `itertools.groupby`, consume each group's values before you advance to the next group.
 
     Raises:
@@ -36,22 +38,25 @@ def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
         >>> [(key, sum(values)) for key, values in kvgroup([("a", 1), ("a", 2), ("b", 5)])]
         [('a', 3), ('b', 5)]
     """
-    groups = groupby(pairs, _first)
-    if isinstance(pairs, list) and pairs and not isinstance(pairs[0][0], str | bytes):
-        # As long as the keys ascend, no key can have occurred twice.
-        previous: Any = _NO_KEY
-        for key, group in groups:
-            try:
-                ascends = previous is _NO_KEY or bool(previous < key)
-            except Exception:  # keys need not have an order
-                ascends = False
-            if not ascends:
+    may_have_nan = isinstance(pairs, list) and pairs and not isinstance(pairs[0][0], str | bytes)
+    sample = KeySample()
+    greatest: Any = _NO_KEY
+    gap = 0
+    for key, group in groupby(pairs, _first):
+        try:  # A key that is greater than all earlier keys is new, so sorted input needs no lookup.
+            if greatest is _NO_KEY or greatest < key:
+                greatest = key
+                is_new = True
+            else:
+                is_new = False
+        except Exception:  # keys need not have an order
+            is_new = False
+        if not is_new:
+            if may_have_nan:
                 check_together(list(map(_first, pairs)))
-            yield key, map(_second, group)
-            if not ascends:
-                break
-            previous = key
-    for key, group in groups:
+                may_have_nan = False
+            sample.check(key)
+        gap = (gap or sample.add(key)) - 1
         yield key, map(_second, group)
 
 

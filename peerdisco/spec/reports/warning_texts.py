@@ -6,6 +6,8 @@ import re
 
 KEYS_APART = "rows that a join should match may never meet"
 """The start of the warning from `worker/inputs/key_kinds.py`."""
+KEY_RETURNS = "the input of kvgroup is not sorted: a key has returned after other keys"
+"""The start of the warning from `dataflow/key_sample.py`."""
 COLUMNS_MIXED = "tables with different columns are read as pairs, so their values may be mixed up"
 """The start of the warning from `worker/inputs/value_columns.py`."""
 NOT_REUSED = "some tasks ran again although their outputs were stored, since "
@@ -28,6 +30,7 @@ ALWAYS_SHOWN = tuple(
     f"WARNING: {one}"
     for one in (
         KEYS_APART,
+        KEY_RETURNS,
         COLUMNS_MIXED,
         NOT_REUSED,
         NOT_CACHED,

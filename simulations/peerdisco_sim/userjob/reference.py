@@ -14,7 +14,7 @@ import itertools
 import math
 import pickle
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -94,11 +94,14 @@ def _state(value: Any) -> object:
     return tuple(comparable(list(p) if isinstance(p, Iterator) else p) for p in parts)
 
 
-def run_alone(program: Program) -> Records:
-    """Run the job in this process and return its records. Raises JobError if its code fails."""
+def run_alone(program: Program, warn: Callable[[str], None] = lambda _: None) -> Records:
+    """Run the job in this process and return its records. Raises JobError if its code fails.
+
+    `warn` receives the warnings of the job's tasks.
+    """
     with tempfile.TemporaryDirectory(prefix="peerdisco-alone-") as directory:
         root = Path(directory)
-        runner = _create_runner(program, root)
+        runner = _create_runner(program, root, warn)
         inputs = [_input(piece, root / f"input-{at}") for at, piece in enumerate(program.pieces)]
         numbers = itertools.count(1)
         try:
@@ -116,12 +119,12 @@ def run_alone(program: Program) -> Records:
         return count_records(record for output in inputs for record in _records(output))
 
 
-def _create_runner(program: Program, root: Path) -> LocalRunner:
+def _create_runner(program: Program, root: Path, warn: Callable[[str], None]) -> LocalRunner:
     """Create a runner in which each task unpickles its own copy of the job's functions."""
     spec = jobpack.new_spec("alone", program.plan.stages, program.plan.values, owner="alone")
     (root / PACK).write_bytes(jobpack.build(spec, program.plan.functions))
     load = functools.partial(FunctionCache(LocalFiles(root)).load, PACK, PACK)
-    return LocalRunner(spec, load, root, setting=Setting.BARE)
+    return LocalRunner(spec, load, root, warn=warn, setting=Setting.BARE)
 
 
 def _input(piece: Piece, path: Path) -> Input:

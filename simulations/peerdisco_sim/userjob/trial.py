@@ -31,11 +31,13 @@ class Trial:
         records: How many records the run in one process produced.
         quiet: The run without faults.
         stormy: The runs with faults, by seed.
+        warnings: The distinct warnings of the tasks in the run in one process.
     """
 
     records: int
     quiet: Result
     stormy: Sequence[Result]
+    warnings: Sequence[str] = ()
 
     @property
     def failed(self) -> list[Result]:
@@ -78,7 +80,7 @@ class Trial:
         """Return a human-readable report with the verdict and the cost of the failures."""
         facts = self.facts()
         seeds = len(self.stormy)
-        lines = []
+        lines = [f"WARNING: {warning}" for warning in self.warnings]
         if self.exact:
             lines.append(
                 f"Right every time: {facts['jobs']:.0f} jobs under {seeds} seeds of faults "
@@ -87,7 +89,7 @@ class Trial:
             )
         elif self.quiet.violations:
             verdict = "This job cannot be tested: it fails even without faults."
-            return f"{verdict}\n{self.quiet.text()}"
+            return "\n".join([*lines, verdict, self.quiet.text()])
         else:
             lines.append(f"WRONG in {len(self.failed)} of {seeds + 1} runs.")
             lines += [result.text() for result in self.failed]
@@ -108,7 +110,11 @@ class Trial:
     def json(self) -> str:
         """Return the JSON summary that all `simulate` commands print, extended by `facts()`."""
         extra = {"exact": self.exact, "records": self.records, **self.facts()}
-        return summary([self.quiet, *self.stormy], **{"seeds": len(self.stormy), **extra})
+        return summary(
+            [self.quiet, *self.stormy],
+            **{"seeds": len(self.stormy), **extra},
+            warnings=self.warnings,
+        )
 
 
 @without_clusters()
@@ -130,7 +136,8 @@ def try_job(
     virtual seconds. `processes` clusters run at a time, by default one per processor. `show` is
     called with each result.
     """
-    expected = run_alone(program)
+    warnings: dict[str, None] = {}
+    expected = run_alone(program, warnings.setdefault)
     make = functools.partial(UserJob, program, expected)
     runs = [_run(_build_quiet_schedule(nodes), "no faults", replay(QUIET_SEED), make)]
     runs += [
@@ -142,7 +149,7 @@ def try_job(
         results[result.label] = result
         show(result)
     ordered = [results[run.label] for run in runs]
-    return Trial(expected.total(), ordered[0], ordered[1:])
+    return Trial(expected.total(), ordered[0], ordered[1:], tuple(warnings))
 
 
 def _run(schedule: Schedule, label: str, replay: str, make: Callable[..., UserJob]) -> Run:
