@@ -4,7 +4,7 @@
 
 runs a program that imports `disco`. The modules have Disco's names, and are thin adapters over
 `peerdisco.client` and `peerdisco.functions`. `docs/from-disco.md` lists the differences.
-`imports.py` makes `import disco` work, and `nodes.py` prepares task processes.
+`program/disco_imports.py` makes `import disco` work, and `nodes.py` prepares task processes.
 
 Imports go in one direction: from `core` and `job`, through `worker/`, `task` and `util/`, down to
 `opening`, `oob`, `settings` and `error`. Disco's interface forces one exception, `Job.disco`.

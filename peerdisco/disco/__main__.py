@@ -9,7 +9,7 @@ import runpy
 import sys
 from pathlib import Path
 
-from peerdisco.disco.imports import install
+from peerdisco.program.disco_imports import install
 
 USAGE = "usage: python -m peerdisco.disco (PROGRAM.py | -m MODULE) [ARGUMENT]..."
 

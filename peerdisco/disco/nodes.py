@@ -19,11 +19,11 @@ from peerdisco import functions as ready
 from peerdisco.disco import util
 from peerdisco.disco.compat import bytes_to_str, str_to_bytes
 from peerdisco.disco.error import DataError
-from peerdisco.disco.imports import install
 from peerdisco.disco.task import Task, put, this_master
 from peerdisco.disco.util import data_err, err, msg
 from peerdisco.disco.worker.classic import func
 from peerdisco.program.bytecode import global_uses
+from peerdisco.program.disco_imports import install
 
 MODULES = ("functools", "itertools", "os", "random", "re", "string", "sys", "time")
 """Modules that are always injected, because most programs used them."""

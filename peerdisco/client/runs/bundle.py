@@ -98,7 +98,7 @@ class Bundle:
         edits_path = any(map(_uses_sys_path, self._sources.values()))
         known = {Path(part).stem for name in self.files for part in name.split("/")}
         tops = {module.partition(".")[0] for module in self.libraries} - {*known, *self._provided}
-        missing = [top for top in sorted(tops) if edits_path or Path(top).is_dir()]
+        missing = [top for top in sorted(tops - {"disco"}) if edits_path or Path(top).is_dir()]
         if missing := [top for top in missing if _is_missing(top)]:
             yield (
                 f"the program imports {list_names(missing)}, which is neither installed nor in "

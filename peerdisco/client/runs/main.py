@@ -19,6 +19,7 @@ from peerdisco.client.runs.stopping import mark_stopped_on_sigterm
 from peerdisco.client.runs.supervised import SupervisedJournal
 from peerdisco.client.runs.threads import watch_threads
 from peerdisco.client.simulating import is_supervised
+from peerdisco.program import disco_imports
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.process.stacks import serve_stacks
 
@@ -62,9 +63,16 @@ def main() -> None:
         sys.exit(1)
 
 
+def _prepare_imports(folder: str) -> None:
+    """Let the program import its own modules, and `disco` unless another module has that name."""
+    sys.path.insert(0, folder)
+    if find_spec(disco_imports.DISCO) is None:
+        disco_imports.install()
+
+
 def _load_file(program: ModuleType) -> CodeType:
     path = Path(sys.argv[0]).absolute()
-    sys.path.insert(0, str(path.parent))
+    _prepare_imports(str(path.parent))
     program.__file__ = str(path)
     return compile(path.read_bytes(), path, "exec", dont_inherit=True)
 
@@ -75,7 +83,7 @@ def _load_module(program: ModuleType) -> CodeType:
     `runpy` is not used, because it would remove the module before the module's threads have ended.
     """
     name = sys.argv.pop(1)
-    sys.path.insert(0, os.getcwd())
+    _prepare_imports(os.getcwd())
     spec = find_spec(name)
     if spec is not None and spec.submodule_search_locations is not None:
         name += ".__main__"

@@ -92,6 +92,12 @@ def import_note(
     installer: str = "",
 ) -> str:
     """Return the advice to show when a task or an item has failed to import a module."""
+    if module == "disco":
+        return (
+            "Only the tasks of Disco's Job class can import disco. Import Job from disco.core, and "
+            "start the program with `python -m peerdisco.disco PROGRAM.py`. Or import from "
+            "peerdisco.disco instead of disco."
+        )
     matching = [library for library in libraries if f"{library.module}.".startswith(f"{module}.")]
     name = describe_libraries(matching) or module
     if environment is not None and environment.instead_of:

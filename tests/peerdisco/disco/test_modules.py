@@ -49,7 +49,7 @@ def test_old_imports_work_where_they_are_installed_and_nowhere_else():
 try:
     import disco
 except ImportError:
-    from peerdisco.disco.imports import install
+    from peerdisco.program.disco_imports import install
     install()
 import importlib
 for name in {MODULES.split()!r}:

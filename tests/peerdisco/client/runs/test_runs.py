@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 import urllib.request
 
 import msgspec
@@ -248,3 +249,36 @@ def test_a_bundle_contains_only_what_the_program_imports(tmp_path):
 def test_discos_master_is_a_url_even_if_the_variable_is_a_plain_address(monkeypatch):
     monkeypatch.setenv("PEERDISCO", "127.0.0.1:7001")
     assert Disco().master == "http://127.0.0.1:7001"
+
+
+DISCO_WORDS = """
+from disco.core import Job, result_iterator
+
+def map(line, params):
+    return [(word, 1) for word in line.split()]
+
+def reduce(pairs, params):
+    from disco.util import kvgroup
+    return [(word, sum(ones)) for word, ones in kvgroup(sorted(pairs))]
+
+if __name__ == "__main__":
+    print(*result_iterator(Job().run(input=["raw://a b a"], map=map, reduce=reduce).wait()))
+"""
+
+
+@pytest.mark.ci
+def test_a_disco_program_works_as_a_run_and_as_a_submitted_job(cli, tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.setattr(sys, "meta_path", sys.meta_path[:])
+    (tmp_path / "disco_words.py").write_text(DISCO_WORDS)
+    assert "('a', 2) ('b', 1)\n" == cli("run", "disco_words.py", "--").stdout
+    submitted = cli("job", "submit", "disco_words.py", "raw://c c", "--wait")
+    assert 0 == submitted.exit_code, submitted.output
+    assert "c\t2\n" == cli("job", "results", "@", "--records").stdout
+
+
+@pytest.mark.ci
+def test_a_run_keeps_its_own_module_named_disco(cli, tmp_path):
+    (tmp_path / "disco.py").write_text("NAME = 'ours'")
+    (tmp_path / "dance.py").write_text("import disco\nprint(disco.NAME)")
+    assert "ours\n" == cli("run", "dance.py").stdout

@@ -16,7 +16,7 @@ SCHEMES = f"{DISCO}.schemes"
 
 
 class DiscoFinder(MetaPathFinder, Loader):
-    """Resolves Disco's module names to the modules of this package."""
+    """Resolves Disco's module names to the modules of `peerdisco.disco`."""
 
     def __init__(self) -> None:
         self._specs: dict[str, ModuleSpec | None] = {}
