@@ -44,6 +44,18 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 
+HELPER_CALLS = {
+    "combiner": (("map",), ("key", "value", "buffer", "done", "params")),
+    "partition": (("map", "reduce", "partitions"), ("key", "partitions", "params")),
+    "map_init": (("map",), ("iter", "params")),
+    "reduce_init": (("reduce",), ("iter", "params")),
+}
+"""For each function, the options with which tasks are sure to call it, and its arguments."""
+COMBINER_ADVICE = (
+    ". Unlike a reduce function, a combiner receives one record at a time. To add up values, use "
+    "peerdisco.functions.sum_combiner"
+)
+
 
 class JobPlan(NamedTuple):
     """A job's stages, options and functions, before its inputs are resolved and uploaded.
@@ -331,6 +343,7 @@ def _plan_classic(arguments: Mapping[str, Any]) -> JobPlan:
     inputs = values.get("input")
     if not isinstance(inputs, Sized) or len(inputs):  # with no inputs, they may never be called
         _check_signatures(values.get("map"), values.get("reduce"))
+        _check_helper_signatures(values)
     functions = sent_to(Destination.WORKER, values)
     if warnings := _unused_options(values):
         functions["warnings"] = warnings
@@ -403,6 +416,18 @@ def _check_signatures(mapper: Any, reducer: Any) -> None:
         if not accepts(reducer, ("iter", *out, "params")):
             forms = "(iter, params) or (iter, out, params)"
             raise BadJob(f"reduce must take {forms}{_hint_about_self(reducer)}")
+
+
+def _check_helper_signatures(values: Mapping[str, Any]) -> None:
+    """Raise BadJob if tasks would call another of the job's functions with the wrong arguments."""
+    for name, (needed, arguments) in HELPER_CALLS.items():
+        function: Any = values.get(name)
+        is_called = all(values.get(option) not in (None, 0) for option in needed)
+        if is_called and _is_plain(function) and not accepts(function, arguments):
+            advice = COMBINER_ADVICE if name == "combiner" else ""
+            raise BadJob(
+                f"{name} must take ({', '.join(arguments)}){_hint_about_self(function)}{advice}"
+            )
 
 
 def _is_plain(function: Any) -> bool:

@@ -86,6 +86,7 @@ class Packages:
             self._apply_defaults(values, plan)
         self._wanted = values.get("packages")
         self._wheels = values.get("wheels")
+        self._writes_parquet = values.get("output_format") == "parquet"
         self._resolution: Resolution | None = None
         self._libraries: Sequence[Library] = ()
         self._url_libraries: Sequence[Library] = ()
@@ -178,6 +179,12 @@ class Packages:
             self._resolve_minimal(libraries)
         elif self._resolution is not None and libraries:
             self._check_complete(libraries)
+        is_fixed = self._resolution is not None and not self.follows_imports
+        if self._writes_parquet and is_fixed and "arrow" not in self.lock:
+            raise BadJob(
+                "Parquet output needs PyArrow, which the job's packages do not include. A job with "
+                'packages does not use the nodes\' libraries. Add "pyarrow" to packages'
+            )
 
     def submit(self, pack: bytes, send: Callable[[bytes], object] | None = None) -> None:
         """Submit a job pack, adding the job's package environment if it needs one.

@@ -396,14 +396,29 @@ def test_functions_that_cannot_take_their_arguments_are_refused():
         def map(entry, params):  # noqa: N805 - the mistake
             yield entry, 1
 
+    def two(first, params):
+        return []
+
     for job, functions, told in (
         (Job(), {"map": lambda line: []}, r"map must take \(entry, params\)$"),
         (Job(), {"reduce": lambda records: []}, r"reduce must take \(iter, params\) or"),
         (Job(), {"reduce": lambda a, b, c, d: []}, "reduce must take"),
         (Forgetful(), {}, "after self, or be a @staticmethod"),
+        (Job(), {"map": two, "combiner": two}, r"buffer, done, params\).*sum_combiner"),
+        (
+            Job(),
+            {"map": two, "reduce": two, "partition": two},
+            r"partition must take \(key, partitions, params",
+        ),
+        (Job(), {"map": two, "map_init": lambda: 0}, r"map_init must take \(iter, params\)"),
+        (Job(), {"reduce": two, "reduce_init": lambda: 0}, "reduce_init must take"),
     ):
         with pytest.raises(BadJob, match=told):
             job.run(runner="inline", input=["raw://a"], **functions)
+    never_called = {"reduce": two, "partition": two, "partitions": None}
+    assert [] == list(
+        Job().run(runner="inline", input=["raw://a"], map=two, **never_called).result()
+    )
 
 
 @pytest.mark.ci

@@ -101,6 +101,14 @@ def test_functions_whose_library_the_packages_lack_are_refused_before_uploads(cl
     assert not uploads
 
 
+@pytest.mark.ci
+def test_parquet_output_without_pyarrow_is_refused_before_uploads(cluster, uploads):
+    output = {"output": "tag://answers", "output_format": "parquet"}
+    with pytest.raises(BadJob, match='Add "pyarrow" to packages'):
+        Job(peer=cluster).run(input=[__file__], map=answer, packages=[], **output)
+    assert not uploads
+
+
 def test_a_project_travels_once_and_stays_for_a_rerun(cluster, uploads, tmp_path):
     def run():
         options = {"packages": [tmp_path], "cache": True}
