@@ -177,7 +177,10 @@ def columns(pairs: Pairs) -> tuple[list[Any], list[Any]]:
     except (TypeError, IndexError, KeyError):
         pass
     invalid = next(pair for pair in pairs if not _is_pair(pair))
-    raise BadRecord(f"a record must be a pair (key, value); got {invalid!r:.100}")
+    raise BadRecord(
+        f"a record must be a pair (key, value); got {invalid!r:.100}. Write `yield key, value` for "
+        "each record, or return a list of pairs"
+    )
 
 
 def _is_pair(pair: Any) -> bool:

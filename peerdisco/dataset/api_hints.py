@@ -26,6 +26,7 @@ DATASET_HINTS = {
     "where query loc iloc": 'use filter("x > 1")',
     "groupby": 'use group_by("shop").agg(total="sum(amount)")',
     "aggregate sum mean min max std median": 'use agg(total="sum(amount)")',
+    "reduce_by_key group_by_key": 'use group_by("word").agg(total="sum(n)"), or its map_groups',
     "value_counts": 'use group_by("shop").count()',
     "nunique n_unique": 'use agg(n="count(distinct x)"), or describe()',
     "pivot pivot_table": 'use group_by("id").agg(a="sum(x) filter (kind = \'a\')")',

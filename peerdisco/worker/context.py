@@ -26,7 +26,7 @@ from peerdisco.spec.running_task import RUNNING, TaskFacts
 from peerdisco.spec.shuffle.contributions import MARK
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.worker.call_warnings import reported_in
-from peerdisco.worker.failure import note_missing_integer, note_pickled_image
+from peerdisco.worker.failure import hint_at_signature, note_missing_integer, note_pickled_image
 from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, Observed, RunTask
@@ -62,6 +62,7 @@ class TaskContext:
         self._request = request
         self._required_files = {} if has_files else functions.options.required_files
         self._objects = functions.objects
+        self._classic = {"map": functions.options.map, "reduce": functions.options.reduce}
         self._scripts = functions.options.required_files.values()
         self._files = files
         self._profile = (
@@ -141,11 +142,13 @@ class TaskContext:
                     reported = task.records_in // self._interval
                     print(f"{plural(task.records_in, 'entry')} read")
                 yield
-        except TypeError as error:
-            note_missing_integer(error)
-            raise
-        except AttributeError as error:
-            note_pickled_image(error)
+        except (TypeError, AttributeError) as error:
+            if isinstance(error, TypeError):
+                note_missing_integer(error)
+            else:
+                note_pickled_image(error)
+            if not self._facts.has_items:
+                hint_at_signature(error, self._facts.stage, self._classic.get(self._facts.stage))
             raise
         finally:
             steps.close()

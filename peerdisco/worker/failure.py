@@ -6,6 +6,7 @@ The result contains the kind of the error, its traceback, and the record that ca
 from __future__ import annotations
 
 import errno
+import inspect
 import io
 import os
 import pickle
@@ -69,6 +70,12 @@ CAUSES_MAX = 20
 RETRIED = "The task is not repeated after this error, since that would make its calls again."
 RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
 """The pauses before the retries of a call; the last one repeats."""
+SIGNATURES = {
+    "map": "Unlike in Hadoop and mrjob, a map takes (line, params): the input comes first, and has "
+    "no key",
+    "reduce": "Unlike in Hadoop and mrjob, a reduce takes (records, params), with the records of "
+    "many keys. Write `for key, values in kvgroup(sorted(records))`, with peerdisco.util.kvgroup",
+}
 _IS_BAD_RECORD = "_peerdisco_is_bad_record"
 _STEPS = "_peerdisco_steps"
 _OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put", "report_finding"})
@@ -172,6 +179,23 @@ def note_missing_integer(error: TypeError) -> None:
             "Since 0.3.0 to_pandas() gives pandas.NA, not NaN, for missing integers: test with "
             "pandas.isna(value) first, or convert the column with astype(float).",
         )
+
+
+def hint_at_signature(error: Exception, stage: str, function: Any) -> None:
+    """Add the right form to an error's message if the function has Hadoop's or mrjob's form.
+
+    Both forms take two arguments, so only the parameters' names and the error reveal them.
+    """
+    try:
+        first, second, *_ = inspect.signature(function).parameters
+        (message,) = error.args
+    except (TypeError, ValueError):
+        return
+    is_builtin = type(error) in (TypeError, AttributeError) and type(message) is str
+    if not is_builtin or "param" in second or second in ("p", "_", "out"):
+        return
+    if first in ("_", "k", "key") or "Params" in message or "'Out'" in message:
+        error.args = (f"{message}. {SIGNATURES[stage]}",)
 
 
 def note_pickled_image(error: AttributeError) -> None:

@@ -48,11 +48,13 @@ from peerdisco.dataset.execution.text_inputs import (
     may_be_caused_by_ranges,
 )
 from peerdisco.dataset.plan.describing import Description
+from peerdisco.dataset.plan.hints import suggest_json_column
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import push_limit_before_calls
 from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.dataset.sources.listing import Lister, Listing
+from peerdisco.errors import BadQuery
 from peerdisco.messages import JobSpec
 from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco_common.rest.jobs import JobView
@@ -122,6 +124,15 @@ class Run:
         `is_reused` if the user will run further queries on the result. Raises BadQuery, or any
         exception that `Job.result` raises.
         """
+        try:
+            return self._compute(query, layout, is_reused, output)
+        except BadQuery as error:
+            suggest_json_column(error, query)
+            raise
+
+    def _compute(
+        self, query: Node, layout: Layout | None, is_reused: bool, output: dict[str, Any]
+    ) -> Result:
         target = output.get("output", "")
         is_stored = is_reused or "output" in output
         may_stay_here = not (is_stored or self._show) and may_run_here(self._peer, self._options)

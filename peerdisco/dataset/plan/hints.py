@@ -8,12 +8,14 @@ from collections.abc import Iterator, Sequence
 import pyarrow as pa
 
 from peerdisco.client.warnings import did_you_mean
+from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.sql_steps import Aggregate, Project, Step
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.tables.schemas import HIDDEN, lowercase_names
 
 _ALIAS = re.compile(r"(?P<value>.+)\sas\s+(?P<name>\w+)", re.IGNORECASE)
 _WORDS = re.compile(r"[\w./-]+")
+_MISSING = re.compile(r"there is no column '([^']*)'\.")
 
 
 def about_missing_column(name: str, known: Sequence[str], step: Step) -> Iterator[str]:
@@ -34,6 +36,20 @@ def about_missing_column(name: str, known: Sequence[str], step: Step) -> Iterato
                 example = f"{result.removeprefix(HIDDEN)}=\"'{value.shown}'\""
                 yield f"The argument is SQL, so a string needs single quotes, as in {example}."
                 break
+
+
+def suggest_json_column(error: Exception, query: Node) -> None:
+    """Add a similar key from the query's JSON files to an error about a missing column.
+
+    Tasks parse only the keys that the query names, so they cannot suggest another key.
+    """
+    message = str(error)
+    if missing := _MISSING.search(message):
+        samples = {node.source.sample_rows for node in walk(query) if node.source}
+        rows = (row for sample in samples if sample for row in sample() if isinstance(row, dict))
+        keys = {key for row in rows for key in row}
+        if missing[1] not in keys and (hint := did_you_mean(missing[1], keys)):
+            error.args = (message.replace(missing[0], missing[0][:-1] + hint, 1),)
 
 
 def about_parsed_dates(message: str) -> str:

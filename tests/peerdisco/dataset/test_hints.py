@@ -119,3 +119,21 @@ def test_a_bug_in_the_planner_is_not_blamed_on_the_user(monkeypatch, function):
 def test_a_bug_in_the_rows_of_a_table_is_not_blamed_on_the_planner():
     with pytest.raises(KeyError):
         query("from t", t=(row["missing"] for row in ONE_ROW))
+
+
+@pytest.mark.parametrize("name", ["hits.csv", "hits.jsonl", "hits.json"])
+def test_a_misspelt_column_gets_the_same_hint_in_every_format(tmp_path, name):
+    row = '{"address": "here", "status": 200}'
+    contents = {
+        "hits.csv": "address,status\nhere,200\n",
+        "hits.jsonl": row,
+        "hits.json": f"[{row}]",
+    }
+    (path := tmp_path / name).write_text(contents[name])
+    for build in (
+        lambda hits: hits.select("adress"),
+        lambda hits: hits.filter("adress = 'here'").select("status"),
+        lambda hits: hits.group_by("adress").count(),
+    ):
+        with pytest.raises(BadQuery, match=r"no column 'adress'; did you mean address\?"):
+            build(read(path)).take(1, runner="inline")

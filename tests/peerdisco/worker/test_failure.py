@@ -135,6 +135,26 @@ def test_wrong_functions_are_the_users_fault(bench, function, message):
     assert message in error.message
 
 
+@pytest.mark.parametrize(
+    ("stage", "function", "hint"),
+    [
+        ("map", lambda line, params: (line, 1), "`yield key, value`"),
+        ("reduce", lambda records, params: ("total", 1), "`yield key, value`"),
+        ("map", lambda _, line: [(word, 1) for word in line.split()], "takes (line, params)"),
+        ("map", lambda offset, text: [(json.loads(text), 1)], "takes (line, params)"),
+        ("reduce", lambda word, counts: [(word, sum(counts))], "kvgroup(sorted(records))"),
+        ("reduce", lambda word, ones, context: sum(ones), "takes (records, params)"),
+    ],
+)
+def test_errors_from_other_habits_show_the_right_form(bench, stage, function, hint):
+    assert hint in bench.fail(stage, {stage: function}, bench.text("a\n")).error.message
+
+
+def test_a_function_of_the_right_form_gets_no_hint_about_its_signature(bench):
+    error = bench.fail("map", {"map": lambda _, params: params.limit}, bench.text("a\n")).error
+    assert error.message.endswith("has no attribute 'limit'")
+
+
 class Throttled(Exception):
     """What a program's own client of some server raises."""
 
