@@ -366,7 +366,7 @@ def check_new(spec: JobSpec) -> None:
     if len(spec.owner) > OWNER_CHARACTERS_MAX or not spec.owner.isprintable():
         raise BadPack(
             f"invalid job owner {spec.owner[:60]!r}: use at most {OWNER_CHARACTERS_MAX} "
-            "printable characters (a limit since 0.2.0)"
+            "printable characters"
         )
 
 
@@ -406,8 +406,7 @@ def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
             if token is not None:
                 raise BadPack(
                     f"the input {tag:.300} has a token, which every user could read in the job "
-                    "pack: read the tag with its token, and name its URLs as inputs (refused "
-                    "since 0.3.0)"
+                    "pack: read the tag with its token, and name its URLs as inputs"
                 )
 
 

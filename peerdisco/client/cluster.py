@@ -333,7 +333,7 @@ class Cluster:
                 if (pause := next(pauses, None)) is None:
                     raise Unavailable(
                         "cannot list all jobs, since not all nodes respond: try again, or get a "
-                        "partial list from job_pages(), as all_jobs() did before 0.3.0"
+                        "partial list from job_pages()"
                     )
                 time.sleep(pause)  # noqa: TID251 - a client, not a node
                 continue

@@ -89,6 +89,5 @@ def check_together(keys: Sequence[Any]) -> None:
             raise ValueError(
                 f"the records with the key {key!r:.100} are not adjacent, since `sorted` cannot "
                 "order the keys that are or contain NaN: filter or replace NaN before you yield "
-                "it, or run the job with sort=True and remove the call to `sorted` (an error "
-                "since 0.3.0)"
+                "it, or run the job with sort=True and remove the call to `sorted`"
             )

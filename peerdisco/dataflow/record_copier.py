@@ -95,7 +95,7 @@ class RecordCopier:
             if sum(class_without_equality(member) is kind for member in members) > 1:
                 self._warn(
                     f"the combiner keeps values of the class {kind.__qualname__}, which has no "
-                    "__eq__, in a set or as keys, but since 0.3.0 values are copied, so one that "
+                    "__eq__, in a set or as keys, but values are copied, so one that "
                     "is yielded twice counts as two: make the class a dataclass(frozen=True), or "
                     "yield a field that identifies the object"
                 )

@@ -10,8 +10,8 @@ from decimal import Decimal
 from typing import Any
 
 BOOL_WARNING = (
-    "if a key's only value is True or False, its sum is that boolean, as in 0.2.0, although 0.3.0 "
-    "returned 1 or 0: to count, yield int(flag)"
+    "if a key's only value is True or False, its sum is that boolean instead of 1 or 0: to count, "
+    "yield int(flag)"
 )
 
 

@@ -25,7 +25,6 @@ SPEC_BYTES_MAX = 31 << 20
 """The largest size of a job's spec, which is one entry of its log."""
 
 _LABEL_END = 10**LABEL_DIGITS_MAX
-_SINCE = " (a limit since 0.3.0)"
 
 
 class OverLimit(ValueError):
@@ -40,13 +39,13 @@ def check_stages(names: Sequence[str]) -> None:
     if len(names) > STAGES_MAX:
         raise OverLimit(
             f"a job can have at most {STAGES_MAX} stages, not {len(names)}: split it into "
-            f"several jobs{_SINCE}"
+            f"several jobs"
         )
     for name in names:
         if len(name) > STAGE_NAME_CHARACTERS_MAX:
             raise OverLimit(
                 f"the name of the stage {name[:40]!r}... has {len(name)} characters: use at most "
-                f"{STAGE_NAME_CHARACTERS_MAX}{_SINCE}"
+                f"{STAGE_NAME_CHARACTERS_MAX}"
             )
 
 
@@ -55,22 +54,19 @@ def check_partitions(count: int) -> None:
     if not 0 <= count <= PARTITIONS_MAX:
         raise OverLimit(
             f"partitions must be from 0 to {PARTITIONS_MAX}: use a few partitions for each slot "
-            f"of the cluster{_SINCE}"
+            f"of the cluster"
         )
 
 
 def check_label(label: int) -> None:
     """Raise OverLimit if an output label (partition number) has too many digits."""
     if abs(label) >= _LABEL_END:
-        raise OverLimit(
-            f"a label can have at most {LABEL_DIGITS_MAX} digits: use smaller numbers{_SINCE}"
-        )
+        raise OverLimit(f"a label can have at most {LABEL_DIGITS_MAX} digits: use smaller numbers")
 
 
 def check_outputs(count: int) -> None:
     """Raise OverLimit if a task has too many outputs."""
     if count > OUTPUTS_MAX:
         raise OverLimit(
-            f"a task can write at most {OUTPUTS_MAX} outputs: use fewer partitions, labels or "
-            f"files{_SINCE}"
+            f"a task can write at most {OUTPUTS_MAX} outputs: use fewer partitions, labels or files"
         )

@@ -176,7 +176,7 @@ def note_missing_integer(error: TypeError) -> None:
     if last_line(error).endswith("value of NA is ambiguous"):
         add_note(
             error,
-            "Since 0.3.0 to_pandas() gives pandas.NA, not NaN, for missing integers: test with "
+            "to_pandas() gives pandas.NA, not NaN, for missing integers: test with "
             "pandas.isna(value) first, or convert the column with astype(float).",
         )
 

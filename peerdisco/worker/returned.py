@@ -17,7 +17,6 @@ from peerdisco.worker.loading import BadFunctions
 
 WITH_OUT = "a reduce that takes (iter, out, params)"
 USE_OUT = "write them with out.add(key, value), or take (iter, params)"
-_SINCE = "(checked everywhere since 0.3.0)"
 
 
 def check_has_run(name: str, returned: Any, remedy: str) -> None:
@@ -27,14 +26,14 @@ def check_has_run(name: str, returned: Any, remedy: str) -> None:
     if iscoroutine(returned) or isasyncgen(returned):
         raise BadFunctions(f"{name} {NOT_ASYNC}")
     if isgenerator(returned):
-        raise BadFunctions(f"{name} yields records, which would be lost: {remedy} {_SINCE}")
+        raise BadFunctions(f"{name} yields records, which would be lost: {remedy}")
 
 
 def check_no_records(name: str, returned: Any, remedy: str, *, has_written: bool) -> None:
     """Refuse a function that yields or returns records instead of writing them."""
     check_has_run(name, returned, remedy)
     if not has_written and _has_records(returned):
-        raise BadFunctions(f"{name} returns records, which would be lost: {remedy} {_SINCE}")
+        raise BadFunctions(f"{name} returns records, which would be lost: {remedy}")
 
 
 def _has_records(returned: Any) -> bool:

@@ -38,7 +38,7 @@ except AssertionError:
     ("release", "kind", "reason"),
     [
         ("0.3.0", "job", "before an upgrade"),
-        ("0.4.0", "query", "planned by 0.4.0"),
+        ("0.4.0", "query", "planned by an older release"),
     ],
 )
 def test_resume_says_why_it_keeps_nothing(source_of, tmp_path, release, kind, reason):

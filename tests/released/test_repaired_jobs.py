@@ -24,7 +24,7 @@ def given(line, params):
 @pytest.mark.parametrize("combiner", [None, sum_combiner, partial(sum_combiner)])
 def test_the_sum_of_one_value_is_that_value(combiner):
     pairs = [("long", LONG), ("one", True), ("two", True), ("two", True)]
-    with pytest.warns(UserWarning, match=r"0\.3\.0 returned 1"):
+    with pytest.warns(UserWarning, match="that boolean instead of 1"):
         sums = dict(run(map=given, params=pairs, combiner=combiner, reduce=sum_reduce))
     assert [str(LONG), "True", "2"] == [str(sums[key]) for key in ("long", "one", "two")]
     run(map=given, params=pairs[2:], combiner=combiner, reduce=sum_reduce)
@@ -77,7 +77,7 @@ def counting(keep):
 
 @pytest.mark.quick
 def test_a_combiner_that_relies_on_object_identity_causes_a_warning():
-    with pytest.warns(UserWarning, match=r"class Customer.* since 0\.3\.0"):
+    with pytest.warns(UserWarning, match=r"class Customer.* values are copied"):
         run(map=buyers, combiner=counting(lambda kept, one: {*kept, one}))
 
 
@@ -110,7 +110,7 @@ class Counter:
     ],
 )
 def test_a_function_that_expects_none_for_params_is_warned(function):
-    with pytest.warns(UserWarning, match=r"map compares params with None, but since 0\.2\.0"):
+    with pytest.warns(UserWarning, match="map compares params with None"):
         run(map=function)
     run(map=function, params=Params(limit=1))
     run(map=lambda line, params: [(params, None), (line is None, params or None)])
@@ -131,7 +131,7 @@ def test_a_reduce_that_expects_nan_for_missing_integers_gets_a_hint():
     def large(records, params):
         return [(value, 1) for value in records.to_pandas()["n"] if value > 1]
 
-    with pytest.raises(TypeError, match=r"Since 0\.3\.0 to_pandas"):
+    with pytest.raises(TypeError, match=r"to_pandas\(\) gives pandas.NA"):
         run(
             map=lambda line, params: [Columns(pa.table({"k": [1, 1], "n": [2, None]}), keys=["k"])],
             reduce=large,

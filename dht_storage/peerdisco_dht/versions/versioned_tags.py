@@ -287,7 +287,7 @@ class VersionedTags(Tags):
     def _make_not_kept_error(self, name: str, version: int) -> NoSuchVersion:
         reason = self._context.find_versioning_obstacle(name) or (
             "it has expired, was dropped, exceeded the space budget, or dates from a release "
-            "before 0.6.0"
+            "that kept no versions"
         )
         return NoSuchVersion(
             f"version {version} of tag {name!r} is not kept: {reason}. "

@@ -66,7 +66,7 @@ def warn_of_none_params(functions: Mapping[str, Any]) -> None:
     for name, function in functions.items():
         if callable(function) and _expects_none(name, function):
             warn(
-                f"{name} compares params with None, but since 0.2.0 the functions of a job without "
+                f"{name} compares params with None, but the functions of a job without "
                 "params get an empty Params(): write `if not params`"
             )
 

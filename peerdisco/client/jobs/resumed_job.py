@@ -37,7 +37,9 @@ from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import blob_id
 
 AFRESH = "Run it without resume"
-EARLIER_QUERY = "its query was planned by 0.4.0, and this release plans it in another way"
+EARLIER_QUERY = (
+    "its query was planned by an older release, and this release plans it in another way"
+)
 REPLANNED_QUERY = "its query was planned by an earlier release, and this job has a different plan"
 SAME_OR_AFRESH = "Make them the same, or run it without resume"
 

@@ -69,8 +69,7 @@ def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
     kinds = sorted(set(map(_kind, present)))
     if len(kinds) > 1:
         raise ValueError(
-            f"it has both {kinds[0]} and {kinds[1]}, but a column can have only one type (refused "
-            "since 0.3.0)"
+            f"it has both {kinds[0]} and {kinds[1]}, but a column can have only one type"
         )
     if kinds == ["times of day with a zone"]:
         raise ValueError("a time of day would lose its zone when converted to Arrow")

@@ -94,7 +94,7 @@ def read_parquet(
             available = ", ".join(dict.fromkeys([*file_columns, *constants]))
             problem = f"{name} has no column {' or '.join(map(repr, unknown))}: it has {available}"
             if warn is None:
-                raise BadRow(f"{problem} (an error since 0.3.0)")
+                raise BadRow(problem)
             warn(f"{COLUMN_LEFT_OUT}, since {problem}. Check the names in `columns`")
             columns = [column for column in columns if column not in unknown]
             stored = [column for column in stored if column not in unknown]

@@ -153,7 +153,7 @@ def _elements(array: Any) -> Any:
     if method is None or hasattr(kind, "columns"):
         raise BadRecord(
             f"a {kind.__name__} cannot be saved as one field: yield its content as lists or "
-            "dictionaries, or yield a table as Columns(table) (refused since 0.3.0)"
+            "dictionaries, or yield a table as Columns(table)"
         )
     elements = getattr(array, method)()
     if not hasattr(kind, "to_dict"):

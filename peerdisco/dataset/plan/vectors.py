@@ -73,8 +73,8 @@ def warn_of_stacking(node: Operator, tables: Iterable[pa.Table]) -> Iterator[pa.
             if is_vector and any(producer.stacks_vectors(field.name) for producer in producers):
                 warn_in_task(
                     f"the step '{step}' receives the vectors in {field.name!r} stacked into one "
-                    "two-dimensional array, where peerdisco 0.7.0 passed an array of objects. "
-                    "Calls such as sum() and mean() now need axis=0. Pass stack_vectors=True to "
+                    "two-dimensional array, and not as an array of objects. "
+                    "Calls such as sum() and mean() need axis=0. Pass stack_vectors=True to "
                     "confirm this, or stack_vectors=False for the array of objects"
                 )
                 producers = []

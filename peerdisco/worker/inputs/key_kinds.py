@@ -51,7 +51,7 @@ class KeyKinds:
                 remedy = REMEDY if len(kinds) == len(its_kinds) else "give both as many keys"
                 message = f"{KEYS_APART}: {', but '.join(sorted([its_words, described]))}; {remedy}"
                 if self._is_strict:
-                    raise BadRecord(f"{message} (an error since 0.3.0)")
+                    raise BadRecord(message)
                 self._warn(message)
         self._tables[join, name, kinds] = described
 

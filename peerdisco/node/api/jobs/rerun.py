@@ -181,7 +181,7 @@ class RerunApi:
                 raise _build_gone_error(name, error.detail) from error
             except errors.TagTokenNeeded as error:
                 raise errors.TagTokenNeeded(
-                    f"cannot run {name} again: {error.detail} (a rerun needs the token since 0.3.0)"
+                    f"cannot run {name} again: {error.detail} (a rerun needs the token)"
                 ) from error
 
     async def _check_inputs(self, name: str, spec: JobSpec) -> None:

@@ -360,9 +360,7 @@ class StorageApi:
                 node = self._find_node_id(change.node)
                 # A dead node would count as a replica without storing any tags.
                 if node not in self._alive():
-                    raise Conflict(
-                        f"{self._name_of(node)} is not responding: start it first (since 0.2.0)"
-                    )
+                    raise Conflict(f"{self._name_of(node)} is not responding: start it first")
                 return SetState(node, NodeState.UP)
             case LayoutAction.REPLICAS:
                 return SetReplicas(change.replicas)
