@@ -27,6 +27,9 @@ if TYPE_CHECKING:
     from peerdisco.client.resolve import Peer
 
 ID_CELLS_MIN = 8
+VALUE_CELLS_MIN = 20
+"""A fitted table cuts no value that is this short, such as a 64-bit integer or a date."""
+GAP_CELLS = 2
 REDRAW_S = 0.2
 
 
@@ -131,6 +134,39 @@ def _bytes(text: str) -> bytes:
         return text.encode(errors="backslashreplace")
 
 
+def draw_fitted(headers: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
+    """Draw a table with one terminal line for each row, and return notes on what it omits.
+
+    The widest columns are cut first. If that is not enough, the last columns are left out.
+    """
+    from rich.cells import cell_len, set_cell_size
+    from rich.console import Console
+
+    lines = [list(map(escape_line, line)) for line in (headers, *rows)]
+    widths = [max(map(cell_len, column)) for column in zip(*lines, strict=True)]
+    room = limit = Console().width
+
+    def is_too_wide(cells: int) -> bool:
+        return sum(min(width, cells) + GAP_CELLS for width in widths) - GAP_CELLS > room
+
+    while len(widths) > 1 and is_too_wide(VALUE_CELLS_MIN):
+        widths.pop()
+    while is_too_wide(limit):
+        limit -= 1
+    cut = [
+        [
+            cell if cell_len(cell) <= limit else f"{set_cell_size(cell, limit - 1)}…"
+            for cell in line[: len(widths)]
+        ]
+        for line in lines
+    ]
+    _draw(cut[0], cut[1:])
+    notes = ["long values are cut"] if max(widths, default=0) > limit else []
+    if len(widths) < len(headers):
+        notes.append(f"only {len(widths)} of {len(headers)} columns are shown")
+    return notes
+
+
 def _draw(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     # Importing rich takes a tenth of a second, so it is imported only for a terminal.
     from rich import box
@@ -141,7 +177,7 @@ def _draw(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     lines = [[escape_line(str(cell)) for cell in row] for row in rows]
     headers = list(map(escape_line, headers))
     console = Console()
-    gaps = 2 * (len(headers) - 1)
+    gaps = GAP_CELLS * (len(headers) - 1)
     widths = _widths([headers, *lines], console.width - gaps)
     # A terminal breaks lines that are too long; rich would cut names that are to be copied.
     console.width = max(console.width, sum(widths) + gaps)

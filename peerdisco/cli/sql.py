@@ -15,7 +15,7 @@ import click
 
 from peerdisco.cli.job import given_options, job_flags
 from peerdisco.cli.lazy import CommandError
-from peerdisco.cli.output import Printer, peer_command, warnings_printed
+from peerdisco.cli.output import Printer, draw_fitted, peer_command, warnings_printed
 from peerdisco.client.errors import BadInput, PeerdiscoError, as_bad_input
 from peerdisco.dataflow.writing.cells import as_text
 from peerdisco.dataflow.writing.formulas import Formulas
@@ -238,10 +238,11 @@ def _print_text(rows: Rows, file_format: str) -> None:
 
 def _print_table(rows: Rows, output: Printer) -> None:
     lines = (["NULL" if value is None else as_text(value) for value in row] for row in rows.rows())
-    output.table(rows.schema.names, islice(lines, DRAWN_ROWS_MAX if output.fancy else None), None)
+    if not output.fancy:
+        output.table(rows.schema.names, lines, None)
+        return
+    omissions = draw_fitted(rows.schema.names, islice(lines, DRAWN_ROWS_MAX))
     if next(lines, None) is not None:
-        click.echo(
-            f"peerdisco: only the first {DRAWN_ROWS_MAX} rows are shown; for all rows, pass "
-            "--format csv or --output",
-            err=True,
-        )
+        omissions.append(f"only the first {DRAWN_ROWS_MAX} rows are shown")
+    for text in omissions:
+        click.echo(f"peerdisco: {text}; for all, pass --format csv", err=True)

@@ -5,9 +5,10 @@ import re
 from pathlib import Path
 
 import pytest
+from rich.cells import cell_len
 
 from peerdisco.cli import sql
-from peerdisco.cli.output import Printer
+from peerdisco.cli.output import Printer, draw_fitted
 from tests.peerdisco.cli.conftest import command
 
 pytest.importorskip("duckdb")
@@ -130,6 +131,24 @@ def test_a_terminal_shows_the_first_rows_and_names_as_text(monkeypatch, capsys):
     header, _, *cells = captured.out.split()
     assert ("a[b]", ["0", "1"]) == (header, cells)
     assert "only the first 2 rows" in captured.err
+
+
+@pytest.mark.parametrize(
+    ("row", "notes"),
+    [
+        (["a\tb\\c", "200"], []),
+        (["/tea" * 50, "200", "a long name " * 9], ["long values are cut"]),
+        (["茶" * 50, "200"], ["long values are cut"]),
+        ([str(2**62)] * 5, ["only 3 of 5 columns are shown"]),
+    ],
+)
+def test_a_table_fits_the_terminal(monkeypatch, capsys, row, notes):
+    monkeypatch.setenv("COLUMNS", "80")
+    assert notes == draw_fitted([f"c{number}" for number in range(len(row))], [row])
+    _, _, line = lines = capsys.readouterr().out.splitlines()
+    assert max(map(cell_len, lines)) <= 80
+    assert row[1] in line.split()
+    assert ("…" in line) == ("long values are cut" in notes)
 
 
 @pytest.mark.quick
