@@ -32,6 +32,7 @@ def test_run_prints_a_one_line_summary():
     result = call("run", "--seed", "5", "--nodes", "3")
     assert 0 == result.exit_code, result.output
     assert result.output.startswith("mapreduce, seed 5: 3 nodes, ")
+    assert result.output.endswith(": passed\n")
     assert 1 == len(result.output.splitlines())
 
 
@@ -42,6 +43,7 @@ def test_a_failure_prints_the_line_that_replays_it(monkeypatch):
     assert 1 == result.exit_code
     assert "replay: peerdisco simulate run --scenario raft --nodes 4 --seed 3" in result.output
     assert "t=1.500: rule on n1: broken with 4 nodes" in result.output
+    assert result.output.endswith(": FAILED\n")
 
 
 @pytest.mark.quick

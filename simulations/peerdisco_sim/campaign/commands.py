@@ -173,7 +173,8 @@ def conclude(campaign: Campaign, as_json: bool, **more: object) -> None:
         failed = sum(bool(result.violations) for result in results)
         click.echo(
             f"{len(results)} runs, {hours:.2f} cluster-hours in {campaign.wall_s:.0f} s, "
-            f"{failed} failed, {campaign.repeated} repeated elsewhere"
+            f"{failed} failed, {campaign.repeated} repeated elsewhere: "
+            + ("FAILED" if campaign.failed else "passed")
         )
     if campaign.failed:
         sys.exit(1)

@@ -80,7 +80,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
             f"({', '.join(self.workloads)}), {self.cpu_s:.1f} CPU s, digest {self.digest[:12]}"
         )
         if not self.violations:
-            return head
+            return f"{head}: passed"
         lines = [f"{violation.line()}\n{violation.detail}" for violation in self.violations]
         return "\n".join([f"{head}: FAILED", *lines, f"replay: {self.replay}  # {code_version()}"])
 
