@@ -168,6 +168,7 @@ class Job(Future):
         output: str | None = None,
         output_format: Literal["parquet", "csv", "jsonl", "text"] | None = None,
         output_columns: Sequence[str] | None = None,
+        row_group_rows: int | None = None,
         backups: bool | None = None,
         cpus: int | None = None,
         gpus: float | None = None,

@@ -472,6 +472,15 @@ _TABLE = (
         flag=Flag("Columns of the output.", metavar="NAME,..."),
     ),
     Option(
+        "row_group_rows",
+        "The maximum number of rows in each row group of a Parquet `output`. Small row groups, "
+        "such as 4,096 rows, make a `Lookup` fast if the job also sets `sort='total'`.",
+        Destination.WORKER,
+        partial(amounts.integer, minimum=1),
+        wire=Feature.ROW_GROUP_SIZES.since,
+        flag=Flag("Rows in each row group of a Parquet output.", int),
+    ),
+    Option(
         "sql_inputs",
         "The inputs of a dataset that only SQL reads, each with the fraction of its bytes needed.",
         Destination.CLIENT,
@@ -500,13 +509,6 @@ _TABLE = (
         "How a dataset's write changes the table in `output`.",
         Destination.SPEC,
         wire=Feature.TABLE_CHANGES.since,
-        internal=True,
-    ),
-    Option(
-        "row_group_rows",
-        "The maximum number of rows in each Parquet row group that a dataset's write stores.",
-        Destination.WORKER,
-        wire=Feature.ROW_GROUP_SIZES.since,
         internal=True,
     ),
     Option(

@@ -67,7 +67,7 @@ def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[
     the output options are invalid.
     """
     if (output := values.get("output")) is None:
-        for name in values.keys() & {"output_format", "output_columns"}:
+        for name in values.keys() & {"output_format", "output_columns", "row_group_rows"}:
             raise BadJob(f"{name} needs an output: pass output='tag://name' or a URL")
         return stages
     for name in values.keys() & {"temporary", "save", "save_results"}:
@@ -82,6 +82,8 @@ def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[
     extension = re.split(r"[.@]", shown(output).rstrip("/").rpartition("/")[2].lower())[1:][-1:]
     if not values.setdefault("output_format", EXTENSIONS.get("".join(extension), "")):
         raise BadJob(f"the output {shown(output)} needs an output_format: {', '.join(FORMATS)}")
+    if "row_group_rows" in values and values["output_format"] != "parquet":
+        raise BadJob("row_group_rows needs output_format='parquet'")
     commit = StageSpec(COMMIT, Grouping.GROUP_ALL, cpus=0, gpus=0)  # it only moves files
     return (*stages, commit)
 

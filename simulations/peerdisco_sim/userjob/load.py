@@ -83,7 +83,8 @@ def load_program(
             + USE_PROGRAM
         )
     # Drop the output options: the records are compared, and a real output must not be touched.
-    plan = plan_job(arguments | dict.fromkeys(("output", "output_format", "output_columns")))
+    output_options = ("output", "output_format", "output_columns", "row_group_rows")
+    plan = plan_job(arguments | dict.fromkeys(output_options))
     pieces = _pieces(listed, nodes, splits=plan.splits and not plan.rows)
     return Program(arguments["name"], plan, tuple(pieces))
 

@@ -288,12 +288,25 @@ def test_only_a_job_that_succeeds_replaces_the_output(tmp_path):
         ({"output": "tag://a@csv", "output_columns": ["a", "a"]}, "unique"),
         ({"output": "tag://a@csv", "temporary": True}, "cannot have temporary"),
         ({"output_format": "csv"}, "needs an output"),
+        ({"row_group_rows": 10}, "needs an output"),
+        ({"output": "tag://a@csv", "row_group_rows": 10}, "needs output_format='parquet'"),
+        ({"output": "tag://a@parquet", "row_group_rows": 0}, "row_group_rows must be"),
     ],
 )
 def test_bad_options_are_refused(options, message):
     with pytest.raises(BadJob, match=message) as raised:
         run(input=["raw://0"], map=given, **options)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.filterwarnings("ignore:tasks have written columns")
+@pytest.mark.parametrize("last", [25, 2.5], ids=["one type", "parts are rewritten"])
+def test_row_groups_have_at_most_row_group_rows(tmp_path, last):
+    parquet = pytest.importorskip("pyarrow.parquet")
+    write(tmp_path, "parquet", [("a", n) for n in range(25)], [("b", last)], row_group_rows=10)
+    footers = [parquet.read_metadata(part) for part in parts(tmp_path)]
+    sizes = [one.row_group(n).num_rows for one in footers for n in range(one.num_row_groups)]
+    assert (26, 10) == (sum(sizes), max(sizes))
 
 
 @pytest.mark.quick

@@ -455,7 +455,6 @@ def test_a_new_option_is_part_of_the_cache_key_by_default(monkeypatch):
 @pytest.mark.ci
 def test_options_excluded_from_the_cache_key_all_exist():
     internal = {"warnings", "output_change", "query_times", "sql_inputs", "text_inputs"}
-    internal.add("row_group_rows")
     assert internal == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
 
 
