@@ -82,6 +82,7 @@ nav:
       - docs/reference/disco-differences.md
       - docs/reference/environment.md
       - docs/reference/excel.md
+      - docs/reference/web-archives.md
       - docs/reference/function-rules.md
       - docs/reference/inputs.md
       - docs/reference/job-options.md

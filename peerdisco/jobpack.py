@@ -254,6 +254,7 @@ def _required_wire(spec: JobSpec, functions: Mapping[str, Any], pickles: tuple[b
         ),
         Feature.COLUMN_SORTS: code_mentions("plan.sorting", prefix=dataset),
         Feature.EXACT_FILES: code_mentions("exact_file_reader"),
+        Feature.WEB_ARCHIVES: is_named("warc_reader", pickles) or code_mentions("warc_tables"),
         Feature.PARTIAL_VARIANCES: code_mentions("VarianceDivision"),
         Feature.MORE_FORMATS: code_mentions(
             "sources.arrow", "sources.csv.nulls", "sources.excel", prefix=dataset

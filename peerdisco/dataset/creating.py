@@ -32,7 +32,9 @@ if TYPE_CHECKING:
 @with_read_hints
 def read(
     source: Input | Iterable[Input] | Table | BaseScan,
-    format: Literal["text", "csv", "excel", "json", "jsonl", "parquet", "arrow", "files", "delta"]
+    format: Literal[
+        "text", "csv", "excel", "json", "jsonl", "parquet", "arrow", "files", "delta", "warc"
+    ]
     | None = None,
     *,
     schema: Columns | None = None,
@@ -61,7 +63,8 @@ def read(
         format: The file format. By default, it is chosen from the file names. `text` produces one
             row per line, in the column `value`. `files` produces one row per file, with the columns
             `name` and `content`. `json` accepts JSON lines or one array of objects, and `jsonl`
-            always reads one row from each line. `arrow` includes Feather.
+            always reads one row from each line. `arrow` includes Feather. `warc` produces one row
+            per record of a WARC or WET file.
         schema: Column types, such as `{"zip": str, "price": "decimal(9, 2)"}`. They override the
             detected types of those columns. For JSON, only the listed columns are read. For CSV
             and Excel, you can also give a date format such as `"%d/%m/%Y"`, or one of the

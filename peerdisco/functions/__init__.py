@@ -14,6 +14,7 @@ from peerdisco.functions.readers import (
     file_reader,
     json_reader,
     parquet_reader,
+    warc_reader,
 )
 from peerdisco.functions.ready import (
     make_range_partition,
@@ -64,6 +65,7 @@ __all__ = [
     "file_reader",
     "parquet_reader",
     "arrow_reader",
+    "warc_reader",
     "gzip_reader",
     "gzip_line_reader",
     "re_reader",

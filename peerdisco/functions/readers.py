@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 BATCH_ROWS = 1 << 16
 ARROW_FILE = b"ARROW1"
 """Distinguishes Arrow's random-access file format from its stream format."""
+WARC_RECORD_BYTES_MAX = 64 << 20
 
 
 @reads(ReaderKind.LINES)
@@ -188,3 +189,33 @@ def arrow_reader(
     yield from typed_batches(
         batches_of(file.schema.empty_table()) if first is None else chain([first], batches)
     )
+
+
+@reads(ReaderKind.STORED)
+def warc_reader(
+    fd: BinaryIO,
+    size: int = 0,  # noqa: ARG001 - the signature of a reader
+    url: str = "",
+    params: Any = None,  # noqa: ARG001 - the signature of a reader
+    *,
+    max_record_bytes: int = WARC_RECORD_BYTES_MAX,
+) -> Iterator[dict[str, Any]]:
+    """Yield a dictionary for each record of a WARC or WET file. Use it as a `map_reader`.
+
+    The keys are `url`, `date`, `type`, `status`, `content_type` and `payload`. The payload of an
+    HTTP record is its body, without transfer and content encodings. The nodes need the `warc`
+    extra. To set options, use `functools.partial`.
+
+    Args:
+        fd: The binary file, which may be compressed.
+        size: Ignored.
+        url: The file's name, for errors.
+        params: Ignored.
+        max_record_bytes: A record that is larger, as stored or as decoded, is a bad record.
+
+    Raises:
+        BadRow: The file is damaged, or has a bad record that the job may not skip.
+    """
+    from peerdisco.dataflow.warc.records import read_records
+
+    return read_records(fd, url or "a file", max_record_bytes)

@@ -28,11 +28,13 @@ Imports = dict[str, Need]
 
 ALWAYS_THERE = frozenset({*sys.stdlib_module_names, *OURS, "__main__", "cloudpickle", "disco"})
 
+WARC_LIBRARIES = ("brotli", "warcio")
 _ARROW = ("numpy", "pyarrow")
 IMPORTED_BY_OURS = {
     "parquet_reader": _ARROW,
     "arrow_reader": _ARROW,
     "excel_tables": ("openpyxl", "xlrd"),
+    **dict.fromkeys(("warc_reader", "warc_tables"), WARC_LIBRARIES),
     "iceberg_file_reader": ("pyiceberg",),
     "Columns": _ARROW,
     **dict.fromkeys(("DatasetStage", "Process", "by_sort_key"), ("duckdb", *_ARROW)),

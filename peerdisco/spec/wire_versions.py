@@ -114,6 +114,7 @@ class Feature(enum.Enum):
     DECODED_SIZES = 9, "The tasks after a query's shuffle are sized by their decoded rows."
     COLUMN_SORTS = 9, "A dataset's distributed sort orders its rows by the columns themselves."
     ROW_GROUP_SIZES = 9, "A dataset's write may limit the rows in each Parquet row group."
+    WEB_ARCHIVES = 9, "Tasks read WARC and WET files."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

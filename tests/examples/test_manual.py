@@ -79,7 +79,7 @@ def test_the_examples_print_what_the_page_shows(run, environment, page, request)
     examples = convert_to_doctest((DOCS / page).read_text(encoding="utf-8"))
     if re.search(r"import .*\b(read|from_items|pyarrow)\b", examples):
         pytest.importorskip("duckdb")
-    for library in ("adbc_driver_sqlite", "deltalake", "openpyxl", "pyiceberg"):
+    for library in ("adbc_driver_sqlite", "deltalake", "openpyxl", "pyiceberg", "warcio"):
         if library in examples:
             pytest.importorskip(library, reason=f"needs {library}")
     if "$SHOP_URL" in examples:

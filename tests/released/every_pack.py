@@ -100,6 +100,8 @@ def submit_datasets():
     orders.collect().to_pandas().to_excel("orders.xlsx", index=False)
     orders.collect().to_pandas().to_feather("orders.arrow")
     read("orders.xlsx", null_values="-").union(read("orders.arrow")).count()
+    Path("crawl.warc").write_bytes(b"WARC/1.1\nWARC-Type: resource\nContent-Length: 0\n\n\n\n")
+    read("crawl.warc").count()
     orders.write("tag://orders", partition_by="day", mode="append")
     orders.write("tag://orders", mode="upsert", key="id")
     read("tag://orders").write(Path("copy").absolute().as_uri(), "csv")

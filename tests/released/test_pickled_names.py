@@ -140,7 +140,8 @@ def test_a_pack_of_every_kind_pickles_exactly_the_saved_names(nodes, tmp_path):
     If packs contain a new name, add it to `pack_names.txt`. Never remove a line from that file
     without keeping the name importable.
     """
-    for library in ("duckdb", "deltalake", "openpyxl", "pandas", "psycopg", "pyiceberg", "xlrd"):
+    formats = ("deltalake", "openpyxl", "pyiceberg", "warcio", "xlrd")
+    for library in ("duckdb", "pandas", "psycopg", *formats):
         pytest.importorskip(library)
     here = Path(__file__).parent
     variables = {**os.environ, "PEERDISCO": nodes[0].address, "PYTHONSAFEPATH": "1"}

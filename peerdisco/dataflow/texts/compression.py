@@ -43,7 +43,7 @@ LAYERS_MAX = 4
 STREAMED_ZIP_BYTES_MAX = 64 << 20
 """The maximum size of a zip archive that is copied to memory because it cannot seek."""
 
-_GZIP = b"\x1f\x8b"
+GZIP = b"\x1f\x8b"
 _ZIP = (b"PK\x03\x04", b"PK\x05\x06")
 _ZLIB = (b"x\x01", b"x\x5e", b"x\x9c", b"x\xda")
 _ZIP_ZSTD = 93
@@ -106,8 +106,8 @@ def open_gzip(file: BinaryIO) -> BinaryIO:
 
     Any other file is returned without decompression.
     """
-    head, file = peek(file, len(_GZIP))
-    return cast("BinaryIO", gzip.GzipFile(fileobj=file)) if head == _GZIP else file
+    head, file = peek(file, len(GZIP))
+    return cast("BinaryIO", gzip.GzipFile(fileobj=file)) if head == GZIP else file
 
 
 def must_be_copied(head: bytes, file: BinaryIO) -> bool:
@@ -262,10 +262,26 @@ def _zstd_blocks(file: BinaryIO) -> Iterator[bytes]:
     return (text for number, text in read_frames(file) if text and not number)
 
 
-def _decompress_streams(start: Callable[[], _Decompressor], file: BinaryIO) -> Iterator[bytes]:
-    """Decompress concatenated streams, which may be padded with zeros, and yield their content."""
+def gzip_blocks(file: BinaryIO, on_member: Callable[[int], None]) -> Iterator[bytes]:
+    """Yield the content of a gzip file, and pass each member's offset to `on_member` first."""
+    counted = BlockStream(iter(partial(file.read, _INPUT_BYTES), b""))
+    return _decompress_streams(
+        _Gunzip, cast("BinaryIO", counted), lambda unused: on_member(counted.position - unused)
+    )
+
+
+def _decompress_streams(
+    start: Callable[[], _Decompressor],
+    file: BinaryIO,
+    on_stream: Callable[[int], None] = lambda _: None,
+) -> Iterator[bytes]:
+    """Decompress concatenated streams, which may be padded with zeros, and yield their content.
+
+    Before each stream, `on_stream` receives the number of bytes that have been read ahead.
+    """
     data = file.read(_INPUT_BYTES)
     while data:
+        on_stream(len(data))
         stream = start()
         while not stream.eof:
             if stream.needs_input and not data:
@@ -425,7 +441,7 @@ _TAR = (
 )
 
 _METHODS = (
-    _Method(_magic(_GZIP), lambda _: partial(_decompress_streams, _Gunzip)),
+    _Method(_magic(GZIP), lambda _: partial(_decompress_streams, _Gunzip)),
     _Method(
         lambda head, _: _is_bzip2(head), lambda _: partial(_decompress_streams, bz2.BZ2Decompressor)
     ),

@@ -111,9 +111,6 @@ class Run:
         self._limits: dict[int, CallLimits] = {}
         self._previous_job: Any = self._options.get("resume")
         """The previous job, whose calls count towards the `max_calls` limit of the next job."""
-        packages = self._options.get("packages")
-        if isinstance(packages, list | tuple | set):
-            self._options["packages"] = [*packages, *_missing_libraries(packages)]
 
     def result(
         self, query: Node, layout: Layout | None = None, *, is_reused: bool = False, **output: Any
@@ -201,6 +198,11 @@ class Run:
         return str(Description(plan, describe_text_inputs(plan, self._options, self.cluster)))
 
     def _prepare(self, query: Node) -> Node:
+        packages = self._options.get("packages")
+        if isinstance(packages, list | tuple | set):
+            sources = (node.source for node in walk(query) if node.source)
+            needed = (name for source in sources for name in source.libraries)
+            self._options["packages"] = [*packages, *_missing_libraries(packages, needed)]
         if self._resumed is not None:
             query = restore_times(query, recorded_query_times(self._resumed))
         query = map_sources(query, lambda source: source.with_fixed_files(self.cluster))
@@ -235,9 +237,9 @@ class Run:
         return query
 
 
-def _missing_libraries(packages: Iterable[object]) -> Iterator[str]:
+def _missing_libraries(packages: Iterable[object], of_sources: Iterable[str] = ()) -> Iterator[str]:
     named = {re.split(r"[^\w-]", str(package).strip().lower())[0] for package in packages}
-    for name in LIBRARIES:
+    for name in dict.fromkeys((*LIBRARIES, *of_sources)):
         # Pin DuckDB, because workers must parse the SQL that the client's version generates.
         if name not in named:
             yield f"{name}=={import_module(name).__version__}" if name == "duckdb" else name

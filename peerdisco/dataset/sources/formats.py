@@ -20,6 +20,7 @@ from peerdisco_common.urls import WEB
 ARROW = "arrow"
 DELTA = "delta"
 EXCEL = "excel"
+WARC = "warc"
 FORMATS = {
     "text": ("txt", "text", "log", "md"),
     "csv": ("csv", "tsv"),
@@ -30,9 +31,10 @@ FORMATS = {
     EXCEL: ("xlsx", "xlsm", "xls"),
     "files": (),
     DELTA: (),
+    WARC: (),
 }
 """The file name extensions of each format."""
-FALLBACKS = {"geojson": "json", "psv": "csv", "tab": "csv"}
+FALLBACKS = {"geojson": "json", "psv": "csv", "tab": "csv", "warc": WARC, "wet": WARC, "wat": WARC}
 """The formats of rarer extensions, for a name that has none of the others."""
 SNIFFED_FILES_MAX = 16
 """The number of files whose first bytes are examined, if their names tell no format."""

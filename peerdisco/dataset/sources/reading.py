@@ -37,6 +37,7 @@ from peerdisco.dataset.sources.formats import (
     DELTA,
     EXCEL,
     FORMATS,
+    WARC,
     detect_format,
     format_from_name,
 )
@@ -46,6 +47,7 @@ from peerdisco.dataset.sources.listing import list_version
 from peerdisco.dataset.sources.options import check_options_fit
 from peerdisco.dataset.sources.parquet import parquet_source
 from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.sources.warc import warc_source
 from peerdisco.dataset.tables.schemas import VALUE
 from peerdisco.functions.readers import file_reader, json_reader
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
@@ -212,6 +214,8 @@ def _with_reader(
         return with_documents(cluster, source, files) if file_format == "json" else source
     if declared:
         raise BadInput(f"the format {file_format} has fixed columns, so it takes no schema=")
+    if file_format == WARC:
+        return warc_source(source)
     if file_format == "text":
         return replace(source, read=Read(decoding.lines, True), schema=pa.schema({VALUE: "string"}))
     schema = pa.schema({"name": "string", "content": "binary"})
@@ -266,4 +270,6 @@ def _outer_format(name: str) -> str:
     """Return the format that a file's last extension stands for, ignoring any compression."""
     extensions = (suffix.lower() for suffix in reversed(Path(name).suffixes))
     last = next((suffix for suffix in extensions if suffix not in _COMPRESSIONS), "")
-    return format_from_name(f"file{last}")
+    file_format = format_from_name(f"file{last}")
+    # A folder of web archives and their .cdx indexes can still be read as text.
+    return "" if file_format == WARC else file_format

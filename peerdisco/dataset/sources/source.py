@@ -77,6 +77,7 @@ class Source:
         anchor: The folder to which the relative paths in `inputs` refer.
         stored_rows: The job that holds the rows, if they are the result of an earlier query.
         may_hide_totals: Whether that query may have aggregated or changed the values that it read.
+        libraries: What the reader imports. A job with `packages` receives these too.
     """
 
     name: str
@@ -107,6 +108,7 @@ class Source:
     anchor: Anchor = field(default_factory=Anchor)
     stored_rows: StoredRows | None = None
     may_hide_totals: bool = False
+    libraries: Sequence[str] = ()
 
     @property
     def anchored_inputs(self) -> Sequence[Input]:
