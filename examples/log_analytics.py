@@ -1,62 +1,88 @@
-"""Analyse a web server's log, and report the visits, response times and errors of each page.
+"""Report the busiest pages and the server errors in Apache or nginx access logs, with SQL.
 
-The map function extracts the fields that the report needs from each line. The reduce function
-summarises the requests for each page.
+    python log_analytics.py [LOG ...]
+
+Each log is a path, pattern or URL, and may be compressed. Its lines have the common or combined
+format, perhaps with a virtual host before them or further fields after them. Other lines are
+counted and skipped. Without arguments, the program generates a log.
 """
 
 import random
-import re
-from collections import Counter
-from collections.abc import Iterable, Iterator
+import sys
 from pathlib import Path
-from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Any
 
-from peerdisco import Job, result_iterator
-from peerdisco.util import kvgroup
+from peerdisco import query, read
 
-PAGES = {"/": 20, "/search": 180, "/cart": 60, "/pay": 90}
-"""The typical response time of each page, in milliseconds."""
+TEXT = r'(?:[^"\\]|\\.)*'
+"""The text between quotes, in which Apache escapes a quote with a backslash."""
+LINE = (
+    rf'^(?:\S+:\d+ )?([\w.:%-]+) \S+ (?:""|[^"\[]+) \[([^\]]+)\] "({TEXT})" '
+    r"(\d{3}) (\d{1,18}|-)"
+    rf'(?: "{TEXT}" "{TEXT}"(?: (?:"{TEXT}"|[^\s"]+))*)?\s*$'
+)
 
-LINE = re.compile(r'\S+ \[(?P<time>.+?)\] "GET (?P<page>\S+)" (?P<status>\d+) (?P<ms>\d+)')
+PARSE = r"""
+    with fields as (
+        select regexp_extract(value, $line, ['client', 'time', 'request', 'status', 'bytes']) as f
+        from lines
+    )
+    select
+        f.client as client,
+        try_strptime(f.time, '%d/%b/%Y:%H:%M:%S %z') at time zone 'UTC' as time,
+        -- Scanners send requests that name no page, which the server logs all the same.
+        coalesce(nullif(regexp_extract(f.request, '^[A-Z]+ ([^ ?]+)', 1), ''), '-') as page,
+        try_cast(f.status as integer) as status,
+        coalesce(try_cast(f.bytes as bigint), 0) as bytes
+    from fields
+"""
+REPORTS = {
+    "Busiest pages": """
+        select count(*) as requests, count(distinct client) as clients, sum(bytes) as bytes,
+            count(*) filter (status between 400 and 499) as refused,
+            count(*) filter (status >= 500) as failed, page
+        from requests group by page order by requests desc, page limit 10
+    """,
+    "Hours with the most server errors (UTC)": """
+        select strftime(time, '%Y-%m-%dT%H') as hour, count(*) as failed, page
+        from requests where status >= 500 group by all order by failed desc, hour, page limit 5
+    """,
+}
 
 
 def make_log(path: Path, count: int) -> None:
-    """Write one day's access log, in which /pay often fails between 14:00 and 15:00."""
+    """Write a day's log, in which /pay fails from 14:00 to 15:00 and some lines are cut short."""
     rng = random.Random(2)
     with path.open("w") as log:
         for number in range(count):
-            minute = number * 24 * 60 // count
-            page = rng.choice(list(PAGES))
-            status, ms = 200, int(PAGES[page] * rng.uniform(0.5, 1.5))
-            if page == "/pay" and minute // 60 == 14 and rng.random() < 0.8:
-                status, ms = 503, 30_000
-            time = f"2026-05-04 {minute // 60:02}:{minute % 60:02}"
-            log.write(f'10.0.0.{rng.randrange(256)} [{time}] "GET {page}" {status} {ms}\n')
+            hour, minute = divmod(number * 24 * 60 // count, 60)
+            page = rng.choice(["/", "/search?q=tea", "/cart", "/pay"])
+            status = 503 if page == "/pay" and hour == 14 else 200
+            line = (
+                f"192.0.2.{rng.randrange(256)} - - [04/May/2026:{hour:02}:{minute:02}:00 +0000] "
+                f'"GET {page} HTTP/1.1" {status} {rng.randrange(9000)} "-" "Mozilla/5.0"'
+            )
+            print(line[:40] if number % 1000 == 0 else line, file=log)
 
 
-def measure(line: str, params: Any) -> Iterator[tuple[str, tuple[str, int, int]]]:
-    if match := LINE.match(line):
-        yield match["page"], (match["time"][11:13], int(match["status"]), int(match["ms"]))
-
-
-def summarise(records: Iterable[Any], params: Any) -> Iterator[tuple[str, tuple[Any, ...]]]:
-    """Yield each page's visits, median response time, errors, and the hour with most errors."""
-    for page, requests in kvgroup(records):
-        hours, statuses, times = zip(*requests, strict=True)
-        errors = Counter(
-            hour for hour, status in zip(hours, statuses, strict=True) if status >= 500
-        )
-        worst = f"{errors.most_common(1)[0][0]}:00" if errors else "-"
-        yield page, (len(times), int(median(times)), errors.total(), worst)
+def report(logs: list[str]) -> None:
+    # Parse the lines once, and keep the result in the cluster for all queries.
+    parsed = query(PARSE, lines=read(logs, "text"), line=LINE).persist()
+    requests = parsed.filter("time is not null")
+    count = requests.count()
+    print(f"Requests: {count}. Skipped lines: {parsed.count() - count}.")
+    if not count:
+        raise SystemExit("no line has the common or combined log format: adapt LINE to your logs")
+    for title, text in REPORTS.items():
+        result = query(text, requests=requests)
+        print(f"\n{title}")
+        for *numbers, page in [result.columns, *result.collect().rows()]:
+            print(*(f"{number:>13}" for number in numbers), "", page)
 
 
 if __name__ == "__main__":
     with TemporaryDirectory() as folder:
-        log = Path(folder) / "access.log"
-        make_log(log, 20_000)
-        job = Job("log").run(input=[log], map=measure, reduce=summarise, sort=True, partitions=2)
-        print("page      visits  median ms  errors  worst hour")
-        for page, (visits, ms, errors, worst) in sorted(result_iterator(job.wait())):
-            print(f"{page:8}{visits:8}{ms:11}{errors:8}  {worst}")
+        sample = Path(folder) / "access.log"
+        if not sys.argv[1:]:
+            make_log(sample, 20_000)
+        report(sys.argv[1:] or [str(sample)])

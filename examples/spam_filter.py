@@ -1,20 +1,23 @@
-"""Train a naive Bayes spam filter on 2000 messages, and classify 1000 new messages.
+"""Train a naive Bayes spam filter on a table of labelled texts, and label new texts.
 
-Training is a word count. The counts form the model, which is passed to the tasks of the second job
-as `params`.
+    python spam_filter.py [LABELLED [NEW]] [--label COLUMN] [--text COLUMN] [--output FILE]
+
+Each table is a path, pattern or URL of CSV, Parquet or JSON files. Without arguments, the program
+generates both. Training is a word count, and the counts form the model that the tasks of the next
+job receive. The predictions are those of scikit-learn's CountVectorizer and MultinomialNB.
 """
 
+import argparse
 import random
+import re
 from collections import Counter
 from collections.abc import Iterator
-from math import log
-from pathlib import Path
-from tempfile import TemporaryDirectory
+from math import fsum, log
 from typing import Any
 
-from peerdisco import Job, result_iterator
-from peerdisco.functions import Params, sum_combiner, sum_reduce
+from peerdisco import Dataset, from_items, read
 
+WORD = re.compile(r"\w\w+")
 WORDS = {
     "ham": ["meeting", "report", "lunch", "train", "thanks", "tomorrow", "question", "draft"],
     "spam": ["winner", "prize", "cheap", "pills", "casino", "click", "urgent", "million"],
@@ -22,60 +25,70 @@ WORDS = {
 COMMON = ["hello", "please", "today", "you", "the", "new", "offer", "free", "friend", "money"]
 
 
-def make_messages(path: Path, count: int, seed: int) -> None:
-    """Write random messages, one per line, each starting with the label `ham` or `spam`.
-
-    A message mixes neutral words, words that are typical of its label, and a few misleading words.
-    """
+def make_messages(count: int, seed: int) -> Iterator[dict[str, str]]:
+    """Yield messages of neutral words, words that suit their label, and a few misleading words."""
     rng = random.Random(seed)
-    with path.open("w") as file:
-        for _ in range(count):
-            label, other = rng.sample(list(WORDS), 2)
-            lists = rng.choices([COMMON, WORDS[label], WORDS[other]], [6, 5, 1], k=15)
-            text = map(rng.choice, lists)
-            file.write(f"{label} {' '.join(text)}\n")
+    for _ in range(count):
+        label, other = rng.sample(list(WORDS), 2)
+        lists = rng.choices([COMMON, WORDS[label], WORDS[other]], [6, 5, 1], k=15)
+        yield {"label": label, "text": " ".join(map(rng.choice, lists))}
 
 
-def count_words(line: str, params: Any) -> Iterator[tuple[tuple[str, str], int]]:
-    label, *words = line.split()
-    for word in words:
-        yield (label, word), 1
+def count_words(text: str | None) -> Counter[str]:
+    return Counter(WORD.findall((text or "").lower()))
 
 
-def classify(line: str, model: Params) -> Iterator[tuple[tuple[str, str], int]]:
-    label, *words = line.split()
-    spam = sum(model.evidence.get(word, 0) for word in words) > 0
-    yield (label, "spam" if spam else "ham"), 1
+def list_words(message: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    for word, count in count_words(message["text"]).items():
+        yield {"label": message["label"], "word": word, "n": count}
 
 
-def compute_evidence(counts: dict[tuple[str, str], int]) -> dict[str, float]:
-    """Return how strongly each word indicates spam. Negative numbers indicate ham (not spam)."""
-    totals = Counter[str]()
-    for (label, _), count in counts.items():
-        totals[label] += count
-    return {
-        word: log((counts.get(("spam", word), 0) + 1) / totals["spam"])
-        - log((counts.get(("ham", word), 0) + 1) / totals["ham"])
-        for _, word in counts
-    }
+class Model:
+    """The number of messages with each label, and the frequency of each word in them."""
+
+    def __init__(self, messages: Dataset) -> None:
+        labelled = messages.filter("label is not null")
+        self.sizes = dict(labelled.group_by("label").agg(n="count(*)").collect().rows())
+        if len(self.sizes) < 2:
+            raise SystemExit(f"training needs at least two labels, but found {list(self.sizes)}")
+        self.counts = {label: Counter[str]() for label in sorted(self.sizes)}
+        sums = labelled.flat_map(list_words).group_by("label", "word").agg(n="sum(n)")
+        for label, word, count in sums.collect().rows():
+            self.counts[label][word] = int(count)
+        self.known = set[str]().union(*self.counts.values())
+        # Each word counts once more than it occurs, so that no single word can rule out a label.
+        self.totals = {label: seen.total() + len(self.known) for label, seen in self.counts.items()}
+
+    def predict(self, text: str | None) -> Any:
+        words = [(word, n) for word, n in count_words(text).items() if word in self.known]
+
+        def score(label: Any) -> float:
+            seen, total = self.counts[label], self.totals[label]
+            evidence = fsum(n * log((seen[word] + 1) / total) for word, n in words)
+            return log(self.sizes[label]) + evidence
+
+        return max(self.counts, key=score)
 
 
 if __name__ == "__main__":
-    with TemporaryDirectory() as folder:
-        known = Path(folder) / "known.txt"
-        new = Path(folder) / "new.txt"
-        make_messages(known, 2000, seed=3)
-        make_messages(new, 1000, seed=4)
-        counting = {"combiner": sum_combiner, "reduce": sum_reduce}
-
-        training = Job("training").run(input=[known], map=count_words, **counting)
-        evidence = compute_evidence(dict(result_iterator(training.wait())))
-        strongest = sorted(evidence, key=evidence.__getitem__)
-        print("Speaks for ham: ", *strongest[:3])
-        print("Speaks for spam:", *strongest[-3:])
-
-        judging = Job("judging").run(
-            input=[new], map=classify, params=Params(evidence=evidence), **counting
-        )
-        for (label, verdict), count in sorted(result_iterator(judging.wait())):
-            print(f"{count:4} messages were {label:4} and judged {verdict}")
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("labelled", nargs="?", help="the table to train on")
+    parser.add_argument("new", nargs="?", help="the table to label (default: the same table)")
+    parser.add_argument("--label", default="label", help="the column of labels")
+    parser.add_argument("--text", default="text", help="the column of texts")
+    parser.add_argument("--output", help="where to write the new rows, with the column `predicted`")
+    given = parser.parse_args()
+    if given.labelled:
+        known, new = read(given.labelled), read(given.new or given.labelled)
+    else:
+        known, new = from_items(make_messages(2000, 3)), from_items(make_messages(1000, 4))
+    model = Model(known.select(label=f'"{given.label}"', text=f'"{given.text}"::varchar'))
+    texts = new.with_columns(_text=f'"{given.text}"::varchar')
+    judged = texts.map(lambda row: {**row, "predicted": model.predict(row["_text"])}).drop("_text")
+    judged = judged.persist()
+    if given.output:
+        judged.write(given.output)
+    keys = [given.label, "predicted"] if given.label in judged.columns else ["predicted"]
+    print(*keys, "messages", sep="\t")
+    for row in judged.group_by(*keys).agg(messages="count(*)").sort(*keys).collect().rows():
+        print(*row, sep="\t")

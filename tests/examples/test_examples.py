@@ -1,16 +1,22 @@
 """Each program in `examples/` prints the right result for the data that it makes."""
 
 import csv
+import gzip
 import re
 import runpy
+import socket
+import subprocess
 import sys
+import time
+from base64 import b64encode
 from collections import Counter, defaultdict
 from math import dist
 from pathlib import Path
 
 import pytest
 
-from tests.provider import provider
+from peerdisco.host.free_ports import free_ports
+from tests.provider import NGINX, provider
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
@@ -85,23 +91,80 @@ def test_join(run, tmp_path):
 
 
 def test_log_analytics(run):
-    _, *rows = map(str.split, run(EXAMPLES / "log_analytics.py").splitlines())
-    assert ["/", "/cart", "/pay", "/search"] == [page for page, *_ in rows]
-    assert 20_000 == sum(int(visits) for _, visits, *_ in rows)
-    for page, _, median, errors, worst in rows:
-        assert int(median) == pytest.approx(parts_of("log_analytics.py")["PAGES"][page], rel=0.1)
-        assert (int(errors) > 0, worst) == ((True, "14:00") if page == "/pay" else (False, "-"))
+    pytest.importorskip("duckdb")
+    printed = run(EXAMPLES / "log_analytics.py").splitlines()
+    assert printed[0] == "Requests: 19980. Skipped lines: 20."
+    assert printed[-1].split()[::2] == ["2026-05-04T14", "/pay"]
+
+
+@pytest.mark.skipif(NGINX is None, reason="needs nginx")
+def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path):
+    pytest.importorskip("duckdb")
+    (port,) = free_ports("127.0.0.1", 1)
+    folders = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    (tmp_path / "conf").write_text(f"""
+        daemon off; master_process off; pid pid; events {{}}
+        http {{ access_log access.log; {" ".join(f"{name}_temp_path .;" for name in folders)}
+            server {{ listen 127.0.0.1:{port};
+                location / {{ return 200 hello; }} location /pay {{ return 503 no; }} }} }}
+    """)
+    odd = b'User-Agent: "a" \\ \xff\r\nAuthorization: Basic %b\r\n' % b64encode(b"a user:")
+    paths = (b"/?q=1", b"/", b"/", b"/pay", b"/pay")
+    requests = [b"GET %b HTTP/1.0\r\n%b\r\n" % (path, odd) for path in paths]
+    with subprocess.Popen([NGINX, "-p", tmp_path, "-c", "conf", "-e", "errors"]) as server:
+        try:
+            while not (tmp_path / "pid").exists():
+                assert server.poll() is None, (tmp_path / "errors").read_text()
+                time.sleep(0.02)
+            for request in (*requests, b"\x16\x03\x01\r\n"):  # The last one starts TLS.
+                with socket.create_connection(("127.0.0.1", port)) as connection:
+                    connection.sendall(request)
+                    while connection.recv(4096):
+                        pass
+        finally:
+            server.terminate()
+    log = (tmp_path / "access.log").read_bytes()
+    line = log.splitlines()[0]
+    damaged = [line[:size] + rest for size in (30, 60, len(line) - 3) for rest in (b"", line)]
+    damaged += [bytes(9) + b"\xff", re.sub(rb"\[\d\d", b"[32", line)]
+    (tmp_path / "access.log.1.gz").write_bytes(gzip.compress(b"\n".join([*damaged, log])))
+    first, *rows = run(EXAMPLES / "log_analytics.py", "access.log*").splitlines()
+    assert first == f"Requests: 12. Skipped lines: {len(damaged)}."
+    root, pay, nameless = map(str.split, rows[3:6])
+    assert (root, pay) == (["6", "1", "30", "0", "0", "/"], ["4", "1", "8", "0", "4", "/pay"])
+    assert nameless[3:] == ["2", "0", "-"]
 
 
 def test_spam_filter(run):
-    words = parts_of("spam_filter.py")["WORDS"]
-    printed = run(EXAMPLES / "spam_filter.py")
-    for label, found in re.findall(r"Speaks for (\w+): *(.*)", printed):
-        assert set(found.split()) < set(words[label])
-    verdicts = re.findall(r"(\d+) messages were (\w+) +and judged (\w+)", printed)
-    right = sum(int(count) for count, label, verdict in verdicts if label == verdict)
-    assert 1000 == sum(int(count) for count, _, _ in verdicts)
-    assert right > 900
+    pytest.importorskip("duckdb")
+    _, *rows = map(str.split, run(EXAMPLES / "spam_filter.py").splitlines())
+    assert 1000 == sum(int(count) for *_, count in rows)
+    assert sum(int(count) for label, predicted, count in rows if label == predicted) > 900
+
+
+def test_spam_filter_predicts_what_scikit_learn_predicts(run, tmp_path):
+    pd = pytest.importorskip("pandas")
+    bayes = pytest.importorskip("sklearn.naive_bayes")
+    words = pytest.importorskip("sklearn.feature_extraction.text").CountVectorizer()
+    # The folder of each paragraph of the manual is hard to predict, so small errors would show.
+    paragraphs = [
+        (page.parent.name if len(text) % 7 else "other", text)
+        for page in sorted((EXAMPLES.parent / "docs").rglob("*.md"))
+        for text in page.read_text(encoding="utf-8").split("\n\n")
+    ]
+    paragraphs += [("docs", ""), ("docs", "İstanbul STRAẞE, 東京 a_b")] * 3
+    table = pd.DataFrame(paragraphs, columns=["Kind of text", "body"])
+    known, new = table[::3], table[1::3][["body"]].reset_index(names="id")
+    known.to_csv(tmp_path / "known.csv", index=False)
+    new.to_json(tmp_path / "new.jsonl", orient="records", lines=True)
+    options = ("--label", "Kind of text", "--text", "body", "--output", "out.parquet")
+    run(EXAMPLES / "spam_filter.py", "known.csv", "new.jsonl", *options)
+    model = bayes.MultinomialNB().fit(words.fit_transform(known["body"]), known["Kind of text"])
+    expected = list(model.predict(words.transform(new["body"])))
+    assert (
+        list(pd.read_parquet(tmp_path / "out.parquet").sort_values("id")["predicted"]) == expected
+    )
+    assert len(set(expected)) > 1
 
 
 def test_images(run):
