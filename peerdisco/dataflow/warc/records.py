@@ -17,6 +17,7 @@ from typing import Any, BinaryIO
 from peerdisco.dataflow.errors import BadRow, UnreadableKind, shown
 from peerdisco.dataflow.row_watcher import skipping_watcher
 from peerdisco.dataflow.texts import compression
+from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.streams import READ_BYTES, join_blocks, peek
 
 try:
@@ -41,6 +42,8 @@ _BLANK_LINES = (b"\r\n", b"\n")
 _ENDINGS = (b"\r\n\r\n", b"\n\n")
 _INNER_RECORD = b"\r\n\r\nWARC/1."
 _ENDS_EARLY = "the file ends within the record, or its Content-Length is too large"
+_REPLACE = "Replace it with an intact WARC or WET file, or pass max_failed_inputs to leave it out"
+_STORE_WHOLE = "The archive was divided into chunks of lines. Store it whole with `ddfs push`"
 _HEADER_END = re.compile(rb"\n\r?\n")
 _STATUS = re.compile(rb"(?:HTTP/[\d.]+|ICY)[ \t]+(\d{3})\b", re.IGNORECASE)
 _LISTS = ("content-encoding", "transfer-encoding")
@@ -69,10 +72,8 @@ def read_records(file: BinaryIO, name: str, bytes_max: int) -> Iterator[dict[str
     except Exception as error:
         if not (isinstance(error, _Damage | UnreadableKind) or compression.is_damage(error)):
             raise
-        raise BadRow(
-            f"{name}, {archive.locate_damage(error)}: {error}. Replace the file with an intact "
-            "WARC or WET file, or pass max_failed_inputs to leave it out"
-        ) from None
+        remedy = _REPLACE if origin_of(name)[0] == name else _STORE_WHOLE
+        raise BadRow(f"{name}, {archive.locate_damage(error)}: {error}. {remedy}") from None
 
 
 class _Archive:

@@ -82,6 +82,11 @@ def test_each_type_of_record_has_its_row():
     ]
 
 
+def test_a_url_need_not_be_utf8():
+    [row] = rows_of(response(PAGE, url="http://a/\b?").replace(b"?", b"\xe9"))
+    assert row["url"] == "http://a/\bé"
+
+
 @pytest.mark.parametrize("compress", [bytes, gzip.compress, lzma.compress, zstandard.compress])
 def test_files_are_compressed_by_record_or_as_a_whole(compress):
     assert payloads_of(b"".join(map(compress, RECORDS))) == PAYLOADS

@@ -93,3 +93,10 @@ def test_a_truncated_file_is_left_out_whole_if_the_job_allows_it(cluster, pages,
     with pytest.raises(JobError, match=r"b\.warc, offset \d+: the file ends"):
         urls.collect()
     assert len(urls.collect(max_failed_inputs=0.5)) == len(pages)
+
+
+@pytest.mark.filterwarnings("ignore:.*(zero bytes|not valid UTF-8)")
+def test_an_archive_that_was_stored_as_chunks_is_refused(cluster, pages, tmp_path):
+    DDFS(cluster).chunk("archives:chunks", [tmp_path / "b.warc"], chunk_size=1000)
+    with pytest.raises(JobError, match="Store it whole with `ddfs push`"):
+        read("tag://archives:chunks", "warc", peer=cluster).count()
