@@ -45,6 +45,7 @@ nav:
       - docs/programs.md
       - docs/schedules.md
       - docs/nightly-report.md
+      - docs/search-engine.md
       - docs/pipelines.md
       - docs/reuse.md
       - docs/packages.md

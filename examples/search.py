@@ -1,71 +1,183 @@
-"""A small search engine: build an inverted index of city descriptions, and search it.
+"""A search engine: index a crawl with MapReduce, and look up words in the index.
 
-For each word, the index records in which descriptions it occurs, and how often. Rare words weigh
-more than common words in the ranking.
+    python search.py '"secondary sort" job'          search peerdisco's manual
+    python search.py --crawl 'crawl/*.warc.gz' tea   index your own pages, and search them
+    python search.py --serve 8080                    serve a search page for the current index
+
+A page matches if it contains every word and every quoted phrase. BM25 ranks the pages.
 """
 
-import random
-import sys
-from collections import Counter
+import argparse
+import asyncio
+import re
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from html import escape
+from html.parser import HTMLParser
 from math import log
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, BinaryIO
 
-from peerdisco import Job, result_iterator
+from aiohttp import web
+
+from peerdisco import DDFS, Job, Lookup, increment_counter
+from peerdisco.functions import warc_reader
 from peerdisco.util import kvgroup
 
-CITIES = ["Basel", "Bergen", "Cork", "Ghent", "Graz", "Leeds", "Lyon", "Padua", "Porto", "Turku"]
-SIGHTS = ["a castle", "an old harbour", "a cathedral", "a river", "a university", "a market"]
+MANUAL = sorted(Path(__file__).resolve().parents[1].glob("docs/*.md"))
+COLUMNS = ["word", "url", "title", "score", "positions"]
+Pairs = Iterator[tuple[str, Any]]
 
-Index = dict[str, dict[str, int]]
 
+class Page(HTMLParser):
+    """The title and the visible text of an HTML or plain-text record."""
 
-def make_guide(path: Path) -> None:
-    """Write one line for each city, with its name and three randomly chosen sights."""
-    rng = random.Random(5)
-    with path.open("w") as guide:
-        for city in CITIES:
-            first, second, third = rng.sample(SIGHTS, 3)
-            guide.write(f"{city}: This city has {first}, {second} and {third}.\n")
+    def __init__(self, record: dict[str, Any]) -> None:
+        super().__init__()
+        self.title, self.texts, self.tag = "", [], ""
+        kind, content = record["content_type"].lower(), record["payload"]
+        charset = re.search(r"charset=\W*([\w-]+)", f"{kind} {content[:1024].lower()!r}")
+        try:
+            text = content.decode(charset[1] if charset else "utf-8", "replace")
+        except LookupError:
+            text = content.decode("utf-8", "replace")
+        self.feed(text.replace("<![", "<!") if "html" in kind else escape(text))  # <![ can raise.
+        self.close()
+
+    def handle_starttag(self, tag: str, attrs: Any) -> None:
+        self.tag = tag
+
+    def handle_endtag(self, tag: str) -> None:
+        self.tag = ""
+
+    def handle_data(self, data: str) -> None:
+        if self.tag == "title" and not self.title:
+            self.title = " ".join(data.split())[:200]
+        if self.tag not in ("script", "style"):
+            self.texts.append(data)
 
 
 def split_words(text: str) -> list[str]:
-    return [word.strip(".,:;!?") for word in text.lower().split()]
+    return re.findall(r"\w+", text.casefold())
 
 
-def count_words(line: str, params: Any) -> Iterator[tuple[str, tuple[str, int]]]:
-    city, _, text = line.partition(":")
-    for word, count in Counter(split_words(text)).items():
-        yield word, (city, count)
+def read_text_file(file: BinaryIO, size: int, url: str, params: Any) -> Iterator[dict[str, Any]]:
+    record = {"url": url, "date": 0, "type": "conversion", "status": None}
+    yield record | {"content_type": "text/plain", "payload": file.read()}
 
 
-def build_postings(records: Iterable[Any], params: Any) -> Iterator[tuple[str, dict[str, int]]]:
-    for word, occurrences in kvgroup(records):
-        yield word, dict(occurrences)
+def extract_text(record: dict[str, Any], params: Any) -> Pairs:
+    if record["type"] in ("response", "conversion") and record["status"] != 304:
+        title, words = "", []
+        is_text = re.match(r"(?i)text/(html|plain)|.*xhtml", record["content_type"] or "")
+        if is_text and record["status"] in (200, None):
+            page = Page(record)
+            title, words = page.title, split_words(" ".join(page.texts))
+        yield record["url"], (record["date"], title, " ".join(words))
 
 
-def search(index: Index, query: str) -> list[str]:
-    """Return the cities whose descriptions contain any word of the query, best match first."""
-    scores = Counter[str]()
-    for word in split_words(query):
-        occurrences = index.get(word, {})
-        for city, count in occurrences.items():
-            scores[city] += count * log(len(CITIES) / len(occurrences))
-    return [city for city, score in scores.most_common() if score > 0]
+def keep_newest(records: Iterable[Any], params: Any) -> Pairs:
+    for url, captures in kvgroup(records):
+        _, title, text = max(captures)
+        if text:
+            increment_counter("pages")
+            increment_counter("words", text.count(" ") + 1)
+            yield url, (title, text)
+
+
+def invert(page: tuple[str, tuple[str, str]], params: Any) -> Pairs:
+    url, (title, text) = page
+    words, positions = text.split(), defaultdict(list)
+    for position, word in enumerate(words):
+        positions[word].append(position)
+    for word, places in positions.items():
+        yield word, (url, title, len(words), places)
+
+
+def add_scores(records: Iterable[Any], totals: dict[str, int]) -> Pairs:
+    """Compute each word's BM25 score in each page, so that a search only has to add scores."""
+    for word, group in kvgroup(records):
+        pages = list(group)
+        rarity = max(1e-6, log((totals["pages"] - len(pages) + 0.5) / (len(pages) + 0.5)))
+        for url, title, length, places in pages:
+            saturation = 1.2 * (0.25 + 0.75 * length * totals["pages"] / totals["words"])
+            yield (
+                word,
+                (url, title, rarity * 2.2 * len(places) / (len(places) + saturation), places),
+            )
+
+
+def build_index(crawl: list[str] | None, tag: str) -> None:
+    pages = Job("pages").run(
+        input=crawl or MANUAL, map_reader=warc_reader if crawl else read_text_file,
+        map=extract_text, reduce=keep_newest, sort=True, partitions="auto", max_bad_records=100,
+    )  # fmt: skip
+    urls = pages.wait()
+    if not pages.counters():
+        raise SystemExit("The crawl contains no HTML or text pages, so the index is unchanged.")
+    Job("index").run(
+        input=urls, map=invert, reduce=add_scores, params=pages.counters(), sort="total",
+        partitions=16, output=tag, output_format="parquet", output_columns=COLUMNS,
+        row_group_rows=4096,
+    ).wait()  # fmt: skip
+    pages.purge()
+
+
+def search(index: Lookup, query: str) -> list[tuple[float, str, str]]:
+    """Return the score, URL and title of every matching page, best match first."""
+    words = set(split_words(query))
+    phrases = list(filter(None, map(split_words, query.split('"')[1::2])))
+    pages: dict[tuple[str, str], dict[str, Any]] = defaultdict(dict)
+    for row in index.get_many(words):
+        pages[row["url"], row["title"]][row["word"]] = row
+    matches = [
+        (sum(row["score"] for row in rows.values()), url, title or url)
+        for (url, title), rows in pages.items()
+        if len(rows) == len(words) and all(has_phrase(rows, phrase) for phrase in phrases)
+    ]
+    return sorted(matches, reverse=True)
+
+
+def has_phrase(rows: dict[str, Any], phrase: list[str]) -> bool:
+    starts = ({at - shift for at in rows[word]["positions"]} for shift, word in enumerate(phrase))
+    return bool(set.intersection(*starts))
+
+
+def render_page(index: Lookup, query: str) -> str:
+    index.refresh()  # A new index becomes visible without a restart.
+    matches = search(index, query)
+    html = f'<title>Search</title><form><input name="q" value="{escape(query)}" autofocus></form>'
+    html += f"<p>{len(matches)} pages</p><ol>"
+    for _, url, title in matches[:20]:
+        link = url if url.startswith(("http://", "https://")) else "#"  # never javascript:
+        html += f'<li><a href="{escape(link)}">{escape(title)}</a><br>{escape(url)}'
+    return f"<!doctype html>{html}</ol>"
+
+
+def serve(index: Lookup, port: int) -> None:
+    async def respond(request: web.Request) -> web.Response:
+        html = await asyncio.to_thread(render_page, index, request.query.get("q", ""))
+        return web.Response(text=html, content_type="text/html")
+
+    app = web.Application()
+    app.router.add_get("/", respond)
+    web.run_app(app, host="127.0.0.1", port=port)
 
 
 if __name__ == "__main__":
-    query = " ".join(sys.argv[1:]) or "a castle and an old harbour"
-    with TemporaryDirectory() as folder:
-        guide = Path(folder) / "guide.txt"
-        make_guide(guide)
-        job = Job("index").run(
-            input=[guide], map=count_words, reduce=build_postings, sort=True, partitions=2
-        )
-        matches = search(dict(result_iterator(job.wait())), query)
-        texts = dict(line.split(": ") for line in guide.read_text().splitlines())
-    print(f"{len(matches)} cities for {query!r}")
-    for city in matches[:3]:
-        print(f"  {city}: {texts[city]}")
+    parser = argparse.ArgumentParser(usage=__doc__)
+    parser.add_argument("query", nargs="*", default=['"secondary sort"'])
+    parser.add_argument("--crawl", action="append", help="a path, pattern or URL of WARC files")
+    parser.add_argument("--index", default="tag://example:search", help="the index's tag")
+    parser.add_argument("--serve", type=int, metavar="PORT")
+    options = parser.parse_args()
+    if options.crawl or not DDFS().exists(options.index):
+        build_index(options.crawl, options.index)
+    index = Lookup(options.index, key="word")
+    if options.serve:
+        serve(index, options.serve)
+    else:
+        matches = search(index, " ".join(options.query))
+        print(f"{len(matches)} pages")
+        for score, url, title in matches[:10]:
+            print(f"{score:6.2f}  {url}  {title!r}")

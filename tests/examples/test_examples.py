@@ -28,7 +28,7 @@ def parts_of(name):
 
 @pytest.mark.ci
 def test_every_example_is_tested():
-    """But "embeddings.py" downloads a model, and "nightly_report.py" has its own test file."""
+    """But "embeddings.py" downloads a model. "nightly_report.py" and "search.py" have own files."""
     source = Path(__file__).read_text()
     assert [] == [path.name for path in EXAMPLES.glob("*.py") if f'"{path.name}"' not in source]
 
@@ -172,21 +172,6 @@ def test_images(run):
     printed = [line.split()[1:] for line in run(EXAMPLES / "images.py").splitlines()]
     expected = [sorted(f"scene{scene}-{copy}.pgm" for copy in copies) for scene in range(6)]
     assert expected == sorted(printed)
-
-
-def test_search(run, tmp_path):
-    parts_of("search.py")["make_guide"](tmp_path / "guide")
-    castles = {
-        line.partition(":")[0]
-        for line in (tmp_path / "guide").read_text().splitlines()
-        if "castle" in line
-    }
-    first, *found = run(EXAMPLES / "search.py", "Castle").splitlines()
-    assert f"{len(castles)} cities for 'Castle'" == first
-    assert {line.partition(":")[0].strip() for line in found} <= castles
-    _, best, *_ = run(EXAMPLES / "search.py").splitlines()
-    assert "castle" in best
-    assert "harbour" in best
 
 
 def test_pagerank(run, tmp_path):
