@@ -25,7 +25,7 @@ def hide_secrets(*secrets: str) -> None:
     patterns = [
         re.compile(re.escape(os.fsencode(secret)) + rb"(?=\0)") for secret in secrets if secret
     ]
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError, IndexError):  # QEMU's emulation lacks these fields.
         fields = Path("/proc/self/stat").read_text("latin-1").rpartition(")")[2].split()
         start = int(fields[_ARG_START])
         end = int(fields[_ARG_END])

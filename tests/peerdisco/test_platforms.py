@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from peerdisco.errors import ConfigurationError
+from peerdisco.host import command_line
 from peerdisco.node.startup.platforms import require_node_platform
 
 pytestmark = pytest.mark.ci
@@ -22,6 +23,19 @@ def test_elsewhere_the_feature_is_refused_by_name(monkeypatch):
     monkeypatch.setattr(sys, "platform", "win32")
     with pytest.raises(ConfigurationError, match="an embedded node needs Linux or macOS"):
         require_node_platform("an embedded node")
+
+
+def test_a_32_bit_python_is_refused(monkeypatch):
+    monkeypatch.setattr(sys, "maxsize", 2**31 - 1)
+    with pytest.raises(ConfigurationError, match="a node needs a 64-bit Python"):
+        require_node_platform("a node")
+
+
+def test_a_short_process_status_does_not_stop_a_command(monkeypatch):
+    """QEMU 7.2 reports only 44 fields when it emulates another architecture."""
+    status = "1 (python) R" + " 0" * 41
+    monkeypatch.setattr(command_line.Path, "read_text", lambda *_: status)
+    assert command_line.hide_secrets("secret") is None
 
 
 def test_an_outdated_library_is_reported_before_its_import(tmp_path):

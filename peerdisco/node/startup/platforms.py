@@ -23,6 +23,12 @@ def require_node_platform(feature: str) -> None:
             "`peerdisco token create` on one of its nodes. Without a cluster, start a node in WSL "
             "or in a container, or test a job or a dataset on local files with runner='inline'."
         )
+    # A 32-bit Python hashes numbers differently, so two nodes would send a key to two reducers.
+    if sys.maxsize < 1 << 32:
+        raise ConfigurationError(
+            f"{feature} needs a 64-bit Python; {sys.executable} is a 32-bit program. Install a "
+            "64-bit operating system and Python, such as Raspberry Pi OS (64-bit)."
+        )
     for name, minimum, installed in find_outdated(installed_here):
         raise ConfigurationError(
             f"{feature} needs {name} {minimum} or later; {sys.executable} has {installed}. Run "
