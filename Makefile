@@ -93,6 +93,11 @@ test-windows: $(DATA_STAMP) ## Test a Windows client under Wine, as root on Debi
 	tests/windows/install $(WINDOWS) $(BIN)/python
 	$(BIN)/python -m pytest -q --durations 3 tests/windows/real_wine.py $(ARGS)
 
+test-arm: export ARM ?= $(abspath $(VENV))/arm
+test-arm: $(DATA_STAMP) ## Test an emulated arm64 node, on Debian with Linux 6.7 or later.
+	tests/arm/install $(ARM) $(BIN)/python
+	tests/arm/emulate $(BIN)/python -m pytest -q --durations 3 tests/arm/real_emulator.py $(ARGS)
+
 coverage: ## Measure which branches each tier of tests reaches.
 	@command -v $(COVERAGE_PYTHON) >/dev/null || { \
 	  echo "make coverage needs Python 3.14 or later. Name it with COVERAGE_PYTHON=PATH."; exit 2; }
