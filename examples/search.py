@@ -10,6 +10,7 @@ A page matches if it contains every word and every quoted phrase. BM25 ranks the
 import argparse
 import asyncio
 import re
+import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from html import escape
@@ -17,6 +18,7 @@ from html.parser import HTMLParser
 from math import log
 from pathlib import Path
 from typing import Any, BinaryIO
+from unicodedata import category, normalize
 
 from aiohttp import web
 
@@ -26,6 +28,8 @@ from peerdisco.util import kvgroup
 
 MANUAL = sorted(Path(__file__).resolve().parents[1].glob("docs/*.md"))
 COLUMNS = ["word", "url", "title", "score", "positions"]
+MARKS = "".join(mark for mark in map(chr, range(0xFE00)) if category(mark).startswith("M"))
+WORD = re.compile(rf"\w[\w{MARKS}]*")  # \w alone would split Hindi words at their vowel signs.
 Pairs = Iterator[tuple[str, Any]]
 
 
@@ -36,10 +40,12 @@ class Page(HTMLParser):
         super().__init__()
         self.title, self.texts, self.tag = "", [], ""
         kind, content = record["content_type"].lower(), record["payload"]
-        charset = re.search(r"charset=\W*([\w-]+)", f"{kind} {content[:1024].lower()!r}")
+        metas = re.findall(rb"<meta[^>]*", content[:1024].lower())
+        charset = re.search(r"charset=\W*([\w-]+)", f"{kind} {metas}")
+        default = "utf-16" if content.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8"
         try:
-            text = content.decode(charset[1] if charset else "utf-8", "replace")
-        except LookupError:
+            text = content.decode(charset[1] if charset else default, "replace")
+        except (LookupError, UnicodeError):
             text = content.decode("utf-8", "replace")
         self.feed(text.replace("<![", "<!") if "html" in kind else escape(text))  # <![ can raise.
         self.close()
@@ -52,13 +58,13 @@ class Page(HTMLParser):
 
     def handle_data(self, data: str) -> None:
         if self.tag == "title" and not self.title:
-            self.title = " ".join(data.split())[:200]
+            self.title = " ".join(data.split())[:200].encode(errors="replace").decode()
         if self.tag not in ("script", "style"):
             self.texts.append(data)
 
 
 def split_words(text: str) -> list[str]:
-    return re.findall(r"\w+", text.casefold())
+    return WORD.findall(normalize("NFC", text.casefold().replace("\N{SOFT HYPHEN}", "")))
 
 
 def read_text_file(file: BinaryIO, size: int, url: str, params: Any) -> Iterator[dict[str, Any]]:
@@ -113,6 +119,8 @@ def build_index(crawl: list[str] | None, tag: str) -> None:
         map=extract_text, reduce=keep_newest, sort=True, partitions="auto", max_bad_records=100,
     )  # fmt: skip
     urls = pages.wait()
+    for record in pages.bad_records():
+        print(f"Skipped a record of {record.file}: {record.error!r}", file=sys.stderr)
     if not pages.counters():
         raise SystemExit("The crawl contains no HTML or text pages, so the index is unchanged.")
     Job("index").run(
@@ -171,13 +179,17 @@ if __name__ == "__main__":
     parser.add_argument("--index", default="tag://example:search", help="the index's tag")
     parser.add_argument("--serve", type=int, metavar="PORT")
     options = parser.parse_args()
-    if options.crawl or not DDFS().exists(options.index):
-        build_index(options.crawl, options.index)
-    index = Lookup(options.index, key="word")
+    if any(re.search(r"\.warc(\.\w+)*$", word) and Path(word).exists() for word in options.query):
+        parser.error("the query names an archive: put the pattern after --crawl in quotes")
+    tag = "tag://" + options.index.removeprefix("tag://")
+    if options.crawl or not DDFS().exists(tag):
+        print(f"Indexing {options.crawl or 'the manual'} into {tag}.", file=sys.stderr)
+        build_index(options.crawl, tag)
+    index = Lookup(tag, key="word")
     if options.serve:
         serve(index, options.serve)
     else:
         matches = search(index, " ".join(options.query))
         print(f"{len(matches)} pages")
         for score, url, title in matches[:10]:
-            print(f"{score:6.2f}  {url}  {title!r}")
+            print(f"{score:6.2f}  {url if url.isprintable() else repr(url)}  {title!r}")

@@ -77,6 +77,10 @@ def test_the_manual_is_indexed_by_default(run):
         ("TEXT/HTML; Charset=ISO-8859-1", "Caf\xe9 &amp; t&eacute;".encode("latin-1"), "café té"),
         ("text/html", '<META CHARSET="koi8-r">Чай'.encode("koi8-r"), "чай"),
         ("text/html; charset=unknown", "Straße".encode(), "strasse"),
+        ("text/html", b"<meta charset=idna>tea", "tea"),
+        ("text/html", b"Write charset=utf-16", "write charset utf 16"),
+        ("text/html", "<p>Tea".encode("utf-16"), "tea"),
+        ("text/html", "हिन्दी Cafe\u0301 tea&shy;pot".encode(), "हिन्दी café teapot"),
         ("text/html", b"a <![wrong[ b ]]> c", "a c"),
         ("text/plain", b"<script> is a tag", "script is a tag"),
         ("image/png", b"a", ""),
@@ -87,6 +91,21 @@ def test_only_visible_text_is_indexed(example, kind, content, words):
     record = {"url": "u", "date": 1, "type": "response", "status": 200}
     record |= {"content_type": kind, "payload": content}
     assert [("u", (1, "", words))] == list(example["extract_text"](record, None))
+
+
+def test_a_title_can_always_be_stored(example):
+    record = {"content_type": "text/html; charset=utf-7", "payload": b"<title>a+2AA-</title>"}
+    assert example["Page"](record).title == "a?"  # Parquet cannot store a lone surrogate.
+
+
+def test_a_pattern_that_the_shell_expanded_does_not_index_only_its_first_file(run, site):
+    folder, crawl = site
+    write_site(folder, {"tea.html": "tea"})
+    crawl()
+    archives = sorted(folder.parent.glob("crawl/*.warc.gz"))
+    with pytest.raises(AssertionError, match="put the pattern after --crawl in quotes"):
+        run(PROGRAM, "--index", "expanded", "--crawl", *archives, "tea")
+    assert "tea.html" in run(PROGRAM, "--index", "expanded", "--crawl", "crawl/*.warc.gz", "tea")
 
 
 def test_a_crawl_is_searched_like_fts5_and_updated(example, run, site, environment, tmp_path):
