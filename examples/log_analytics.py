@@ -7,8 +7,8 @@ format, perhaps with a virtual host before them or further fields after them. Ot
 counted and skipped. Without arguments, the program generates a log.
 """
 
+import argparse
 import random
-import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -77,12 +77,16 @@ def report(logs: list[str]) -> None:
         result = query(text, requests=requests)
         print(f"\n{title}")
         for *numbers, page in [result.columns, *result.collect().rows()]:
-            print(*(f"{number:>13}" for number in numbers), "", page)
+            shown = page if page.isprintable() else repr(page)
+            print(*(f"{number:>13}" for number in numbers), "", shown)
 
 
 if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("logs", nargs="*", help="a path, pattern or URL")
+    logs = parser.parse_args().logs
     with TemporaryDirectory() as folder:
         sample = Path(folder) / "access.log"
-        if not sys.argv[1:]:
+        if not logs:
             make_log(sample, 20_000)
-        report(sys.argv[1:] or [str(sample)])
+        report(logs or [str(sample)])

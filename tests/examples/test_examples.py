@@ -97,6 +97,12 @@ def test_log_analytics(run):
     assert printed[-1].split()[::2] == ["2026-05-04T14", "/pay"]
 
 
+def test_log_analytics_escapes_control_characters(run, tmp_path):
+    pytest.importorskip("duckdb")
+    (tmp_path / "log").write_text('::1 - - [04/May/2026:00:00:00 +0000] "GET /\x1b[2J" 200 5\n')
+    assert r"/\x1b[2J" in run(EXAMPLES / "log_analytics.py", "log")
+
+
 @pytest.mark.skipif(NGINX is None, reason="needs nginx")
 def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path):
     pytest.importorskip("duckdb")
