@@ -6,7 +6,7 @@ ARG PYTHON=3.13
 
 # This stage has a compiler, for peerdisco's C module.
 FROM python:${PYTHON} AS build
-ARG EXTRAS=data,excel,packages,postgres
+ARG EXTRAS=data,excel,packages,postgres,warc
 # More libraries for jobs, with spaces between them.
 ARG WITH=
 ARG UDP=aioudp

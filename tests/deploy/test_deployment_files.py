@@ -272,4 +272,5 @@ def test_the_stateful_set_stays_one_cluster_through_restarts_and_a_lost_volume(n
 def test_the_default_image_has_the_extras_that_the_readme_needs():
     """pip would only warn about a misspelled extra."""
     project = tomllib.loads((DEPLOY.parent / "pyproject.toml").read_text())["project"]
-    assert {"data", "packages"} <= set(image_extras()) <= set(project["optional-dependencies"])
+    needed = {"data", "excel", "packages", "warc"}
+    assert needed <= set(image_extras()) <= set(project["optional-dependencies"])
