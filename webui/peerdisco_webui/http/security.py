@@ -40,7 +40,7 @@ LOG_IN = (
     "`peerdisco token create`; in a browser, open the link from `peerdisco token create --web`"
 )
 LOCAL_USERS = (
-    "only root and the user that runs this node have access without a token (since 0.2.0); to "
+    "only root and the user that runs this node have access without a token; to "
     "allow all local users, start the node with --trust-local-users"
 )
 ISOLATING_HEADERS = {
@@ -271,8 +271,7 @@ class Guard:
         if site is None and is_disco_path(request.path) and _is_browser(request):
             raise Forbidden(
                 "the Disco-compatible API does not serve browsers: open the node's web pages "
-                "instead, or, in a program, send a User-Agent that is not a browser's (refused "
-                "since 0.3.0)"
+                "instead, or, in a program, send a User-Agent that is not a browser's"
             )
         if site in (None, "none", "same-origin"):
             return
