@@ -27,6 +27,7 @@ CLIENTS_STAMP = $(VENV)/.api-clients
 DOCS_STAMP = $(VENV)/.mkdocs
 FUZZ_STAMP = $(VENV)/.fuzzer
 OPENAPI_STAMP = $(VENV)/.openapi-tools
+HEAT_STAMP = $(VENV)/.heat
 TOOL_STAMPS = $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP)
 ALL_STAMPS = $(DATA_STAMP) $(TOOL_STAMPS) $(CLIENTS_STAMP)
 
@@ -82,6 +83,11 @@ test-releases: $(ALL_STAMPS) ## Run the tests of earlier releases. ARGS=--sample
 test-deployments: $(DATA_STAMP) ## Test the Dockerfile, Slurm and a bare host, as root on Debian.
 	$(BIN)/python -m pytest -q --durations 3 tests/deploy/real_services.py \
 	  tests/deploy/real_machine.py $(ARGS)
+
+test-cloud: export HEAT = $(abspath $(VENV))/heat
+test-cloud: $(DATA_STAMP) $(HEAT_STAMP) ## Test the cloud-init and Heat files, as root on Debian.
+	$(BIN)/python -m pytest -q --durations 3 tests/deploy/real_heat.py \
+	  tests/deploy/real_cloud_init.py $(ARGS)
 
 test-openapi: export OPENAPI_TOOLS = $(abspath $(VENV))/openapi-tools
 test-openapi: $(STAMP) $(OPENAPI_STAMP) ## Test the REST API with generated requests, as root.
@@ -200,6 +206,11 @@ $(CLIENTS_STAMP): tests/api_clients.txt requirements.lock | $(STAMP)
 $(OPENAPI_STAMP): tests/peerdisco/node/api/openapi/requirements.txt requirements.lock | $(STAMP)
 	@$(VENV)/bin/python -m venv --clear $(VENV)/openapi-tools
 	@$(subst $(BIN)/python,$(VENV)/openapi-tools/bin/python,$(INSTALL))
+
+# Some of Heat's dependencies have no wheels.
+$(HEAT_STAMP): tests/deploy/heat_requirements.txt requirements.lock | $(STAMP)
+	@$(BIN)/python -m venv --clear $(VENV)/heat
+	@$(subst $(BIN)/python,$(VENV)/heat/bin/python,$(PIP)) -r $< && touch $@
 
 $(DOCS_STAMP): docs/requirements.txt requirements.lock | $(STAMP)
 	@$(INSTALL)

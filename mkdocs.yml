@@ -60,6 +60,7 @@ nav:
       - docs/windows.md
   - Running a cluster:
       - docs/deploy.md
+      - docs/cloud.md
       - docs/operations.md
       - docs/web.md
       - docs/security.md

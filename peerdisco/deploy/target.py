@@ -377,40 +377,11 @@ class TargetHost:
         self._unpack(name, archive)
 
     def _complete_setup(self, wanted: NodeSetup, *, joins: bool) -> NodeSetup:
-        """Fill in a setup's data directory, addresses, command line and systemd unit."""
-        root = self._facts["root"]
-        address = self._facts["address"]
-        default = f"{root}/data" if self._request.directory else self._facts["data"]
-        data, options = split_option(wanted.options, "--data")
-        if data.startswith("~/"):
-            data = self._facts["home"] + data[1:]
-        if wanted.data and data not in ("", wanted.data):
-            raise HostFailed(
-                f"the node's data is in {wanted.data}: to change --data, --remove the node first"
-            )
-        data = data or wanted.data or default
-        given = {name: split_option(options, name)[0] for name in ("--listen", "--advertise")}
-        listen = parse_address(given["--listen"] or "0.0.0.0", DEFAULT_PEER_PORT)[0]  # noqa: S104
-        if address and not given["--advertise"] and listen in ALL_INTERFACES:
-            options += ["--advertise", f"[{address}]" if ":" in address else address]
-        http = split_option(options, "--http")[0]
-        if not http:
-            is_v6 = split_option(options, "--advertise")[0].startswith("[") or ":" in listen
-            http = f"{'[::]' if is_v6 else '0.0.0.0'}:{DEFAULT_HTTP_PORT}"  # noqa: S104
-            options += ["--http", http]
-        if wanted.patterns:
-            options += ["--deploy-key", f"{root}/key", "--deploy-hosts", wanted.patterns]
-        words = (f"{root}/current/bin/peerdisco", data, options, f"{root}/join" if joins else None)
-        unit = UNITS.get(self._facts["service"])
-        variables = f"{root}/{VARIABLES}" if self._variables_hash() else ""
-        host = parse_address(http, DEFAULT_HTTP_PORT)[0]
-        return msgspec.structs.replace(
-            wanted,
-            data=data,
-            http=ALL_INTERFACES.get(host, host),
-            is_open=not is_loopback(host),
-            command=tuple(units.node_command(*words)),
-            unit=unit(*words, variables_file=variables) if unit else "",
+        facts = self._facts
+        if self._request.directory:
+            facts = facts | {"data": f"{facts['root']}/data"}
+        return complete_setup(
+            wanted, facts, joins=joins, has_variables=bool(self._variables_hash())
         )
 
     def _call(self, name: str, /, *archive: Any, **arguments: object) -> Any:
@@ -432,6 +403,53 @@ class TargetHost:
                 node=self.node,
             )
         )
+
+
+def complete_setup(
+    wanted: NodeSetup, facts: dict[str, Any], *, joins: bool, has_variables: bool
+) -> NodeSetup:
+    """Fill in a setup's data directory, addresses, command line and systemd unit.
+
+    `facts` are the results of the agent's `choose` and `survey`.
+    """
+    root = facts["root"]
+    address = facts["address"]
+    data, options = split_option(wanted.options, "--data")
+    if data.startswith("~/"):
+        data = facts["home"] + data[1:]
+    if wanted.data and data not in ("", wanted.data):
+        raise HostFailed(
+            f"the node's data is in {wanted.data}: to change --data, --remove the node first"
+        )
+    data = data or wanted.data or facts["data"]
+    given = {name: split_option(options, name)[0] for name in ("--listen", "--advertise")}
+    listen = parse_address(given["--listen"] or "0.0.0.0", DEFAULT_PEER_PORT)[0]  # noqa: S104
+    if address and not given["--advertise"] and listen in ALL_INTERFACES:
+        options += ["--advertise", f"[{address}]" if ":" in address else address]
+    http = split_option(options, "--http")[0]
+    if not http:
+        is_v6 = split_option(options, "--advertise")[0].startswith("[") or ":" in listen
+        http = f"{'[::]' if is_v6 else '0.0.0.0'}:{DEFAULT_HTTP_PORT}"  # noqa: S104
+        options += ["--http", http]
+    secret_file = split_option(wanted.command, "--secret-file")[0]
+    if secret_file and not joins:
+        # Without its seeds, a node from cloud-init that has lost its data would create a cluster.
+        seeds = split_option(wanted.command, "--seeds")[0]
+        options = ["--secret-file", secret_file, "--seeds", seeds, *options]
+    if wanted.patterns:
+        options += ["--deploy-key", f"{root}/key", "--deploy-hosts", wanted.patterns]
+    words = (f"{root}/current/bin/peerdisco", data, options, f"{root}/join" if joins else None)
+    unit = UNITS.get(facts["service"])
+    variables = f"{root}/{VARIABLES}" if has_variables else ""
+    host = parse_address(http, DEFAULT_HTTP_PORT)[0]
+    return msgspec.structs.replace(
+        wanted,
+        data=data,
+        http=ALL_INTERFACES.get(host, host),
+        is_open=not is_loopback(host),
+        command=tuple(units.node_command(*words)),
+        unit=unit(*words, variables_file=variables) if unit else "",
+    )
 
 
 def _describe_build(build: Build) -> str:

@@ -56,11 +56,18 @@ equip() {
     done
 }
 """
+_DOWNLOAD = (
+    'mkdir -p "$1/debs/partial" && APT_CONFIG=$MMDEBSTRAP_APT_CONFIG '
+    'apt-get install --yes --download-only -o "Dir::Cache::archives=$1/debs"'
+)
 
 
-def root_archive(packages, suite=SUITE):
-    """A tar file of a system with these packages, whose apt knows no mirror."""
-    name = hashlib.sha256(" ".join(packages).encode()).hexdigest()[:8]
+def root_archive(packages, suite=SUITE, downloads=()):
+    """A tar file of a system with these packages, whose apt knows no mirror.
+
+    The `downloads` and what they need are not installed, but are files in `/debs`.
+    """
+    name = hashlib.sha256(" ".join((*packages, *downloads)).encode()).hexdigest()[:8]
     archive = KEPT / f"{suite}-{name}.tar"
     if not archive.exists():
         KEPT.mkdir(parents=True, exist_ok=True)
@@ -73,20 +80,22 @@ def root_archive(packages, suite=SUITE):
             forget = 'cd "$1/etc/apt" && rm apt.conf.d/99mmdebstrap && : >sources.list'
             words = [one for one in UNSHARE if one != "--net"]
             words += ["mmdebstrap", "--variant=apt", f"--include={','.join(packages)}"]
+            if downloads:
+                words.append(f"--customize-hook={_DOWNLOAD} {' '.join(downloads)}")
             words += [f"--aptopt={settings}", f"--customize-hook={forget}", "--skip=output/dev"]
             subprocess.run([*words, suite, part, mirrors[0]], check=True, stdin=subprocess.DEVNULL)
             os.replace(part, archive)
     return archive
 
 
-def wheels(folder):
+def wheels(folder, python=PYTHON):
     """Fetch all that pip needs to install peerdisco with the image's extras on such a system."""
     about = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
     with tempfile.TemporaryDirectory() as scratch:
         build = Build(image_extras(), Path(scratch))
     wanted = build.pins + build.requirements + about["build-system"]["requires"]
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary", ":all:"]
-    subprocess.run([*pip, "--python-version", PYTHON, "--dest", folder, *wanted], check=True)
+    subprocess.run([*pip, "--python-version", python, "--dest", folder, *wanted], check=True)
     return folder
 
 
