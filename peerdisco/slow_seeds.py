@@ -20,7 +20,7 @@ from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.background import background
 
 SLOW_SEED_TIMEOUT_S = 120.0
-"""How long to keep retrying a slow seed. No new attempt starts after this time."""
+"""How long to keep retrying a slow seed after the first failure."""
 PROMPT_S = 1.0
 """A seed is considered slow if its TLS handshake takes longer than this."""
 
@@ -35,7 +35,7 @@ async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitabl
     Each call receives the number of the attempt, starting at 1.
     """
     loop = asyncio.get_running_loop()
-    started_at = loop.time()
+    failed_at = None
     numbers = itertools.count(1)
     while True:
         slow: list[Address] = []
@@ -49,8 +49,10 @@ async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitabl
         if not slow or type(failure) is not JoinFailed:
             raise failure
         names = ", ".join(map(format_address, slow))
-        waited_s = loop.time() - started_at
-        if waited_s > SLOW_SEED_TIMEOUT_S:
+        # The first attempt may have waited for a long time, until the seeds' machines had booted.
+        failed_at = loop.time() if failed_at is None else failed_at
+        waited_s = loop.time() - failed_at
+        if waited_s >= SLOW_SEED_TIMEOUT_S:
             raise JoinFailed(
                 f"could not join: {names} accepts connections, but has not responded in time for "
                 f"{waited_s:.0f} s. That machine or this one is overloaded: start "
