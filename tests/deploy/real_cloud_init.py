@@ -30,6 +30,7 @@ pytestmark = [
 SCRIPT = "/var/lib/cloud/scripts/per-boot/peerdisco"
 SETTINGS = "/etc/peerdisco/first-boot.conf"
 DATA = "/var/lib/peerdisco"
+PROCESS = "systemctl show --property MainPID peerdisco"
 VOLUME_BYTES = 1 << 30
 INSTALLED = f"""
     stat -c '%n %i %Y' /etc/fstab /etc/peerdisco/* /opt/peerdisco/* /opt/peerdisco/builds/*/complete
@@ -167,9 +168,10 @@ def test_a_server_of_the_heat_template_runs_jobs_and_keeps_its_data(cloud, image
     for other in others:
         cloud.peerdisco("nodes", "pause", other.name)
     installed = machine.shell(INSTALLED)
-    process = machine.shell("systemctl show --property MainPID peerdisco")
+    process = machine.shell(PROCESS)
     machine.shell(SCRIPT)
-    assert process == machine.shell("systemctl show --property MainPID peerdisco")
+    cloud.deploy(machine)
+    assert process == machine.shell(PROCESS)
     machine.shut_down()
     boot_with_late_volume(machine, volume)
     assert installed == machine.shell(INSTALLED)
@@ -178,7 +180,6 @@ def test_a_server_of_the_heat_template_runs_jobs_and_keeps_its_data(cloud, image
     cloud.python("-c", WORD_COUNT)
     assert name == cloud.python("-c", IMPORT_TINY)
 
-    assert "runs already" in cloud.deploy(machine)
     cloud.deploy(machine, "--upgrade", "--", "--slots", "2")
     assert "first-boot" not in machine.shell("readlink /opt/peerdisco/current")
     assert "--seeds" in machine.shell("systemctl cat peerdisco")
