@@ -1,6 +1,6 @@
 #cloud-config
 # User data that makes a new Debian or Ubuntu machine a peerdisco node; see docs/cloud.md.
-# Replace the <placeholders> that you need. Write values without quotes: nothing is expanded.
+# Replace the <placeholders> that you need. Write values without quotes or trailing comments.
 write_files:
   - path: /etc/peerdisco/first-boot.conf
     permissions: "0600"
@@ -29,7 +29,8 @@ write_files:
       #!/bin/bash
       set -euo pipefail
       umask 022
-      export HOME=/root DEBIAN_FRONTEND=noninteractive
+      # On Ubuntu, needrestart must not restart services, such as the one that runs this script.
+      export HOME=/root DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
       readonly SETTINGS=/etc/peerdisco/first-boot.conf FINISHED=/etc/peerdisco/first-boot.finished
       readonly ROOT=/opt/peerdisco BUILD=/opt/peerdisco/builds/first-boot DATA=/var/lib/peerdisco
       readonly VOLUME_WAIT_S=600 APT_WAIT_S=300 ATTEMPTS_MAX=10 RETRY_S=15
@@ -70,9 +71,13 @@ write_files:
               fail "libraries $in must be names with optional versions, such as s3fs pandas==3.*"
           [[ ($secret && $seeds && ! $join) || ($join && ! $secret$seeds) ]] ||
               fail "set either secret and seeds, or join, $in"
+          [[ $secret =~ ^([0-9a-fA-F]{64})?$ ]] || fail "secret $in must be 64 hexadecimal digits"
+          [[ $seeds != *[\ \"\'#]* ]] || fail "seeds $in must be HOST,HOST,... without quotes"
           [[ $volume =~ ^(none|/dev/.+|[0-9a-f]{8}-[0-9a-f-]{27})$ ]] ||
               fail "volume $in must be a path in /dev, an OpenStack volume ID, or none"
           [[ $options != *--data* ]] || fail "options $in cannot contain --data: set volume instead"
+          [[ " $options" != *@([\"\']|\ #)* ]] ||
+              fail "options $in cannot contain quotes or comments"
       }
 
       find_volume() {
@@ -97,7 +102,7 @@ write_files:
               ((SECONDS < end)) || fail "the volume $volume is not attached after $VOLUME_WAIT_S s"
               sleep 2
           done
-          [[ $(findmnt --noheadings --output SOURCE --mountpoint $DATA) != "$device" ]] || return 0
+          [[ $(findmnt --noheadings --output SOURCE --mountpoint $DATA) -ef $device ]] && return
           if mountpoint -q $DATA || [[ $(ls -A $DATA) ]]; then
               fail "$DATA already contains data, which the volume would hide"
           fi
@@ -133,10 +138,16 @@ write_files:
               --no-install-recommends --no-upgrade "${packages[@]}"
       }
 
+      # pip prints a URL's password in errors, and saves its query in a file that everyone can read.
+      hide_credentials() {
+          sed -E 's|://[^/ ]*@|://|g; s/\.whl\?([^ "\\]|\\.)*/.whl/g' "$@"
+      }
+
       install_build() {
           mkdir -p $ROOT && touch $ROOT/lock && python3 -m venv --clear $BUILD &&
               $BUILD/bin/python -m pip install --quiet --no-input --no-compile --no-cache-dir \
-                  "peerdisco[$extras] @ $source" "${requirements[@]}"
+                  "peerdisco[$extras] @ $source" "${requirements[@]}" 2>&1 | hide_credentials &&
+              hide_credentials -i $BUILD/lib/*/site-packages/peerdisco-*/direct_url.json
       }
 
       start_node() {
