@@ -774,7 +774,7 @@ class Machine:
             is empty if that is unknown.
         proxy_for: Returns the proxy for a webhook's URL, or None. Raises OSError.
         while_slow: Retries a step of joining the cluster while a seed node is slow to respond; see
-            `slow_seeds.py`.
+            `join_retries.py`.
         options: Returns the options that the node was started with, and the overridden settings.
         start_exporter: Starts a process that produces a preview or a download.
         deployer: Deploys other nodes. It is None unless the operator gave this node an ssh key.

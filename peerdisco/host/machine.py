@@ -26,6 +26,7 @@ from peerdisco.host.storage.disk import HostDisk, sync_directory
 from peerdisco.host.storage.reserve import Reserve
 from peerdisco.host.storage.store import SqliteStore
 from peerdisco.host.tls import MutualTls
+from peerdisco.join_retries import while_slow
 from peerdisco.machine import (
     EnvironmentsConfig,
     Machine,
@@ -36,7 +37,6 @@ from peerdisco.machine import (
 )
 from peerdisco.security.private_dirs import MODE, make_private
 from peerdisco.security.socket_owner import SocketOwners
-from peerdisco.slow_seeds import while_slow
 from peerdisco.spec.disk_space import reserve_of
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.process.call_resources import raise_open_file_limit

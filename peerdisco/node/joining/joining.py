@@ -27,6 +27,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco.errors import JoinFailed, JoinRefused
+from peerdisco.join_retries import while_slow
 from peerdisco.node.joining.names import resolve
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import ANY_NODE, fingerprint
@@ -39,14 +40,13 @@ from peerdisco.security.tokens import (
     check_grant,
     make_grant,
 )
-from peerdisco.slow_seeds import while_slow
 from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.connection_errors import reason_of
 
 JOIN_PURPOSE = "join"
 JOIN_TIMEOUT_S = 15.0
-"""A join succeeds or fails within this time, unless a seed is slow (`slow_seeds.py`)."""
+"""A join succeeds or fails within this time, unless a seed is slow (`join_retries.py`)."""
 
 TCP_TIMEOUT_S = 5.0
 REDEEM_TIMEOUT_S = 9.0

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from peerdisco.config import NodeConfig
 from peerdisco.errors import ConfigurationError
+from peerdisco.join_retries import while_slow
 from peerdisco.machine import Disk, Machine
 from peerdisco.node.joining.adoption import adopt, has_joined_by, note_joined_by
 from peerdisco.node.joining.identity import KEY_BYTES, SECRET_PATH, load_secret
@@ -28,7 +29,6 @@ from peerdisco.security.tokens import (
     parse_address,
     parse_token,
 )
-from peerdisco.slow_seeds import while_slow
 from peerdisco_common.addresses import Address
 from peerdisco_gossip import Datagrams, KeyRing, PacketCipher
 

@@ -141,13 +141,13 @@ async def test_a_seed_that_is_only_slow_is_waited_for(monkeypatch):
             await asyncio.gather(pipe(reader, ours), pipe(theirs, writer))
 
     monkeypatch.setattr("peerdisco.node.joining.joining.TCP_TIMEOUT_S", 0.3)
-    monkeypatch.setattr("peerdisco.slow_seeds.PROMPT_S", 0.02)
+    monkeypatch.setattr("peerdisco.join_retries.PROMPT_S", 0.02)
     async with cluster() as address, await asyncio.start_server(late, "127.0.0.1") as slow:
         token = parse_token(token_for(slow.sockets[0].getsockname()), "pd1")
         with socket.socket(type=socket.SOCK_DGRAM) as datagrams:
             datagrams.bind(slow.sockets[0].getsockname())
             assert SECRET == await redeem_token(token, lambda: NOW)
-            monkeypatch.setattr("peerdisco.slow_seeds.SLOW_SEED_TIMEOUT_S", 0)
+            monkeypatch.setattr("peerdisco.join_retries.SLOW_SEED_TIMEOUT_S", 0)
             with pytest.raises(JoinFailed, match=r"accepts connections, but .* overloaded"):
                 await redeem_token(token, lambda: NOW)
         await asyncio.sleep(0.3)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from peerdisco import slow_seeds
+from peerdisco import join_retries
 from peerdisco.errors import JoinFailed
 from tests.virtual_time import VirtualLoop
 
@@ -19,13 +19,13 @@ def test_waiting_for_a_seed_to_boot_does_not_use_up_the_retries(monkeypatch):
 
     async def attempt(number):
         attempts.append(number)
-        await asyncio.sleep(slow_seeds.SLOW_SEED_TIMEOUT_S * (5 if number == 1 else 0.4))
+        await asyncio.sleep(join_retries.SLOW_SEED_TIMEOUT_S * (5 if number == 1 else 0.4))
         raise JoinFailed("no response in time")
 
-    monkeypatch.setattr(slow_seeds, "_watch", report_slow)
+    monkeypatch.setattr(join_retries, "_watch", report_slow)
     with (
         asyncio.Runner(loop_factory=VirtualLoop) as runner,
         pytest.raises(JoinFailed, match="overloaded"),
     ):
-        runner.run(slow_seeds.while_slow([("127.0.0.1", 1)], attempt))
+        runner.run(join_retries.while_slow([("127.0.0.1", 1)], attempt))
     assert [1, 2, 3, 4] == attempts

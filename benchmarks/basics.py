@@ -1,7 +1,7 @@
 """Measures the basics: the demo's failover, a cold start, a warm job's latency and the idle cost.
 
-    make bench NAME=walking              everything, with 20 runs of the demo
-    make bench NAME=walking ARGS="--demos 3"
+    make bench NAME=basics              everything, with 20 runs of the demo
+    make bench NAME=basics ARGS="--demos 3"
 
 Each measurement prints a line, and the last line of output is a JSON object. Wall times depend on
 what else runs on the machine, so repeat a measurement before you rely on it.
