@@ -18,10 +18,10 @@ from peerdisco.client.jobs.text_splitting import TextSplitter, find_cluster_obst
 from peerdisco.dataflow.reader_kinds import splits_of
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
-from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
+from peerdisco.dataset.plan.python_steps import Function, Read, Tabulate
 from peerdisco.dataset.plan.shortcuts import find_limited_reads
-from peerdisco.dataset.plan.sql_steps import Aggregate, Group, Sort
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+from peerdisco.dataset.plan.stateful import find_unsplittable_nodes
 from peerdisco.errors import BadQuery
 from peerdisco.spec import amounts
 from peerdisco.spec.amounts import BadOption
@@ -135,7 +135,7 @@ def _find_obstacle_in_plan(plan: PhysicalPlan, name: str) -> str:
         return "a sample depends on line numbers"
     if read in find_limited_reads(plan):
         return "a limit may stop reading early"
-    if read in _find_nodes_that_divide_rows(plan.root):
+    if read in find_unsplittable_nodes(plan.root):
         return "a Python function without parallel=True would receive other rows in each task"
     # Stages do not overlap, so the cuts are proved before a later stage begins. No function may
     # receive an invented row, or be called again by a second job.
@@ -146,21 +146,3 @@ def _find_obstacle_in_plan(plan: PhysicalPlan, name: str) -> str:
     if not read.is_typed and steps not in ([Tabulate], [Divide]):
         return "type inference needs the whole file"
     return ""
-
-
-def _find_nodes_that_divide_rows(root: Node) -> set[Node]:
-    """Return the nodes whose tasks decide which rows share a task in a function with state.
-
-    That includes the nodes before most shuffles: each range sends its own partial aggregates, and
-    more bytes lead to more tasks. It excludes the nodes before a step that has only one task, and
-    before `map_groups`, whose tasks already vary with the cluster's size.
-    """
-    found = set()
-    for node in reversed(walk(root)):
-        step = node.step
-        if isinstance(step, Function) and not step.parallel:
-            found.add(node)
-        has_one_task = isinstance(step, Aggregate | Sort | Limit) and step.shuffle_keys(0) == ()
-        if node in found and not (has_one_task or isinstance(step, Group)):
-            found.update(node.inputs)
-    return found

@@ -22,7 +22,7 @@ from peerdisco.dataset.plan.parallel import is_flat_map, plan_divisions
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function, Settle
 from peerdisco.dataset.plan.repartitioning import Repartition, RoundRobin
-from peerdisco.dataset.plan.skew import find_fixed_nodes, has_frequent_key
+from peerdisco.dataset.plan.skew import has_frequent_key
 from peerdisco.dataset.plan.sorting import ColumnRanges, SortByColumns, divide_sort
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
@@ -32,6 +32,7 @@ from peerdisco.dataset.plan.sql_steps import (
     Sort,
     SortRange,
 )
+from peerdisco.dataset.plan.stateful import find_fixed_nodes
 from peerdisco.dataset.plan.totals import Totals, TotalsWindow
 from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted, lowercase_names
 

@@ -14,8 +14,8 @@ from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
-from peerdisco.dataset.plan.parallel import find_nodes_before_state
 from peerdisco.dataset.plan.repartitioning import Repartition
+from peerdisco.dataset.plan.stateful import find_nodes_before_state
 
 TASK_ROWS = 1_000_000
 """The number of joined rows that each task should produce."""

@@ -12,8 +12,9 @@ from collections.abc import Mapping, Sequence
 
 from peerdisco.dataset.plan.dividing import LARGE_TASK_ROWS, Divide, Parallel
 from peerdisco.dataset.plan.exchanges import Exchange
-from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
+from peerdisco.dataset.plan.nodes import Node, find_consumers
 from peerdisco.dataset.plan.python_steps import BatchFunction, Function, Limit
+from peerdisco.dataset.plan.stateful import may_keep_state
 
 GATHERED_BYTES = 64 << 20
 """The size up to which the outputs of small tasks are combined, and so the size of a part."""
@@ -106,23 +107,9 @@ def _find_later_batch_rows(node: Node, consumers: Consumers) -> int:
     rows = 1
     while len(consumers[node]) == 1 and not is_flat_map(node):
         (node,) = consumers[node]
-        is_serial = isinstance(node.step, Function) and not node.step.parallel
-        if is_serial or len(node.inputs) > 1 or node.step.shuffle_keys(0) is not None:
+        step = node.step
+        if may_keep_state(step) or len(node.inputs) > 1 or step.shuffle_keys(0) is not None:
             break
         if _get_batch_rows(node) <= LARGE_TASK_ROWS:
             rows = max(rows, _get_batch_rows(node))
     return rows
-
-
-def find_nodes_before_state(root: Node) -> set[Node]:
-    """Return the nodes that may run before or beside a Python function that can keep state.
-
-    The planner must not change which rows such a function receives in each task. A new stage in a
-    neighbouring branch could do that too.
-    """
-    upstream: dict[Node, set[Node]] = {}
-    for node in walk(root):
-        upstream[node] = set().union(*(upstream[child] for child in node.inputs))
-        if isinstance(node.step, Function) and get_parallel(node) is None:
-            upstream[node].add(node)
-    return {node for node, functions in upstream.items() if functions != upstream[root]}

@@ -22,7 +22,6 @@ from peerdisco.dataset.plan.growing_joins import spread_growing_joins
 from peerdisco.dataset.plan.join_order import order_joins
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
-from peerdisco.dataset.plan.parallel import find_nodes_before_state
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.semi_joins import add_semi_joins
@@ -38,6 +37,7 @@ from peerdisco.dataset.plan.sql_steps import (
     precompute_random_terms,
 )
 from peerdisco.dataset.plan.staged_aggregates import plan_staged_aggregate
+from peerdisco.dataset.plan.stateful import find_nodes_before_state
 from peerdisco.dataset.plan.totals import broadcast_totals
 from peerdisco.dataset.plan.windows import plan_window_top_k
 from peerdisco.dataset.sources.json_lines import is_json, json_chunks, with_line_reader

@@ -23,6 +23,7 @@ from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.sql_steps import Project
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+from peerdisco.dataset.plan.stateful import find_uncombinable_nodes
 from peerdisco.spec.messages.stage_messages import StageInput
 
 HANDED_STAGES_MIN = 3
@@ -34,7 +35,7 @@ JOINED_ROWS_MAX = 10_000_000
 def find_combinable_inputs(plan: PhysicalPlan) -> list[str]:
     """Return the names of the inputs of which one task may read several files."""
     consumers = find_consumers(plan.root)
-    excluded = set(walk(*(node for node in consumers if isinstance(node.step, Function))))
+    excluded = find_uncombinable_nodes(plan.root)
     # A limit would stop before the later files, and miss their types and bad records.
     excluded.update(find_limited_reads(plan))
     for node, readers in consumers.items():

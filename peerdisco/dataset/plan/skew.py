@@ -13,25 +13,13 @@ from functools import cache
 
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.reshaping import Rename
 from peerdisco.dataset.plan.sql_steps import Aggregate, Distinct, Project
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.spec.shuffle.sides import Divisible, Side, find_first_label
-
-
-def find_fixed_nodes(root: Node) -> set[Node]:
-    """Return the nodes that decide which rows share a task in a function that may keep state."""
-    fixed = set()
-    for node in reversed(walk(root)):
-        step = node.step
-        if isinstance(step, Function) and not step.parallel:
-            fixed.add(node)
-        if node in fixed and (isinstance(step, Join) or not step.shuffle_keys(0)):
-            fixed.update(node.inputs)
-    return fixed
 
 
 def list_sides(node: Node, number: int, *, keeps_partitions: bool) -> Iterator[Side]:

@@ -48,9 +48,10 @@ from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Function, Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
-from peerdisco.dataset.plan.skew import find_fixed_nodes, list_sides
+from peerdisco.dataset.plan.skew import list_sides
 from peerdisco.dataset.plan.sorting import ColumnRanges
 from peerdisco.dataset.plan.sql_steps import Aggregate, Step
+from peerdisco.dataset.plan.stateful import find_fixed_nodes
 from peerdisco.dataset.plan.vectors import find_numpy_inputs
 from peerdisco.spec.messages.stage_messages import Pruning, StageInput
 from peerdisco.spec.shuffle.sides import Side

@@ -15,9 +15,9 @@ import pyarrow as pa
 
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan
-from peerdisco.dataset.plan.parallel import find_nodes_before_state
 from peerdisco.dataset.plan.python_steps import Settle
 from peerdisco.dataset.plan.sql_steps import Aggregate, Keys, Window
+from peerdisco.dataset.plan.stateful import find_nodes_before_state
 from peerdisco.dataset.sql import expressions
 from peerdisco.dataset.tables.schemas import find_field
 
