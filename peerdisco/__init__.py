@@ -1,4 +1,4 @@
-"""MapReduce and a replicated file system on a cluster of equal peers.
+"""peerdisco runs Python batch jobs on your Linux machines: MapReduce, parallel calls and SQL.
 
     from peerdisco import Job, result_iterator
 

@@ -14,7 +14,7 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.host.configuration import PACKAGES, PEER, SET, FileSetting, read_configuration
 
 ENTRIES = "peerdisco.configuration"
-ACTIONS = frozenset({"join", "join-file", "version", "help"})
+ACTIONS = frozenset({"join", "join-file", "version", "help", "help-all"})
 """Options that are actions, not settings."""
 
 

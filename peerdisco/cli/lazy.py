@@ -131,19 +131,17 @@ class LazyGroup(Group):
         self.format_commands(ctx, formatter)
         click.Command.format_options(self, ctx, formatter)
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the subcommands in `--help`, without importing their modules.
+    def summarize_commands(self) -> dict[str, str]:
+        """Return each subcommand's line of help, without importing its module.
 
         A plugin's command is described by the first line of its package's docstring.
         """
-        del ctx
-        rows = [(name, text) for name, (_, text) in self._lazy.items()]
+        summaries = {name: text for name, (_, text) in self._lazy.items()}
         for name, point in sorted(self._plugins().items()):
             if name not in self._lazy:
                 package = import_module(point.module.partition(".")[0])
-                rows.append((name, (package.__doc__ or package.__name__).partition("\n")[0]))
-        with formatter.section("Commands"):
-            formatter.write_dl(rows)
+                summaries[name] = (package.__doc__ or package.__name__).partition("\n")[0]
+        return summaries
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command; convert errors into messages and exit codes."""

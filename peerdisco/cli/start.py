@@ -8,7 +8,8 @@ from typing import Any
 import click
 
 from peerdisco import __version__
-from peerdisco.cli.configuration import ConfiguredGroup, chosen_overrides
+from peerdisco.cli.configuration import chosen_overrides
+from peerdisco.cli.help import RootGroup, print_all_help
 from peerdisco_common.units import duration
 
 COMMANDS = {
@@ -105,7 +106,7 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
 
 
 @click.group(
-    cls=ConfiguredGroup,
+    cls=RootGroup,
     epilog=COMPLETION,
     lazy=COMMANDS,
     aliases=DISCO,
@@ -162,6 +163,7 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
 @click.option(
     "--slots",
     type=click.IntRange(1, 1024),
+    metavar="COUNT",
     help="The number of tasks to run at the same time.  [default: based on cores and memory]",
 )
 @click.option(
@@ -288,12 +290,20 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
     show_default=True,
     help="The format of the node's log. The json format prints one object per line.",
 )
+@click.option(
+    "--help-all",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=print_all_help,
+    help="Show all commands and options, and exit.",
+)
 @click.pass_context
 def peerdisco(ctx: click.Context, /, **options: Any) -> None:
-    """MapReduce and a replicated file system on a cluster of equal peers.
+    """peerdisco runs Python batch jobs on your Linux machines: MapReduce, parallel calls and SQL.
 
     Without a command, peerdisco starts a node. A node that has run before rejoins its cluster.
-    """
+    """  # noqa: D403
     if ctx.invoked_subcommand is not None:
         _refuse_node_options(ctx)
         return

@@ -1,4 +1,5 @@
-"""Simulates whole clusters of real peerdisco nodes in virtual time, with injected faults.
+"""Test your own program, or a whole cluster, under failures.
 
-A random seed determines all faults.
+This package simulates clusters of real peerdisco nodes in virtual time. A random seed determines
+all faults.
 """

@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from ast import literal_eval
 from collections.abc import Callable
 from pathlib import Path
@@ -457,12 +458,31 @@ def test_every_own_command_can_be_imported():
 
 
 @pytest.mark.quick
-def test_help_lists_all_commands_without_importing_them():
-    output = CliRunner().invoke(peerdisco, ["--help"]).output
-    assert output.index("Commands:") < output.index("Options:")
-    for name, (_, text) in COMMANDS.items():
-        assert name in output
+def test_help_lists_each_command_once_and_fits_on_two_screens():
+    output = CliRunner().invoke(peerdisco, ["--help"], terminal_width=78).output
+    assert len(output.splitlines()) <= 48
+    first_words = re.findall(r"^  (\S+)", output, re.MULTILINE)
+    options = ["--join", "--data", "--listen", "--http", "--slots"]
+    assert sorted([*COMMANDS, "simulate", *options]) == sorted(first_words)
+    for _, text in COMMANDS.values():
         assert text in output
+
+
+@pytest.mark.quick
+def test_help_all_lists_every_option():
+    result = CliRunner().invoke(peerdisco, ["--help-all"])
+    assert result.exit_code == 0
+    for name in (*COMMANDS, *(option.opts[0] for option in peerdisco.params)):
+        assert f"\n  {name} " in result.output
+
+
+@pytest.mark.ci
+def test_the_help_and_the_package_begin_like_the_readme():
+    root = Path(__file__).parents[3]
+    sentence = tomllib.loads((root / "pyproject.toml").read_text())["project"]["description"]
+    assert (root / "README.md").read_text("utf-8").startswith(f"# peerdisco\n\n{sentence}")
+    assert peerdisco.help.startswith(sentence)
+    assert sys.modules["peerdisco"].__doc__.startswith(sentence)
 
 
 def test_no_summary_of_a_command_is_cut_off_in_help():

@@ -170,7 +170,7 @@ def test_every_setting_says_what_it_means(files):
 def test_the_line_in_the_help_makes_bash_complete_commands(tmp_path):
     """Also with a configuration file that every command refuses."""
     (tmp_path / "broken.toml").write_text("slots 1")
-    line = next(line for line in run("--help").output.splitlines() if "bash_source" in line)
+    line = next(line for line in run("--help-all").output.splitlines() if "bash_source" in line)
     complete = "COMP_WORDS=(peerdisco job pur) COMP_CWORD=2; _peerdisco_completion peerdisco"
     done = subprocess.run(
         ["bash", "-c", f'{line}; {complete}; echo "${{COMPREPLY[@]}}"'],
