@@ -13,11 +13,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from common_parts.trial import usually
+from large_parts.delay import DelayingSwitch
 
 from peerdisco import DDFS, Job, result_iterator
 from peerdisco_sim.real.abilities import Abilities, find_abilities
 from peerdisco_sim.real.cluster import RealCluster, open_cluster
-from peerdisco_sim.real.delay import DelayingSwitch
 from peerdisco_sim.real.namespaces import PREFIX, run_inside
 
 NODES = usually(24, trial=8)

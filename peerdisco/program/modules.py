@@ -75,21 +75,6 @@ def find_own_modules() -> list[ModuleType]:
     return [own[name] for name in sorted(own)]
 
 
-def is_on_every_node(module: str) -> bool:
-    """Return True if a module belongs to peerdisco or to the standard library."""
-    top = module.partition(".")[0]
-    return top in OURS or top in sys.stdlib_module_names
-
-
-def is_library_module(name: str) -> bool:
-    """Return True if a loaded module is installed, instead of being a part of the program."""
-    if is_on_every_node(name):
-        return True
-    file = getattr(sys.modules.get(name), "__file__", None)
-    is_program = name == "__main__" or not isinstance(file, str)
-    return not is_program and _is_installed(str(file), _library_directories())
-
-
 def own_names() -> set[str]:
     """Return the names of the user's own modules. Call this inside `own_modules_by_value`."""
     import cloudpickle

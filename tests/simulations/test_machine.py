@@ -135,15 +135,15 @@ async def _ask_after_isolating(cluster):
     return await _ask("a")
 
 
-def test_partitions_cuts_clogs_pauses_and_jumps_are_counted(world, cluster):
+def test_partitions_cuts_clogs_and_pauses_are_counted(world, cluster):
     before = cluster.node("a").wall_time()
     cluster.partition(["a"], ["b", "c"])
     cluster.cut(["b"], ["c"])
     cluster.clog("a", 1)
     cluster.pause("b", 1)
-    cluster.jump_clock("a", 3600)
+    cluster.node("a").wall_skew_s += 3600
     assert cluster.node("a").wall_time() == pytest.approx(before + 3600)
-    assert 5 == sum(cluster.faults.values())
+    assert 4 == sum(cluster.faults.values())
     network, ip = world.network, {name: cluster.node(name).ip for name in cluster.names}
     assert network.is_cut(ip["b"], ip["c"])
     assert not network.is_cut(ip["c"], ip["b"])

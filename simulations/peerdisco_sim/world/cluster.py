@@ -120,11 +120,6 @@ class Cluster:
         self._count("degradation")
         self.world.network.conditions = conditions
 
-    def jump_clock(self, name: str, seconds: float) -> None:
-        """Set a node's wall clock forward or back."""
-        self._count("clock jump")
-        self.node(name).wall_skew_s += seconds
-
     def heal(self) -> None:
         """Undo every network fault."""
         self.world.network.heal()

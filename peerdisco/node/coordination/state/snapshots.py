@@ -19,7 +19,7 @@ from peerdisco.spec.calls.call_limits import CallCounts
 from peerdisco.spec.messages.task_messages import TaskError
 from peerdisco.spec.reports.counters import Counters
 from peerdisco.spec.reports.error_groups import ErrorGroup
-from peerdisco_common.codec import array_head, decode, encode
+from peerdisco_common.codec import array_head, encode
 
 
 class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
@@ -132,11 +132,6 @@ def _encode_fields(snapshot: JobSnapshot, state: JobState) -> Iterator[bytes]:
             yield from state.blocks.encode(
                 number, stage.tasks, has_task_per_input=has_task_per_input
             )
-
-
-def decode_state(data: bytes) -> JobState:
-    """Create a state from an encoded snapshot. Raises BadMessage."""
-    return restore_state(decode(data, JobSnapshot))
 
 
 def restore_state(snapshot: JobSnapshot) -> JobState:

@@ -28,12 +28,12 @@ def test_a_wrong_clock_is_reported_until_it_is_set():
             return {node.api.cluster.status().notices for node in ready.nodes.values()}
 
         assert {()} == told()
-        cluster.jump_clock("n2", -H - 120)
+        cluster.node("n2").wall_skew_s += -H - 120
         (((notice,),),) = (told(),)
         assert re.match(
             "Clocks are out of sync: n2 is 1 h [12] min behind. Set the time on", notice
         )
-        cluster.jump_clock("n2", H + 120)
+        cluster.node("n2").wall_skew_s += H + 120
         assert {()} == told()
 
 

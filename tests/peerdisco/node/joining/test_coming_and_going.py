@@ -109,7 +109,7 @@ def test_ephemeral_nodes_with_wrong_clocks_do_not_outvote_a_lasting_one(scene):
     scene.start("a")
     scene.start("x", "y", place=EPHEMERAL)
     for name in ("x", "y"):
-        scene.cluster.jump_clock(name, 3600.0)
+        scene.cluster.node(name).wall_skew_s += 3600.0
     scene.world.run_for(35.0)
     (notice,) = status_of(scene.node("a"))[0].notices
     assert "x is" in notice

@@ -52,7 +52,7 @@ def test_segments_stay_until_a_purge_a_drop_the_expiry_or_a_short_disk(scene):
     assert {"dropped", "expired", "older", "newer"} == kept_after(1.0)
     scene.do("a", node.entries.drop(resume_tag("dropped", 0)))
     for name in ("a", "b"):
-        scene.cluster.jump_clock(name, 200.0)
+        scene.cluster.node(name).wall_skew_s += 200.0
     assert {"older", "newer"} == kept_after(SWEEP_S + 1)
 
     files.foreign_bytes = files.free_bytes

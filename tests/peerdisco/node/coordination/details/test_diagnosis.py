@@ -12,13 +12,14 @@ from peerdisco.node.coordination.details.slot_usage import measure_usage
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE
 from peerdisco.node.coordination.state.log_events import AttemptEnded, NodeChecked, StageOpened
 from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
-from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
+from peerdisco.node.coordination.state.snapshots import encode_snapshot
 from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec.messages.stage_messages import PlanStep
 from peerdisco.spec.messages.task_messages import Finished, Output
 from peerdisco.spec.reports.library_notes import PREPARING
 from peerdisco.spec.reports.timing import MICROSECONDS, Timing
 from tests.peerdisco.node.coordination.details.logged_job import STAGES, Job
+from tests.peerdisco.node.coordination.state.copies import copy_state
 
 pytestmark = pytest.mark.ci
 
@@ -57,7 +58,7 @@ class Run(Job):
         return self
 
     async def sentence(self):
-        self.state = decode_state(encode_snapshot(self.state))
+        self.state = copy_state(self.state)
         found = diagnose(self.progress.add_to_statistics(await self.survey(self.now), self.state))
         return found.text if found else ""
 

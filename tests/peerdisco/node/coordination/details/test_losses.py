@@ -13,12 +13,12 @@ from peerdisco.node.coordination.state.log_events import (
     OutputsLost,
     StageOpened,
 )
-from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.status_messages import Loss
 from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec.messages.task_messages import Finished, Output
 from peerdisco.spec.reports.counters import ROWS_TAKEN
 from tests.peerdisco.node.coordination.details.logged_job import Job
+from tests.peerdisco.node.coordination.state.copies import copy_state
 
 pytestmark = pytest.mark.ci
 
@@ -27,7 +27,7 @@ def status_of(job):
     """Return the job's status, which must be the same after a snapshot."""
     statuses = [
         job_status("j", state, coordinator="", term=1, voters=())
-        for state in (job.state, decode_state(encode_snapshot(job.state)))
+        for state in (job.state, copy_state(job.state))
     ]
     assert statuses[0] == statuses[1]
     return statuses[0]

@@ -15,12 +15,12 @@ from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.log_events import EventBatch, JobPhase
 from peerdisco.node.coordination.state.messages import AddItems, Heartbeat, TaskReport
 from peerdisco.node.coordination.state.parts import items
-from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.messages.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco_common.codec import decode, encode
+from tests.peerdisco.node.coordination.state.copies import copy_state
 
 NODES = ["n0", "n1", "n2"]
 SLOTS = 3
@@ -51,7 +51,7 @@ class Cluster:
         self.core.start(spec, "b3-pack", 0.0, wire=WIRE)
 
     def elect(self):
-        self.state = decode_state(encode_snapshot(self.state))
+        self.state = copy_state(self.state)
         config = CoordinationConfig()
         self.core = CoordinatorCore("j", self.state.draft(), lambda _: (), config, self.now)
 

@@ -31,7 +31,6 @@ from peerdisco.node.coordination.state.messages import (
     LiveAttempt,
     TaskReport,
 )
-from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
@@ -44,6 +43,7 @@ from peerdisco.spec.messages.task_messages import (
     TaskError,
 )
 from peerdisco_common.codec import decode, encode
+from tests.peerdisco.node.coordination.state.copies import copy_state
 
 pytestmark = pytest.mark.ci
 
@@ -67,7 +67,7 @@ class Lead:
 
     def lead(self):
         """Begin anew, as the next leader would."""
-        draft = decode_state(encode_snapshot(self.state))
+        draft = copy_state(self.state)
         return CoordinatorCore("j", draft, lambda item: (), self.config, self.now)
 
     def ask(

@@ -21,13 +21,13 @@ from peerdisco.node.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
-from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_inputs import list_inputs
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.messages.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco_common.codec import encode
+from tests.peerdisco.node.coordination.state.copies import copy_state
 
 pytestmark = pytest.mark.ci
 
@@ -111,7 +111,7 @@ def test_a_job_fails_beyond_max_failed_inputs():
     state = job(inputs=4, max_failed_inputs=0.25)
     end(state, 0, Failed(BUG))
     assert state.fatal_error is None
-    end(decode_state(encode_snapshot(state)), 1, Failed(BUG))
+    end(copy_state(state), 1, Failed(BUG))
     end(state, 1, Failed(BUG))
     assert state.fatal_error.message.startswith("2 of 4 inputs failed, and max_failed_inputs is")
     assert ("map", 1) == (state.fatal_error.stage, state.fatal_error.task)

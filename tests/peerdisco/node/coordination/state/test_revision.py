@@ -37,7 +37,7 @@ from peerdisco.node.coordination.state.messages import InputsRequest
 from peerdisco.node.coordination.state.repetition import find_stage_to_repeat
 from peerdisco.node.coordination.state.results import list_kept_outputs, list_results
 from peerdisco.node.coordination.state.side_results import look_up, select_urls
-from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
+from peerdisco.node.coordination.state.snapshots import encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_inputs import list_initial_inputs, list_new_inputs
 from peerdisco.node.coordination.state.task_keys import compute_cache_key
@@ -65,6 +65,7 @@ from peerdisco.spec.messages.task_messages import (
 )
 from peerdisco.spec.shuffle.output_index import digest_of
 from peerdisco_common.codec import decode
+from tests.peerdisco.node.coordination.state.copies import copy_state
 
 NODES = ("n0", "n1", "n2")
 INPUTS, EACH, LABELS = 3, 2, 4
@@ -341,7 +342,7 @@ def test_a_voter_that_starts_from_a_snapshot_comes_to_the_same_state(seed, stage
     middle, other = int(cut * len(job.log)), JobState()
     for event in job.log[:middle]:
         apply(other, event)
-    other = decode_state(encode_snapshot(other))
+    other = copy_state(other)
     for event in job.log[middle:]:
         apply(other, event)
     assert encode_snapshot(job.state) == encode_snapshot(other)
@@ -468,7 +469,7 @@ def test_maps_that_run_again_still_count_when_a_slow_reduce_ends_the_job(restart
     job.tell(AttemptEnded(backup, InputsLost((0, 2)), 5.0))
     job.assign((0, 0), "n2")
     if restarts:
-        job.state = decode_state(encode_snapshot(job.state))
+        job.state = copy_state(job.state)
     job.finish(slow)
     job.tell(JobEnded(JobPhase.READY, list_results(job.state), None, 6.0))
     assert before == job.status().stages[0]
@@ -504,7 +505,7 @@ def test_attempts_of_a_round_with_schema_updates_are_discarded(seed, stages, cut
     job = scattering(seed, stages, temporary=False)
     job.finds = lambda of: () if of.stage or not of.task else (("key", b"%d" % of.task),)
     storm(job, random.Random(seed), int(cut * 100))
-    job.state = decode_state(encode_snapshot(job.state))
+    job.state = copy_state(job.state)
     job.run_out()
     assert_exact(job.records())
     assert_counted_once(job.status())
@@ -563,7 +564,7 @@ def test_each_input_is_read_once_however_decisions_flip(
 
     job.finds = findings
     storm(job, random.Random(seed), 200, scans=True)
-    before, job.state = job.status(), decode_state(encode_snapshot(job.state))
+    before, job.state = job.status(), copy_state(job.state)
     assert before == job.status()
     job.run_out()
     assert_exact(job.records())

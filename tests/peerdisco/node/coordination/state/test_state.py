@@ -38,7 +38,6 @@ from peerdisco.node.coordination.state.results import list_results
 from peerdisco.node.coordination.state.snapshots import (
     NESTED_FIELDS,
     JobSnapshot,
-    decode_state,
     encode_snapshot,
 )
 from peerdisco.node.coordination.state.state import JobState
@@ -60,6 +59,7 @@ from peerdisco.spec.messages.task_messages import (
     TaskError,
 )
 from peerdisco_common.codec import decode, encode
+from tests.peerdisco.node.coordination.state.copies import copy_state
 
 pytestmark = pytest.mark.ci
 
@@ -345,7 +345,7 @@ def test_the_parts_of_a_state_outlast_a_snapshot():
     state.failed_inputs.add(TaskError(ErrorKind.INPUT, "gone"))
     state.reservations.grow(0, "map", 1 << 30)
     parts = attrgetter("sampling", "temporary", "failed_inputs", "reservations")
-    assert parts(state) == parts(decode_state(encode_snapshot(state)))
+    assert parts(state) == parts(copy_state(state))
 
 
 @given(seed=st.integers(0, 2**32), cut=st.floats(0, 1))

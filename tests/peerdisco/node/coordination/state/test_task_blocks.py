@@ -18,7 +18,6 @@ from peerdisco.node.coordination.state.log_events import (
 )
 from peerdisco.node.coordination.state.snapshots import (
     JobSnapshot,
-    decode_state,
     encode_snapshot,
     stream_snapshot,
 )
@@ -27,6 +26,7 @@ from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.messages.task_messages import Finished, Output
 from peerdisco_common.codec import decode, encode
+from tests.peerdisco.node.coordination.state.copies import copy_state
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
@@ -69,7 +69,7 @@ def test_snapshots_restore_a_job_whose_tasks_ran_while_its_inputs_were_listed(se
             begun_snapshots.append((encode_snapshot(state), stream_snapshot(state)))
     for whole, pieces in begun_snapshots:
         assert whole == b"".join(pieces) == encode(decode(whole, JobSnapshot))
-    restored = decode_state(encode_snapshot(state))
+    restored = copy_state(state)
     assert restored.stages == state.stages
     assert list(restored.inputs) == list(state.inputs)
     assert encode_snapshot(restored) == encode_snapshot(state)
