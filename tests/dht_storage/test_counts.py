@@ -236,3 +236,25 @@ async def test_a_tag_whose_entries_are_lost_is_reported(cluster):
     checked = await storage.lost_blobs.check_page("", "", 10)
     assert checked.is_complete
     assert checked.losses["long"].first == segments(head)[0]
+
+
+@in_cluster(4, config=UNSCANNED)
+async def test_a_copy_is_counted_and_sent_although_some_replicas_missed_the_raised_number(cluster):
+    blobs = await fill(cluster, 12)
+    await cluster.eventually(lambda: all_in_place(cluster, blobs), 20.0)
+    nodes = list(cluster.network.up.values())
+    total_bytes = nodes[0].disk.total_bytes
+    for node in nodes:
+        node.disk.total_bytes = 1000
+    await asyncio.sleep(2.0)
+    for blob in blobs:
+        informed = next(node for node in nodes if on_disk(node, [blob]))
+        await informed.storage._repair._blob_store.set_replicas(blob, 4)
+        informed.storage._repair.check_soon(blob)
+    await asyncio.sleep(30.0)
+    # A writer's cached copy can become the fourth copy without needing any space.
+    assert 4 * 12 - sum(on_disk(node, blobs) for node in nodes) == lacking(cluster) > 6
+    for node in nodes:
+        node.disk.total_bytes = total_bytes
+    await cluster.eventually(lambda: all(on_disk(node, blobs) == 12 for node in nodes), 30.0)
+    await cluster.eventually(lambda: is_calm(cluster), 30.0)

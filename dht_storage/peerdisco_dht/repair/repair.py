@@ -428,9 +428,10 @@ class Repair:
             }
             holding = list(_select(state, Copy.HELD))
             holders = (*holding, *stand_ins.get(blob, ()))
+            unaware = self._find_unaware_holders(row, state)
             if _select(state, Copy.RELEASED):
                 self._forget(blob)  # The other nodes have deleted their copies on purpose.
-            elif counter := self._record_holders(blob, row, holders):
+            elif counter := self._record_holders(blob, row, holders, unaware):
                 others.setdefault(counter, {})[blob] = None
             is_safe = len(holders) >= len(state) and not self._coverage.is_at_risk(blob)
             if scanning and holding and row.role is Role.CACHE and is_safe:
@@ -441,7 +442,8 @@ class Repair:
                 and self._context.me in self._list_replicas(blob, row)
             ):
                 self._queue_for_stand_ins(blob, row, holders, 1, asked)
-            sender = self._context.me if take_over else self._choose_sender(blob, row, holding)
+            aware = [node for node in holding if node not in unaware]
+            sender = self._context.me if take_over else self._choose_sender(blob, row, aware)
             try:
                 if await self._handle_responses(blob, row, state, holders, sender, asked):
                     others.setdefault(sender, {})[blob] = None
@@ -473,7 +475,22 @@ class Repair:
                 keys.append(key_of_blob(blob))
         self._kademlia.announce(keys)
 
-    def _record_holders(self, blob: str, row: BlobRow, holders: Sequence[NodeId]) -> NodeId | None:
+    def _find_unaware_holders(
+        self, row: BlobRow, state: Mapping[NodeId, Stored | None]
+    ) -> list[NodeId]:
+        """Return the holders of a blob that want fewer copies than another holder does.
+
+        Such a node may have missed a raised number, and would not send or count the new copies.
+        """
+        wanted = {node: stored.replicas for node, stored in _select(state, Copy.HELD).items()}
+        wanted[self._context.me] = row.replicas
+        count = self._replica_sets.count
+        highest = max(map(count, wanted.values()))
+        return [node for node, replicas in wanted.items() if count(replicas) < highest]
+
+    def _record_holders(
+        self, blob: str, row: BlobRow, holders: Sequence[NodeId], unaware: Sequence[NodeId] = ()
+    ) -> NodeId | None:
         """Record how many nodes and zones have a blob, given the other nodes that hold it.
 
         If a shortage is news to this node, returns the node that must count the blob.
@@ -492,7 +509,9 @@ class Repair:
         counted = holders if is_spare else (me, *holders)
         if len(counted) >= len(nodes):
             return None
-        counter = min(counted, key=lambda node: (node not in nodes, rank(blob, node)))
+        counter = min(
+            counted, key=lambda node: (node not in nodes, node in unaware, rank(blob, node))
+        )
         if is_spare:
             return counter
         if not self._shortages.add(blob, Shortage(tuple(holders), is_counted=counter == me)):
