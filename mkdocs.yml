@@ -30,21 +30,11 @@ nav:
   - Home: README.md
   - Tutorial: docs/tutorial.md
   - Contents: docs/README.md
-  - Running jobs:
+  - Jobs and functions:
       - docs/jobs.md
       - docs/functions.md
       - docs/paid-calls.md
       - docs/models.md
-      - docs/datasets.md
-      - docs/sql.md
-      - docs/keeping-tables.md
-      - docs/databases.md
-      - docs/delta.md
-      - docs/iceberg.md
-      - docs/recipes.md
-      - docs/programs.md
-      - docs/schedules.md
-      - docs/nightly-report.md
       - docs/search-engine.md
       - docs/pipelines.md
       - docs/reuse.md
@@ -52,11 +42,24 @@ nav:
       - docs/secrets.md
       - docs/resources.md
       - docs/ddfs.md
+      - docs/failures-and-scheduling.md
+  - Tables:
+      - docs/datasets.md
+      - docs/sql.md
+      - docs/keeping-tables.md
+      - docs/databases.md
+      - docs/delta.md
+      - docs/iceberg.md
+      - docs/recipes.md
+  - Programs and schedules:
+      - docs/programs.md
+      - docs/schedules.md
+      - docs/nightly-report.md
+      - docs/simulate-jobs.md
+  - Compatibility:
+      - docs/from-disco.md
       - docs/shell-commands.md
       - docs/worker-protocol.md
-      - docs/failures-and-scheduling.md
-      - docs/simulate-jobs.md
-      - docs/from-disco.md
       - docs/windows.md
   - Running a cluster:
       - docs/deploy.md
