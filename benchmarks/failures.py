@@ -6,7 +6,8 @@
 
 Each cluster has three emulated machines. The part `table` runs each kind of fault (a row of the
 results table) on each system. The part `ours` runs peerdisco 40 times, and each time loses a random
-machine at a random time. `benchmarks/README.md` describes the method.
+machine at a random time. `benchmarks/README.md` describes the method, and `failures_parts/rows.py`
+the faults.
 
 The last line of output is a JSON object with these figures:
 
