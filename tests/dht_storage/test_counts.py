@@ -13,7 +13,7 @@ from peerdisco_dht.repair import lost, missing, repair, shortages
 from peerdisco_dht.tags.head import segments
 from tests.dht_storage.collecting import collect
 from tests.dht_storage.conftest import CONFIG, in_cluster
-from tests.dht_storage.repairing import LARGE, all_in_place, fill, put_with_a_cache
+from tests.dht_storage.repairing import LARGE, all_in_place, fill, put_with_a_cache, replica_set_of
 
 pytestmark = pytest.mark.ci
 
@@ -238,8 +238,8 @@ async def test_a_tag_whose_entries_are_lost_is_reported(cluster):
     assert checked.losses["long"].first == segments(head)[0]
 
 
-@in_cluster(4, config=UNSCANNED)
-async def test_a_copy_is_counted_and_sent_although_some_replicas_missed_the_raised_number(cluster):
+@in_cluster(6, config=UNSCANNED)
+async def test_copies_are_counted_and_sent_although_some_replicas_missed_the_raised_number(cluster):
     blobs = await fill(cluster, 12)
     await cluster.eventually(lambda: all_in_place(cluster, blobs), 20.0)
     nodes = list(cluster.network.up.values())
@@ -248,13 +248,15 @@ async def test_a_copy_is_counted_and_sent_although_some_replicas_missed_the_rais
         node.disk.total_bytes = 1000
     await asyncio.sleep(2.0)
     for blob in blobs:
-        informed = next(node for node in nodes if on_disk(node, [blob]))
-        await informed.storage._repair._blob_store.set_replicas(blob, 4)
+        informed = next(node for node in nodes if node.id in replica_set_of(cluster, blob))
+        await informed.storage._blob_store.set_replicas(blob, 6)
         informed.storage._repair.check_soon(blob)
     await asyncio.sleep(30.0)
-    # A writer's cached copy can become the fourth copy without needing any space.
-    assert 4 * 12 - sum(on_disk(node, blobs) for node in nodes) == lacking(cluster) > 6
-    for node in nodes:
+    assert lacking(cluster) == 12
+    for node in nodes[:-1]:
         node.disk.total_bytes = total_bytes
-    await cluster.eventually(lambda: all(on_disk(node, blobs) == 12 for node in nodes), 30.0)
-    await cluster.eventually(lambda: is_calm(cluster), 30.0)
+    await asyncio.sleep(30.0)
+    assert [12] * 5 == [on_disk(node, blobs) for node in nodes[:-1]]
+    assert 12 - on_disk(nodes[-1], blobs) == lacking(cluster) > 0
+    nodes[-1].disk.total_bytes = total_bytes
+    await cluster.eventually(lambda: on_disk(nodes[-1], blobs) == 12 and is_calm(cluster), 30.0)

@@ -489,11 +489,18 @@ class Repair:
         return [node for node, replicas in wanted.items() if count(replicas) < highest]
 
     def _record_holders(
-        self, blob: str, row: BlobRow, holders: Sequence[NodeId], unaware: Sequence[NodeId] = ()
+        self,
+        blob: str,
+        row: BlobRow,
+        holders: Sequence[NodeId],
+        unaware: Sequence[NodeId] = (),
+        *,
+        reports: bool = True,
     ) -> NodeId | None:
         """Record how many nodes and zones have a blob, given the other nodes that hold it.
 
-        If a shortage is news to this node, returns the node that must count the blob.
+        If a shortage has not been reported yet, returns the node that must count the blob. Pass
+        `reports=False` to leave the report to the next check.
         """
         layouts = self._context.layouts
         nodes = self._list_replicas(blob, row)
@@ -514,9 +521,10 @@ class Repair:
         )
         if is_spare:
             return counter
-        if not self._shortages.add(blob, Shortage(tuple(holders), is_counted=counter == me)):
+        shortage = Shortage(tuple(holders), is_counted=counter == me, is_reported=reports)
+        if not self._shortages.add(blob, shortage):
             self._note_overflow()
-        return None if known and known.holders == tuple(holders) else counter
+        return None if known and known.is_reported and known.holders == tuple(holders) else counter
 
     def _forget(self, blob: str) -> None:
         self._coverage.forget(blob)
@@ -772,7 +780,8 @@ class Repair:
                 nodes = self._list_replicas(transfer.blob, row)
                 shortage = self._shortages.get(transfer.blob)
                 if shortage and transfer.node not in shortage.holders:
-                    self._record_holders(transfer.blob, row, (*shortage.holders, transfer.node))
+                    holders = (*shortage.holders, transfer.node)
+                    self._record_holders(transfer.blob, row, holders, reports=False)
                 if not transfer.stand_in and self._context.me not in nodes:
                     # Once all replicas have it, this node's copy may be unnecessary.
                     self.check_soon(transfer.blob)

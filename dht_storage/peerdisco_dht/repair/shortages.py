@@ -17,10 +17,14 @@ SHORTAGES_MAX = 100_000
 
 
 class Shortage(NamedTuple):
-    """The other nodes that have a blob, and whether this node is the one that counts the blob."""
+    """The other nodes that have a blob, and whether this node is the one that counts the blob.
+
+    `is_reported` is False until the node that must count the blob has been told of these holders.
+    """
 
     holders: tuple[NodeId, ...]
     is_counted: bool
+    is_reported: bool
 
 
 class Shortages:
