@@ -139,7 +139,7 @@ def search(index: Lookup, query: str) -> list[tuple[float, str, str]]:
     for row in index.get_many(words):
         pages[row["url"], row["title"]][row["word"]] = row
     matches = [
-        (sum(row["score"] for row in rows.values()), url, title or url)
+        (sum(row["score"] for row in rows.values()), url, title)
         for (url, title), rows in pages.items()
         if len(rows) == len(words) and all(has_phrase(rows, phrase) for phrase in phrases)
     ]
@@ -158,7 +158,7 @@ def render_page(index: Lookup, query: str) -> str:
     html += f"<p>{len(matches)} pages</p><ol>"
     for _, url, title in matches[:20]:
         link = url if url.startswith(("http://", "https://")) else "#"  # never javascript:
-        html += f'<li><a href="{escape(link)}">{escape(title)}</a><br>{escape(url)}'
+        html += f'<li><a href="{escape(link)}">{escape(title or url)}</a><br>{escape(url)}'
     return f"<!doctype html>{html}</ol>"
 
 
@@ -192,4 +192,6 @@ if __name__ == "__main__":
         matches = search(index, " ".join(options.query))
         print(f"{len(matches)} pages")
         for score, url, title in matches[:10]:
-            print(f"{score:6.2f}  {url if url.isprintable() else repr(url)}  {title!r}")
+            print(
+                f"{score:6.2f}  {url if url.isprintable() else repr(url)}  {title and repr(title)}"
+            )

@@ -67,7 +67,7 @@ def test_the_manual_is_indexed_by_default(run):
         if re.search(r"\bsecondary\W+sort\b", path.read_text(encoding="utf-8"), re.IGNORECASE)
     }
     assert "jobs.md" in expected
-    assert expected == set(re.findall(r"([\w-]+\.md)'", run(PROGRAM)))
+    assert expected == set(re.findall(r"([\w-]+\.md) ", run(PROGRAM)))
 
 
 @pytest.mark.parametrize(
