@@ -28,7 +28,7 @@ def warn_if_temporary(request: Request, peer: Peer) -> None:
     if request.mode != REPLACE and request.target.is_tag and connect(peer).ends_with_us:
         warn(
             f"no cluster was found, so {request.target} disappears when this program exits. To "
-            "keep the table, start a node with `peerdisco start`, or write to a folder (file:///...)"
+            "keep the table, start a node with `peerdisco`, or write to a folder (file:///...)"
         )
 
 
