@@ -206,9 +206,11 @@ class Write(NamedTuple):
         if self.change.snapshot is not None:
             removed = self._limit_to_snapshot(removed, self.change.snapshot, own_folders)
         without_rows = {path for path, part in parts.items() if part.keeps_columns}
-        if self.change.mode == REPLACE:
+        if self.change.mode == REPLACE and self.change.snapshot is not None:
+            # An unlisted part without rows may contain a column that another write has added.
+            seen = without_rows.intersection(self.change.snapshot.listed)
+            self._check_fit(parts, removed | seen, own[0].kind)
             removed |= without_rows
-            self._check_fit(parts, removed, own[0].kind)
         else:
             self._check_fit(parts, (), own[0].kind)
         kinds_left = {part.kind for path, part in parts.items() if path not in removed}

@@ -338,6 +338,20 @@ def test_a_daily_load_may_begin_with_days_without_rows(cluster, tmp_path):
     assert [{"id": 1, "day": 2}] == list(read(target, peer=cluster).collect(**INLINE))
 
 
+@pytest.mark.ci
+def test_a_rewrite_keeps_a_column_that_a_concurrent_write_without_rows_has_added(table):
+    wider = table.new((3, 3, 30)).with_columns(note="'x'").filter("id < 0")
+
+    def add_column():
+        wider.write(table.target, mode="append", evolve_schema=True, **BY_DAY, **INLINE)
+
+    with before_commit(add_column), pytest.raises(WriteConflict, match="other columns"):
+        table.rewrite(table.read(), "replace")
+    assert "note" in table.read().columns
+    table.rewrite(table.read().drop("note"), "replace")
+    assert "note" not in table.read().columns
+
+
 @pytest.mark.quick
 def test_a_delete_from_a_missing_table_warns(cluster):
     with pytest.warns(UserWarning, match="does not exist"):

@@ -240,7 +240,10 @@ class BesideDelta(History):
         delta = DeltaTable(self.folder)
         self.delta_versions[self.ddfs.get(self.target).version] = delta.version()
         table = delta.to_pyarrow_table(engine="datafusion")
-        assert State(tuple(table.column_names), table.to_pylist()) == self.stored()
+        stored = self.stored()
+        # Delta's merge may move a partition column.
+        assert sorted(table.column_names) == sorted(stored.columns)
+        assert State(stored.columns, table.to_pylist()) == stored
 
 
 SETTINGS = settings(
