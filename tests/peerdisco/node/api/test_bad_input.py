@@ -65,7 +65,7 @@ TABLE: list[Row] = [
     # Packs that are damaged, or of another version.
     ("POST", JOBS, {}, b"garbage", 400, "not a job pack"),
     ("POST", JOBS, {}, b"\x89PDJOB\n\x01", 400, "truncated"),
-    ("POST", JOBS, {}, b"\x89PDJOB\n\x09" + bytes(20), 400, "version 9"),
+    ("POST", JOBS, {}, b"\x89PDJOB\n\xc8" + bytes(20), 400, "version 200"),
     ("POST", JOBS, {}, b"\x89PDJOB\n\x01\0\0\0\4junkjunk", 400, "header is damaged"),
     # Jobs of commands, tasks, and actions on jobs and nodes.
     ("POST", JOBS, {}, b"{", 400, "invalid job"),
