@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from peerdisco_common.rest.messages import MemberState
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where
+from peerdisco_dht.blobs.pins import merge
 from peerdisco_dht.blobs.replica_sets import USUAL
 from peerdisco_sim.run.stored import blob_rows
 from peerdisco_sim.world.machine import disk_of
@@ -66,9 +67,11 @@ class ClaimWatch:
     def _count_lacking(self, nodes: dict[str, Node], *, counts_stand_ins: bool) -> dict[str, int]:
         """Return the number of copies of each blob that has too few."""
         rows: dict[str, dict[str, BlobRow]] = {}
+        all_rows: dict[str, dict[str, BlobRow]] = {}
         for name in (name for name in self._arena.permanent if name in nodes):
             machine = self._arena.cluster.node(name)
             for blob, row in blob_rows(machine):
+                all_rows.setdefault(blob, {})[nodes[name].identity.node_id] = row
                 if row.role is Role.REPLICA and _is_on_disk(machine, blob, row):
                     rows.setdefault(blob, {})[nodes[name].identity.node_id] = row
         sets = next(iter(nodes.values())).storage._repair._replica_sets
@@ -78,10 +81,20 @@ class ClaimWatch:
             informed = [holders[node] for node in sets.nodes(blob, USUAL) if node in holders]
             for row in (row for row in informed or holders.values() if row.trashed is None):
                 replicas = sets.nodes(blob, row.replicas)
+                if is_left_over(row, [all_rows[blob].get(node) for node in replicas]):
+                    continue
                 copies = sum(counts_stand_ins or node in replicas for node in holders)
                 if copies < len(replicas):
                     lacking[blob] = min(copies, lacking.get(blob, copies))
         return lacking
+
+
+def is_left_over(row: BlobRow, replica_rows: Sequence[BlobRow | None]) -> bool:
+    """Return True if a replica knows that every owner of this copy has released the blob.
+
+    The copy's node has missed that deletion, and removes the copy at its next scan.
+    """
+    return any(other and not merge(row.pins, other.pins).live for other in replica_rows)
 
 
 def _is_on_disk(machine: SimNode, blob: str, row: BlobRow) -> bool:
