@@ -32,7 +32,7 @@ def year(number):
 
 @pytest.mark.ci("0.6.0")
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["0.6.0", list(RELEASES)[-1]])
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", list(RELEASES)[-1]])
 def test_no_interval_is_loaded_twice_after_a_downgrade(source_of, tmp_path, release):
     (program := tmp_path / "load.py").write_text(LOAD)
     outage = tmp_path / "outage"
@@ -67,7 +67,10 @@ def test_no_interval_is_loaded_twice_after_a_downgrade(source_of, tmp_path, rele
 
             switch_to(source_of(release))
             assert [file.read() for file in files.pull("twin")] == [b"a waived blob"]
-            assert "a newer release had held it" in schedules.show("held").paused
+            if release in ("0.6.0", "0.7.0"):
+                assert "a newer release had held it" in schedules.show("held").paused
+            else:
+                assert schedules.show("held").state == "held"
             for name in ("backfilled", "accepted"):
                 schedules.trigger(name, wait=True)
             assert [len(cluster.tag(name).urls) for name in NAMES] == [1, 1, 1]
