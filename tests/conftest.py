@@ -167,10 +167,12 @@ def pytest_runtest_teardown(item, nextitem):
         backend._spare.pop()[0].shutdown()  # the executor for the next loop, while it has nodes
     result = yield
     RUNNING.enter(None)  # A simulated task stays current, and later clients would act as its job.
-    if nextitem is None or nextitem.path.parent != item.path.parent:
+    is_last = nextitem is None or nextitem.path != item.path
+    # Real nodes draw from aiohttp's random generator, which would change a simulation's digest.
+    precedes_simulations = is_last and item.path.parent.name == "simulations"
+    if nextitem is None or nextitem.path.parent != item.path.parent or precedes_simulations:
         _nodes.clear()
         _shared.close()
-    is_last = nextitem is None or nextitem.path != item.path
     if is_last and not _nodes and not item.config.getoption("release", None):
         _check_threads()
     return result
