@@ -11,7 +11,7 @@ import sys
 import traceback
 from collections.abc import Container
 from pathlib import Path
-from types import FunctionType, ModuleType
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 from peerdisco.cli.output import warnings_printed
@@ -19,8 +19,7 @@ from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.planning import options_in, warn_of_ignored
 from peerdisco.foreign.packs import is_disco_pack
-from peerdisco.program.bytecode import import_statements
-from peerdisco.program.disco_imports import DISCO, install
+from peerdisco.program.disco_imports import install
 from peerdisco.spec.job_options import OPTIONS, Source
 from peerdisco_common.terminal import unguarded_terminal
 
@@ -175,16 +174,4 @@ def _from_functions(
         )
     if "pipeline" in options:  # map and reduce may be functions of its stages
         options = {key: value for key, value in options.items() if not OPTIONS[key].stage}
-    return _choose_job_class(module)(name or module.__name__.replace(".", "_"), cluster), options
-
-
-def _choose_job_class(module: ModuleType) -> type[Job]:
-    """Return Disco's `Job` if a function imports `disco`, since only its tasks can do that."""
-    functions = (value for value in vars(module).values() if isinstance(value, FunctionType))
-    own = (function for function in functions if function.__module__ == module.__name__)
-    names = (name for function in own for name, _ in import_statements(function))
-    if not any(name.partition(".")[0] == DISCO for name in names):
-        return Job
-    from peerdisco.disco.job import Job as DiscoJob  # slow to import
-
-    return DiscoJob
+    return Job(name or module.__name__.replace(".", "_"), cluster), options

@@ -267,14 +267,24 @@ if __name__ == "__main__":
 
 
 @pytest.mark.ci
-def test_a_disco_program_works_as_a_run_and_as_a_submitted_job(cli, tmp_path, monkeypatch):
+def test_a_disco_program_runs_and_its_submission_names_the_remedy(cli, tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "path", sys.path[:])
     monkeypatch.setattr(sys, "meta_path", sys.meta_path[:])
     (tmp_path / "disco_words.py").write_text(DISCO_WORDS)
     assert "('a', 2) ('b', 1)\n" == cli("run", "disco_words.py", "--").stdout
     submitted = cli("job", "submit", "disco_words.py", "raw://c c", "--wait")
-    assert 0 == submitted.exit_code, submitted.output
-    assert "c\t2\n" == cli("job", "results", "@", "--records").stdout
+    assert submitted.exit_code != 0
+    assert "python -m peerdisco.disco PROGRAM.py" in submitted.output
+
+
+@pytest.mark.ci
+def test_an_unused_import_of_disco_changes_no_result(cli, tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.setattr(sys, "meta_path", sys.meta_path[:])
+    source = "def map(line, params):\n    if not line:\n        import disco\n    yield line, 1\n"
+    (tmp_path / "unused_import.py").write_text(source)
+    assert 0 == cli("job", "submit", "unused_import.py", "raw://a%20b", "--wait").exit_code
+    assert "a b\t1\n" == cli("job", "results", "@", "--records").stdout
 
 
 @pytest.mark.ci
