@@ -23,6 +23,8 @@ SUITES = {"3.11": "bookworm", "3.13": "trixie"}
 PACKAGES = ("linux-image-cloud-amd64", "systemd-sysv", "udev", "dbus", "iproute2", "procps")
 PACKAGES += ("openssh-server", "python3-venv", "libeatmydata1")
 BOOT_S_MAX = 900
+SSH_S_MAX = 240
+"""A system that does not answer ssh by then has hung before it could start the node."""
 
 _IMAGE = r"""
 mkdir root
@@ -65,30 +67,46 @@ class Machine:
         debian.run_isolated(_IMAGE, folder, ARCHIVE=archive, SSH=str(self._ssh))
 
     def boot(self):
-        """Switch it on, and wait for its node; for ssh, if it has none yet."""
+        """Switch the machine on, and wait for its node, or for ssh if it has no node yet."""
+        self._switch_on()
+        deadline = time.monotonic() + BOOT_S_MAX
+        ssh_deadline = time.monotonic() + SSH_S_MAX
+        while not self._is_up():
+            console = (self._folder / "console").read_text(errors="replace")[-3000:]
+            assert self._qemu.poll() is None, console
+            assert time.monotonic() < deadline, console + self._try_shell("journalctl -n 50")
+            if time.monotonic() > ssh_deadline and not self._try_shell("hostname"):
+                # On a busy host, the emulated kernel occasionally hangs early in its start.
+                print(f"The system does not answer, and is restarted. Its console:\n{console}")
+                self.cut_power()
+                self._switch_on()
+                ssh_deadline = time.monotonic() + SSH_S_MAX
+            time.sleep(1)
+
+    def _switch_on(self):
         ports = (self._ssh, 22), (self._http, self._http)
         forwards = ",".join(f"hostfwd=tcp:127.0.0.1:{own}-:{its}" for own, its in ports)
         words = ["qemu-system-x86_64", "-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "1536"]
         words += ["-nodefaults", "-display", "none", "-serial", "file:console"]
         options = "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet mitigations=off tsc=reliable"
-        words += ["-kernel", "kernel", "-append", f"{options} cryptomgr.notests"]
+        words += ["-kernel", "kernel", "-append", f"{options} cryptomgr.notests loglevel=7"]
         # Killing QEMU loses the guest's page cache, but not this machine's: no need to sync here.
         words += ["-drive", "id=disk,file=disk,format=raw,if=none,cache=unsafe"]
         words += ["-device", "nvme,drive=disk,serial=disk"]
         words += ["-nic", f"user,model=virtio-net-pci,restrict=on,{forwards}"]
         (self._folder / "console").touch()
         self._qemu = subprocess.Popen(words, cwd=self._folder, stdin=subprocess.DEVNULL)
-        deadline = time.monotonic() + BOOT_S_MAX
-        while not self._is_up():
-            console = (self._folder / "console").read_text(errors="replace")[-3000:]
-            assert self._qemu.poll() is None, console
-            assert time.monotonic() < deadline, console + self.shell("journalctl -n 50")
-            time.sleep(1)
 
     def _is_up(self):
-        with suppress(PeerdiscoError, subprocess.CalledProcessError):
-            return bool(self.cluster().slots() if self._peer else self.shell("hostname"))
+        with suppress(PeerdiscoError):
+            return bool(self.cluster().slots() if self._peer else self._try_shell("hostname"))
         return False
+
+    def _try_shell(self, command):
+        """Return what a command prints, or nothing if it fails."""
+        with suppress(subprocess.CalledProcessError):
+            return self.shell(command)
+        return ""
 
     def cut_power(self):
         if self._qemu is not None:
