@@ -24,7 +24,7 @@ PACKAGES = ("linux-image-cloud-amd64", "systemd-sysv", "udev", "dbus", "iproute2
 PACKAGES += ("openssh-server", "python3-venv", "libeatmydata1")
 BOOT_S_MAX = 900
 SSH_S_MAX = 240
-"""A system that does not answer ssh by then has hung before it could start the node."""
+"""The time after which a machine that does not answer ssh is restarted."""
 
 _IMAGE = r"""
 mkdir root
@@ -76,7 +76,7 @@ class Machine:
             assert self._qemu.poll() is None, console
             assert time.monotonic() < deadline, console + self._try_shell("journalctl -n 50")
             if time.monotonic() > ssh_deadline and not self._try_shell("hostname"):
-                # On a busy host, the emulated kernel occasionally hangs early in its start.
+                # The emulated system can hang while it boots. Its ssh does not depend on the node.
                 print(f"The system does not answer, and is restarted. Its console:\n{console}")
                 self.cut_power()
                 self._switch_on()
