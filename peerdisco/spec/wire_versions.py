@@ -116,6 +116,8 @@ class Feature(enum.Enum):
     ROW_GROUP_SIZES = 9, "A dataset's write may limit the rows in each Parquet row group."
     WEB_ARCHIVES = 9, "Tasks read WARC and WET files."
 
+    STATEMENTS = 10, "One task may run a whole query as one SQL statement, with several slots."
+
     def __init__(self, since: int, _description: str) -> None:
         self.since = since
 

@@ -17,6 +17,7 @@ RECORDS = {
     "0.6.0": "interface-0.6.0.json",
     "0.7.0": "interface-0.7.0.json",
     "0.8.0": "interface-0.8.0.json",
+    "0.9.0": "interface-0.9.0.json",
 }
 
 
