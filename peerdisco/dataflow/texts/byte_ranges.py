@@ -35,7 +35,7 @@ _STATELESS_ENCODINGS = re.compile(r"utf-8|ascii|iso8859-\d+|cp125\d")
 _CLEAR_QUOTE = rb'"(?:(?<=[^,\r\n"]")(?=[,\r\n])|(?<=[,\n]")(?=[^,\r\n"])(?P<opens>))'
 """A quote between text and a delimiter, which either closes or opens a field."""
 _REST_OF_ROW = rb'(?:(?<=[,\r ])(?:"[^"]*+")++|[^\n])*+\n'
-_RANGE_NAME = re.compile(r"^bytes \d+ to \d+ of ")
+_RANGE_NAME = re.compile(r"bytes \d+ to \d+ of ")
 
 
 def can_split(start: bytes, name: str, encoding: str | None, rows: Dialect | None) -> bool:
@@ -81,7 +81,13 @@ def open_range(
 
 def without_range(name: str) -> str:
     """Return the name of a file, given the name of the file or of one of its ranges."""
-    return _RANGE_NAME.sub("", name)
+    prefix = _RANGE_NAME.match(name)
+    return name[prefix.end() :] if prefix else name
+
+
+def mentions_range(message: str) -> bool:
+    """Return True if a message names a range, whose line numbers are not those of the file."""
+    return _RANGE_NAME.search(message) is not None
 
 
 def _whole_lines(data: bytes) -> bytes:

@@ -45,6 +45,7 @@ from peerdisco.dataset.execution.planning import (
 from peerdisco.dataset.execution.text_inputs import (
     RERUN_WARNING,
     describe_text_inputs,
+    discard_parts,
     may_be_caused_by_ranges,
 )
 from peerdisco.dataset.plan.describing import Description
@@ -170,6 +171,7 @@ class Run:
             if not may_be_caused_by_ranges(job, plan, error):
                 raise
             write_warnings([RERUN_WARNING.format(job=job.name, error=failure.message)])
+        discard_parts(job, target)
         job = self._previous_job = Job(self._name, self._peer)
         job._submit_job(arguments | {"text_inputs": {}})  # noqa: SLF001 - for internal options
         return build_result(job, job.cluster, self._wait(job), plan, target)

@@ -9,6 +9,7 @@ unsplit read.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from peerdisco.client.cluster import Cluster
@@ -16,18 +17,20 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.text_splitting import TextSplitter, find_cluster_obstacle
 from peerdisco.dataflow.reader_kinds import splits_of
+from peerdisco.dataflow.texts.byte_ranges import mentions_range
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.python_steps import Function, Read, Tabulate
 from peerdisco.dataset.plan.shortcuts import find_limited_reads
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.dataset.plan.stateful import find_unsplittable_nodes
-from peerdisco.errors import BadQuery
+from peerdisco.errors import BadQuery, PeerdiscoError
 from peerdisco.spec import amounts
 from peerdisco.spec.amounts import BadOption
 from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.messages.task_messages import ErrorKind
 from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
+from peerdisco.spec.writing.written_output import is_folder
 
 RERUN_WARNING = (
     "peerdisco: job {job} has failed while it read a text file in byte ranges, which may be the "
@@ -86,10 +89,21 @@ def may_be_caused_by_ranges(job: Job, plan: PhysicalPlan, raised: Exception) -> 
         return bool(names)
     if error.kind not in (ErrorKind.USER, ErrorKind.INPUT):
         return False
-    if isinstance(raised, BadQuery):  # Only a wrong cut could change the rows that SQL receives.
+    if isinstance(raised, BadQuery) and not mentions_range(error.message):
+        # No line number needs correcting, and only a wrong cut could change the rows of the SQL.
         names = {name for name in names if _has_quoting(plan.reads[name])}
     failed = (stage for stage in spec.stages if stage.name == error.stage)
     return any(entry.name in names for stage in failed for entry in stage.inputs)
+
+
+def discard_parts(job: Job, target: str) -> None:
+    """Purge a failed job that a second job replaces, if it may have left parts in a folder.
+
+    An append keeps the uncommitted parts of other jobs, because those jobs may still be running.
+    """
+    if is_folder(target):
+        with suppress(PeerdiscoError):  # The parts only take space, and a later purge removes them.
+            job.purge()
 
 
 def _has_quoting(read: Node) -> bool:

@@ -21,6 +21,7 @@ from peerdisco.client.jobs import text_splitting
 from peerdisco.functions import json_reader
 from peerdisco.node.coordination import outputs
 from peerdisco.node.coordination.state.giving_up import NodeFaults
+from tests.peerdisco.end_to_end.conftest import wait_until
 
 pytestmark = pytest.mark.ci
 
@@ -131,6 +132,32 @@ def test_an_error_names_the_line_of_the_whole_file(cluster, store, capsys, name,
     with pytest.raises(JobError, match=rf"{name}, line {text.count(chr(10))}: "):
         read(store(name, text), peer=cluster).collect(**SPLIT)
     assert re.search(rf"{RERUN}.*bytes \d+ to {len(text.encode())} of ", capsys.readouterr().err)
+
+
+def test_a_value_that_does_not_fit_the_schema_has_the_line_of_the_whole_file(cluster, store):
+    url = store("a.jsonl", as_json([*make_rows(), {"n": "many"}]))
+    with pytest.raises(BadQuery, match=rf"(?<!of ){re.escape(url)}, line {ROWS + 1}: "):
+        read(url, peer=cluster, schema={"n": int}).collect(**SPLIT)
+
+
+def test_a_second_job_leaves_no_parts_of_the_first_in_a_folder(cluster, store, tmp_path, capsys):
+    rows = make_rows()
+    rows[-2]["note"] = "".join(f"{n}.5,99,invented\n" for n in range(100_000))
+    source = read(store("a.csv", as_csv(rows)), peer=cluster, schema={"n": int, "k": int})
+    target = f"{(tmp_path / 'table').as_uri()}/"
+    source.write(target, mode="append", **SPLIT)
+    assert RERUN in capsys.readouterr().err
+    assert read(target, peer=cluster).count() == ROWS
+    wait_until(lambda: not list(tmp_path.glob("table/_temporary/*/*")), "the removal of the parts")
+
+
+def test_a_rerun_reads_a_file_that_has_grown(cluster, store):
+    url = store("a.jsonl", as_json(make_rows()))
+    job = read(url, peer=cluster).agg(n="count(*)").write("tag://counts", **SPLIT)
+    assert job.status().stages[0].done > 1
+    store("a.jsonl", as_json([*make_rows(), {"n": 0}]))
+    Job(cluster.rerun(job.name), peer=cluster).wait()
+    assert read("tag://counts", peer=cluster).take(1) == [{"n": ROWS + 1}]
 
 
 def test_an_error_of_the_sql_does_not_repeat_a_file_without_quotes(cluster, store, capsys):

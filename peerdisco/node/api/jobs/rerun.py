@@ -21,6 +21,7 @@ from peerdisco.node.coordination.inputs.resolving import (
     resolve,
 )
 from peerdisco.node.coordination.state.kept_outputs import output_address
+from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import Submitted
@@ -237,6 +238,10 @@ def _copy_spec(
         rerun_of=rerun_of,
         rerun_by=rerun_by,
     )
+    splits = tuple((key, url, split) for key, url, split in spec.splits if not is_text_range(split))
+    if splits != spec.splits:
+        # Byte ranges fit one version of a text file, and only a client can choose new ranges.
+        spec = msgspec.structs.replace(spec, splits=splits, surplus_splits=0)
     if spec.reuse is not None and spec.blocks is None:
         # The job that the original has resumed may be gone by now.
         reuse = msgspec.structs.replace(spec.reuse, resumes="", resumed_stages=0, ranges=None)
