@@ -16,13 +16,15 @@ OF_READ_OPTIONS = -3
 
 Jobs before 0.7.0 have none.
 """
-PLANNER = -4, "planner", "0.9"
+PLANNER = -4, "planner", "0.10"
 """The trait of the queries that were planned by the current rules.
 
 The hash of each stage covers the previous stage's hash, and the steps that are new in this stage.
 """
+CHAINED_PLANNERS = {PLANNER, (-4, "planner", "0.9")}
+"""The planners with such hashes. In 0.9.0, `take` did not keep the order of rows that tie."""
 UNCHAINED_PLANNER = -4, "planner", "0.8"
-"""The same rules, but each hash covers all steps of its stage, which takes longer."""
+"""The rules of 0.9.0, but each hash covers all steps of its stage, which takes longer."""
 
 
 def is_earlier_query(spec: JobSpec) -> bool:
@@ -40,7 +42,7 @@ def may_be_replanned(spec: JobSpec) -> bool:
 
 def has_other_planner(spec: JobSpec) -> bool:
     """Return True if the job is a query that this release may plan differently."""
-    return _is_query(spec) and PLANNER not in spec.traits and UNCHAINED_PLANNER not in spec.traits
+    return _is_query(spec) and PLANNER not in spec.traits
 
 
 def _is_query(spec: JobSpec) -> bool:

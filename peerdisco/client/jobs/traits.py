@@ -18,7 +18,13 @@ from peerdisco.messages import JobSpec
 from peerdisco.program.bytecode import attributes_read, code_names, may_use_argument, walk_code
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import find_own_modules, own_modules_by_value
-from peerdisco.spec.earlier_queries import DATASET, OF_READ_OPTIONS, PLANNER, UNCHAINED_PLANNER
+from peerdisco.spec.earlier_queries import (
+    CHAINED_PLANNERS,
+    DATASET,
+    OF_READ_OPTIONS,
+    PLANNER,
+    UNCHAINED_PLANNER,
+)
 from peerdisco.spec.inputs.stage_inputs import may_read, read_later
 from peerdisco.spec.job_options import BYTES, is_total
 from peerdisco.spec.writing.written_output import is_tag
@@ -50,7 +56,7 @@ def compute_traits(
     `types` maps each input's name to the types of its partition columns. The hashes are computed
     in the same way as those of the job that this job resumes.
     """
-    is_chained = resumed is None or PLANNER in resumed.traits
+    is_chained = resumed is None or not CHAINED_PLANNERS.isdisjoint(resumed.traits)
     described: set[int] = set()
     digest = ""
     last = len(spec.stages) - 1 - bool(spec.output)

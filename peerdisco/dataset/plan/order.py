@@ -16,6 +16,7 @@ from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.python_steps import Limit, RowFunction, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
+    BY_PLACE,
     BY_VALUES,
     Aggregate,
     Group,
@@ -67,6 +68,16 @@ def break_sort_ties(node: Node) -> Node:
     if isinstance(step, Sort) and BY_VALUES not in step.order:
         return replace(node, step=Sort([*step.order, BY_VALUES]))
     return node.over(break_sort_ties(*node.inputs)) if _keeps_order(node) else node
+
+
+def plan_top_k(sort: Sort, rows: Node, count: int) -> Sort:
+    """Return a step that finds the first `count` rows of a full sort of `rows`.
+
+    The rule for ties is an ordinary sort term, which nodes of any release can evaluate, and which
+    `cache` and `resume` compare.
+    """
+    is_stable = BY_VALUES not in sort.order and has_order(rows)
+    return replace(sort, order=[*sort.order, BY_PLACE] if is_stable else sort.order, count=count)
 
 
 def break_ties(node: Node, keys: Keys) -> tuple[Node, Ties]:
@@ -161,6 +172,8 @@ def find_order_dependent_nodes(root: Node) -> set[Node]:
     def relies(node: Node) -> bool:
         if getattr(node.step, "ties", None) is Ties.BY_PLACE:
             return True
+        if isinstance(node.step, Sort):
+            return BY_PLACE in node.step.order
         return isinstance(node.step, Limit) and node.step.is_final
 
     return {upstream for node in filter(relies, walk(root)) for upstream in back_from(node)}

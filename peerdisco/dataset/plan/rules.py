@@ -22,6 +22,7 @@ from peerdisco.dataset.plan.growing_joins import spread_growing_joins
 from peerdisco.dataset.plan.join_order import order_joins
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
+from peerdisco.dataset.plan.order import plan_top_k
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.semi_joins import add_semi_joins
@@ -114,7 +115,8 @@ def push_down_top_k(root: Node) -> Node:
     def top_k(node: Node, count: int) -> Node | None:
         step = node.step
         if isinstance(step, Sort):
-            steps = map(_local_then_global, precompute_random_terms(replace(step, count=count)))
+            first = plan_top_k(step, node.inputs[0], count)
+            steps = map(_local_then_global, precompute_random_terms(first))
             return _chain_steps(node, chain.from_iterable(steps), *node.inputs)
         is_row_by_row = isinstance(step, Project) and not any(
             term.unnests for term in step.expressions

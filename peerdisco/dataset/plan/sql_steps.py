@@ -43,6 +43,8 @@ ASCENDING = "ASC NULLS LAST"
 ROW_NUMBER = "row_number() OVER ()"
 BY_VALUES = Expression("row(*COLUMNS(*))", "all values", EVERY, order=ASCENDING)
 """A final sort term that breaks ties by comparing all columns."""
+BY_PLACE = Expression(ROW_NUMBER, "input order", (), order=ASCENDING)
+"""A final sort term that keeps tied rows in the order in which they arrive."""
 
 Keys = tuple[str, ...]
 Partitioning = tuple[frozenset[str], ...] | None
@@ -498,7 +500,11 @@ class Distinct(SqlStep):
 
 @dataclass(frozen=True)
 class Sort(SqlStep):
-    """A plan step that sorts rows, and keeps only the first `count` rows if that is set."""
+    """A plan step that sorts rows, and keeps only the first `count` rows if that is set.
+
+    A full sort keeps tied rows in their input order. With `count`, only `order` decides, so it ends
+    with `BY_PLACE` or `BY_VALUES` wherever ties matter. See `plan_top_k` in `order.py`.
+    """
 
     order: Sequence[Expression]
     count: int | None = None

@@ -69,6 +69,11 @@ def sort_ids(rows, order, **options):
     return rows.sort(order).select(value="id").collect(**options).to_arrow()[0].to_pylist()
 
 
+def take_ids(rows, count, **options):
+    options = {"runner": "inline", "partitions": 7, "split_size": 0} | options
+    return [row["id"] for row in rows.take(count, **options)]
+
+
 def ids_in_duckdb(table, order):
     with duckdb.connect() as database:
         database.register("rows", table)
@@ -84,7 +89,9 @@ def test_every_type_sorts_as_in_duckdb_and_ties_keep_their_order(table, tmp_path
     rows = write_parts(table, tmp_path / "rows", 3)
     for direction in DIRECTIONS:
         order = f"{name.upper()} {direction}, double desc nulls last"
-        assert ids_in_duckdb(table, order) == sort_ids(rows, order), order
+        expected = ids_in_duckdb(table, order)
+        assert expected == sort_ids(rows, order), order
+        assert expected[:400] == take_ids(rows.sort(order), 400), order
 
 
 @pytest.mark.ci
@@ -126,3 +133,43 @@ def test_a_cluster_with_older_nodes_receives_the_plan_that_they_know(table, tmp_
     assert not any(isinstance(node.step, SortByColumns) for node in walk(plan.root))
     monkeypatch.setattr(running, "choose", lambda *_: old)
     assert expected == sort_ids(rows, "double desc")
+
+
+TIED = {
+    "plain": lambda rows: rows.sort("small desc"),
+    "computed": lambda rows: rows.sort("small % 2").with_columns(twice="id * 2").drop("word"),
+    "twice": lambda rows: rows.sort("word desc").sort("small"),
+    "twice, apart": lambda rows: rows.sort("id desc").with_columns(odd="id % 2").sort("odd"),
+    "filtered": lambda rows: rows.sort("small").filter("id % 3 > 0"),
+    "inferred": lambda rows: rows.map(dict).sort("small"),
+    "parallel": lambda rows: rows.map(dict, parallel=True, task_rows=70).sort("small"),
+    "unnested": lambda rows: rows.with_columns(id="unnest([id, -id])").sort("small"),
+    "limited": lambda rows: rows.limit(800).sort("small"),
+    "sql": lambda rows: peerdisco.query("from t order by small desc", t=rows),
+}
+
+
+@pytest.mark.ci("twice")
+@pytest.mark.parametrize("name", TIED)
+def test_take_returns_the_first_rows_of_collect_even_if_they_tie(table, tmp_path, name):
+    rows = TIED[name](write_parts(table.select(["id", "small", "word"]), tmp_path / "rows", 12))
+    expected = [row["id"] for row in rows.collect(runner="inline")]
+    for count in (5, 300):
+        assert expected[:count] == take_ids(rows, count)
+        assert expected[:count] == take_ids(rows, count, partitions=None, single_task=True)
+
+
+def test_take_keeps_the_order_of_ties_in_a_direct_scan_of_several_splits(tmp_path):
+    ids = range(300_000)
+    table = pa.table({"id": ids, "stars": [number * 7919 % 5003 for number in ids]})
+    parquet.write_table(table, tmp_path / "a.parquet", 30_000)
+    rows = peerdisco.read((tmp_path / "a.parquet").as_uri()).sort("stars desc")
+    expected = ids_in_duckdb(table, "stars desc")[:100]
+    for split_size in (0, 1 << 20):
+        assert expected == take_ids(rows, 100, split_size=split_size)
+
+
+def test_limit_still_breaks_ties_by_values():
+    rows = peerdisco.from_items([{"id": number, "stars": 1} for number in (3, 1, 2)]).sort("stars")
+    assert take_ids(rows.limit(2), 2) == [1, 2]
+    assert take_ids(rows, 2) == [3, 1]
