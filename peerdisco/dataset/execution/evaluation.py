@@ -29,7 +29,7 @@ from peerdisco.dataset.execution.inference import (
     infer_json_types,
     infer_table_types,
 )
-from peerdisco.dataset.execution.keys import count_keys, may_repeat_keys
+from peerdisco.dataset.execution.keys import count_keys, has_unique_keys
 from peerdisco.dataset.execution.row_counts import count_rows, counting_source_rows
 from peerdisco.dataset.execution.row_places import RowPlaces
 from peerdisco.dataset.execution.sampling import sample_source
@@ -57,6 +57,7 @@ from peerdisco.dataset.plan.python_steps import (
     convert_valid_rows,
     filter_tables,
 )
+from peerdisco.dataset.plan.row_growth import never_adds_rows
 from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
 from peerdisco.dataset.plan.totals import Totals
 from peerdisco.dataset.plan.vectors import warn_of_stacking
@@ -489,26 +490,40 @@ class Evaluation:
         """Return True if a join should hash its left side. DuckDB cannot know the sizes of streams.
 
         Every task receives the whole of a broadcast. The more tasks there are, the more likely
-        are a task's own rows the smaller side, and hashing the broadcast would repeat work.
+        are a task's own rows the smaller side, and hashing the broadcast would repeat work. The
+        size of those rows is known only from the task's input, so no step may have added any.
         """
         assert isinstance(node.step, Join)
         sizes = [query.size for query in inputs]
         for side, table in enumerate(map(self._broadcast, node.inputs)):
-            if table is not None and len(table) >= LARGE_BROADCAST_ROWS:
+            if table is None:
+                continue
+            own = 1 - side
+            if len(table) >= LARGE_BROADCAST_ROWS:
                 sizes[side] = estimate_hashed_bytes(len(table), table.nbytes)
-                sizes[1 - side] = inputs[1 - side].hashed_bytes
-                is_smaller = sizes[1 - side] < sizes[side]
-                if is_smaller and any(map(self._may_multiply_rows, walk(node.inputs[1 - side]))):
-                    sizes[1 - side] = math.inf
+                sizes[own] = inputs[own].hashed_bytes
+            if sizes[own] <= sizes[side] and not self._has_bounded_rows(node.inputs[own]):
+                sizes[own] = math.inf
         return node.step.builds_on_left(*sizes)
 
-    def _may_multiply_rows(self, node: Operator) -> bool:
-        """Return True for a join in which a row may match several rows of a broadcast."""
-        step = node.step
-        if node not in self._running or not isinstance(step, Join) or step.only_filters:
+    def _has_bounded_rows(self, node: Operator) -> bool:
+        """Return True if an operator is known to produce no more rows than the task has read."""
+        is_measured = node in self._spools.sizes or self._broadcast(node) is not None
+        if is_measured or node not in self._running:
+            return True
+        if not all(map(self._has_bounded_rows, node.inputs)):
             return False
-        sides = zip(map(self._broadcast, node.inputs), step.keys, strict=True)
-        return any(table is not None and may_repeat_keys(table, keys) for table, keys in sides)
+        return never_adds_rows(node.step) or self._joins_unique_broadcast(node)
+
+    def _joins_unique_broadcast(self, node: Operator) -> bool:
+        """Return True for a join in which each row matches at most one row of a broadcast."""
+        if not isinstance(node.step, Join):
+            return False
+        for side, keys in zip(node.inputs, node.step.keys, strict=True):
+            if (table := self._broadcast(side)) is not None:
+                check = partial(has_unique_keys, self._session.engine, table, keys)
+                return self._session.get_or_compute(f"unique keys of {side.name}", check)
+        return False
 
     def _with_totals(self, node: Operator, exchange: Operator, step: Totals) -> Query:
         """Return the rows of a window over all rows, in a task that has only some of the rows."""

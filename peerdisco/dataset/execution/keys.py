@@ -14,12 +14,10 @@ from peerdisco.dataflow.columns.hashing import partitions_of
 from peerdisco.dataflow.columns.nesting import is_extension
 from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataset.plan.sql_steps import EVERY, KEY, Keys
+from peerdisco.dataset.sql.engine import Engine, Query, Stream, quoted
 from peerdisco.dataset.sql.types import to_duckdb_array
 from peerdisco.dataset.tables.schemas import find_field, lowercase_names
 from peerdisco.errors import BadQuery
-
-SAMPLE_ROWS = 4096
-"""A sample of this size nearly always shows a repeat if a million rows have each key twice."""
 
 
 def add_shuffle_keys(table: pa.Table, names: Keys | None) -> tuple[pa.Table, list[str]]:
@@ -70,15 +68,23 @@ def count_keys(tables: Iterable[pa.Table], names: Keys) -> int:
     return len(pa.chunked_array(map(pa.array, hashes), pa.uint32()).unique())
 
 
-def may_repeat_keys(table: pa.Table, names: Keys) -> bool:
-    """Guess from a fixed sample whether several rows have the same key."""
+def has_unique_keys(engine: Engine, table: pa.Table, names: Keys) -> bool:
+    """Return True if no two rows have the same key. Null keys do not count, as in a join."""
     if len(table) < 2 or not names:
-        return len(table) > 1
+        return len(table) < 2
     keys = table.select(sorted({find_field(table.schema, name).name for name in names}))
-    if any(pa.types.is_nested(kind) or is_extension(kind) for kind in keys.schema.types):
-        return True  # Hashing such keys is slow, and can fail.
-    rows = np.random.default_rng(0).choice(len(keys), min(len(keys), SAMPLE_ROWS), replace=False)
-    return count_keys([keys.take(rows)], EVERY) < len(rows)
+    if keys.num_columns == 1 and pa.types.is_integer(keys[0].type):  # This is much faster than SQL.
+        numbers = np.sort(keys[0].drop_null().to_numpy())
+        return bool((numbers[1:] != numbers[:-1]).all())
+    rows = Query(keys.schema, "FROM keys", {"keys": Stream(keys.schema, [keys])})
+    columns = list(map(quoted, keys.column_names))
+    text = (
+        f"SELECT true AS repeats FROM {rows.as_input} "  # noqa: S608 - The names are quoted.
+        f"WHERE {' AND '.join(f'{name} IS NOT NULL' for name in columns)} "
+        f"GROUP BY {', '.join(columns)} HAVING count(*) > 1 LIMIT 1"
+    )
+    repeats = engine.run(Query(pa.schema({"repeats": pa.bool_()}), text, rows.streams))
+    return not sum(map(len, repeats))
 
 
 def _hash(value: Any) -> int | None:

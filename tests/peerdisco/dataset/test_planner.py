@@ -314,6 +314,48 @@ def test_a_task_does_not_hash_rows_that_a_join_has_multiplied(tmp_path, monkeypa
     assert choices == {("inner", False), ("left", repeats == 1)}
 
 
+def _with_one_repeat(rows, key):
+    tags = pa.table({"k": [*range(50_000), 7], "tag": range(50_001)})
+    return rows.with_columns(k=key).join(from_items(tags).with_columns(k=key), "k", broadcast=True)
+
+
+def _with_unique_strings(rows):
+    tags = from_items(pa.table({"k": [*map(str, range(1000)), None, None], "tag": range(1002)}))
+    return rows.with_columns(k="k::varchar").join(tags, "k", broadcast=True)
+
+
+EARLIER_STEPS = {
+    "filter": (True, lambda rows: rows.filter("k > 3").with_columns(tag="k + 1")),
+    "unique strings": (True, _with_unique_strings),
+    "expression": (False, lambda rows: rows.with_columns(tag="unnest([k, k + 1])")),
+    "macro": (False, lambda rows: rows.with_columns(tag="generate_subscripts([k, k], 1)")),
+    "method": (False, lambda rows: rows.with_columns(tag="[k, k + 1]").unnest("tag")),
+    "one repeated number": (False, lambda rows: _with_one_repeat(rows, "k")),
+    "one repeated string": (False, lambda rows: _with_one_repeat(rows, "k::varchar")),
+}
+
+
+@pytest.mark.ci("400000-expression")
+@pytest.mark.parametrize("name", EARLIER_STEPS)
+@pytest.mark.parametrize("names", [99_000, 400_000])
+def test_a_task_hashes_its_own_rows_only_if_no_step_adds_any(tmp_path, monkeypatch, name, names):
+    is_bounded, add_steps = EARLIER_STEPS[name]
+    parquet.write_table(pa.table({"k": [n % 1000 for n in range(60_000)]}), tmp_path / "a.parquet")
+    rows = add_steps(read((tmp_path / "a.parquet").as_uri()))
+    wide = table(number=range(names), **dict.fromkeys("abcd", range(names)))
+    choices = set()
+    choose = Join.builds_on_left
+
+    def record(step, *sizes):
+        if step.keys[0] == ("tag",):
+            choices.add(choose(step, *sizes))
+        return choose(step, *sizes)
+
+    monkeypatch.setattr(Join, "builds_on_left", record)
+    unordered(rows.join(wide, {"tag": "number"}, broadcast=True).agg(n="sum(a + b + c + d)"))
+    assert choices == {is_bounded}
+
+
 @pytest.mark.parametrize("how", ["inner", "left", "right", "full", "semi", "anti"])
 def test_steps_that_only_copy_columns_are_bound_as_duckdb_binds_them(monkeypatch, how):
     left = table(K=pa.array([1], pa.int32()), name=["a"], **{"": [0.5]})
