@@ -60,7 +60,7 @@ class PartsTable:
     def _read_footer(self, number: int, name: str) -> Footer:
         _, file = self._sources.open(number)
         partition: dict[str, Any] = {}
-        read = partial(read_parquet, is_needed=lambda _: False, on_added=partition.update)
+        read = partial(read_parquet, is_needed=lambda *_: False, on_added=partition.update)
         schema = next(read(file, name, None, partition_values(name), 1)).schema.remove_metadata()
         schema = self._schemas.setdefault(schema, schema)  # thousands of parts share a few
         values = {

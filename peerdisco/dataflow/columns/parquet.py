@@ -27,7 +27,6 @@ from peerdisco.dataflow.columns.footers import (
 from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.columns.parquet_file import ParquetFile
 from peerdisco.dataflow.columns.range_index import range_index, with_index
-from peerdisco.dataflow.columns.statistics import has_misordered_bounds
 from peerdisco.dataflow.columns.widths import READ_BYTES, estimate_row_bytes, find_leaves
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.spec.reports.warning_texts import COLUMN_LEFT_OUT
@@ -47,7 +46,7 @@ def read_parquet(
     batch_rows: int,
     split: tuple[int, int] = (0, 1),
     warn: Callable[[str], None] | None = None,
-    is_needed: Callable[[Any], bool] | None = None,
+    is_needed: Callable[[Any, int], bool] | None = None,
     *,
     is_compact: bool = False,
     on_added: Callable[[Mapping[str, object]], None] = lambda _: None,
@@ -63,8 +62,8 @@ def read_parquet(
     column of that name. In a table that peerdisco wrote, they receive their recorded types.
     `on_added` is called with the constants that remain.
 
-    A row group may be skipped if `is_needed` returns False for its metadata. `is_compact` selects
-    the types of `compact.py`. `on_footer` is called with the file's metadata.
+    A row group may be skipped if `is_needed` returns False for the file's metadata and the group's
+    number. `is_compact` selects the types of `compact.py`. `on_footer` is called with the metadata.
     """
     opened = partial(ParquetFile, fd, pre_buffer=not is_local(fd))  # there, small reads cost less
     try:
@@ -100,8 +99,8 @@ def read_parquet(
             stored = [column for column in stored if column not in unknown]
     first, groups = row_groups(file.metadata, *split)
     has_index = index and (stored is None or index.name in stored)
-    if is_needed is not None and not has_misordered_bounds(file.metadata):
-        needed = [group for group in groups if is_needed(file.metadata.row_group(group))]
+    if is_needed is not None:
+        needed = [group for group in groups if is_needed(file.metadata, group)]
         groups = groups if has_index and needed else needed  # an index counts the rows in between
     rows = _choose_batch_rows(fd, file.metadata, groups, stored, batch_rows)
     if _has_large_groups(file.metadata, groups, stored):

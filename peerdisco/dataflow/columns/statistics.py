@@ -1,4 +1,8 @@
-"""Uses the statistics of a Parquet row group to decide whether it can contain matching rows."""
+"""Uses the statistics of a Parquet row group to decide whether it can contain matching rows.
+
+`trusted_statistics` decides which minimums and maximums are believed. Any code that skips rows or
+files because of a footer, or lets DuckDB do so, must obtain the bounds from that function.
+"""
 
 from __future__ import annotations
 
@@ -28,13 +32,16 @@ _UNKNOWN = (AttributeError, KeyError, TypeError, ValueError, ArithmeticError, No
 def may_hold(
     bounds: Iterable[Bound],
     constants: Mapping[str, object],
-    group: Any,
+    metadata: Any,
+    number: int,
     columns: Iterable[int] | None = None,
 ) -> bool:
-    """Return False if no row of the group can satisfy all bounds. `constants` are partition values.
+    """Return False if no row of a file's row group `number` can satisfy all bounds.
 
-    `columns` saves time for a wide table: only the columns with these indexes are inspected.
+    `constants` are partition values. `columns` saves time for a wide table: only the columns with
+    these indexes are inspected.
     """
+    group = metadata.row_group(number)
     chunks = map(group.column, range(group.num_columns) if columns is None else columns)
     by_path: dict[str, Any] = {}
     for chunk in chunks:  # the column "a.b" and the field b of a have the same path
@@ -45,7 +52,9 @@ def may_hold(
             raise ValueError(f"unknown operator {operator!r}: use one of {', '.join(_EXCLUDES)}")
         with suppress(*_UNKNOWN):
             if column in by_path:
-                statistics = by_path[column].statistics
+                statistics = trusted_statistics(metadata, by_path[column])
+                if statistics is None:
+                    continue
                 least, most = statistics.min, statistics.max
             else:
                 least = most = constants[column]
@@ -59,15 +68,38 @@ def _excludes_all(least: Any, most: Any, keys: Any) -> bool:
     return position == len(keys) or bool(most < keys[position])
 
 
-def has_misordered_bounds(metadata: Any) -> bool:
-    """Return True if a file has columns whose minimum and maximum may be wrong.
+def trusted_statistics(metadata: Any, chunk: Any) -> Any | None:
+    """Return the statistics of a file's column chunk, or None unless their bounds can be trusted.
+
+    Arrow itself hides the bounds whose sort order is undefined. A minimum above the maximum shows
+    that the writer used the wrong order, as Polars 0.20 did for unsigned integers, or that it left
+    out a long maximum.
+    """
+    with suppress(*_UNKNOWN):
+        statistics = chunk.statistics
+        if statistics.has_min_max and not _is_from_faulty_writer(metadata, statistics):
+            least, most = _comparable_bounds(statistics)
+            return statistics if least <= most else None
+    return None
+
+
+def _comparable_bounds(statistics: Any) -> tuple[Any, Any]:
+    """Return the bounds in a form that has the column's order, and that Python can always hold."""
+    kind = statistics.logical_type.type
+    if kind in ("INT", "DECIMAL"):  # Raw unsigned integers and decimals have another order.
+        return statistics.min, statistics.max
+    return statistics.min_raw, statistics.max_raw
+
+
+def _is_from_faulty_writer(metadata: Any, statistics: Any) -> bool:
+    """Return True if the bounds may be wrong even though they are in order.
 
     Before version 1.10, parquet-mr compared the bytes of decimals as signed numbers. fastparquet
     stores the first and the last category of a categorical column, whatever their values are.
     """
-    if (metadata.created_by or "").startswith("fastparquet"):
+    writer = metadata.created_by or ""
+    if writer.startswith("fastparquet"):
         return b'"categorical"' in (metadata.metadata or {}).get(b"pandas", b"")
-    if not re.match(r"parquet-mr($| \(| version 1\.\d\.)", metadata.created_by or ""):
-        return False
-    decimals = (column for column in metadata.schema if column.logical_type.type == "DECIMAL")
-    return any(column.physical_type.endswith("BYTE_ARRAY") for column in decimals)
+    is_bytes = statistics.physical_type.endswith("BYTE_ARRAY")
+    is_decimal = is_bytes and statistics.logical_type.type == "DECIMAL"
+    return is_decimal and bool(re.match(r"parquet-mr($| \(| version 1\.\d\.)", writer))

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from peerdisco.dataflow.columns.statistics import trusted_statistics
+
 EXACT_FLOAT_MAX = 1 << 53
 """A double holds every integer up to this magnitude."""
 _NANOSECONDS_MAX = (1 << 63) - 1
@@ -34,7 +36,8 @@ def columns_with_large_values(metadata: Any) -> set[str]:
         if column.physical_type != "INT64":
             continue
         least, most = _safe_range(str(column.logical_type))
-        if not all(_is_within(chunk, least, most) for chunk in _chunks(metadata, number)):
+        chunks = _chunks(metadata, number)
+        if not all(_is_within(metadata, chunk, least, most) for chunk in chunks):
             paths.add(column.path.replace(".list.element", ""))
     return paths
 
@@ -48,17 +51,18 @@ def _safe_range(logical_type: str) -> tuple[int, int]:
     return (0 if "isSigned=false" in logical_type else -most), most
 
 
-def _is_within(chunk: Any, least: int, most: int) -> bool:
-    statistics = chunk.statistics
-    if statistics is None or not statistics.has_min_max:
+def _is_within(metadata: Any, chunk: Any, least: int, most: int) -> bool:
+    statistics = trusted_statistics(metadata, chunk)
+    if statistics is None:
         return _is_all_null(chunk)
     return all(least <= value <= most for value in (statistics.min_raw, statistics.max_raw))
 
 
-def has_trusted_bounds(chunk: Any) -> bool:
-    """Return True if Arrow accepts a column chunk's minimum and maximum, or it has only nulls."""
-    statistics = chunk.statistics
-    return statistics is not None and (statistics.has_min_max or _is_all_null(chunk))
+def has_trusted_bounds(metadata: Any, chunk: Any) -> bool:
+    """Return True if a column chunk's minimum and maximum are trusted, or it has only nulls."""
+    if trusted_statistics(metadata, chunk) is not None:
+        return True
+    return chunk.statistics is not None and _is_all_null(chunk)
 
 
 def _is_all_null(chunk: Any) -> bool:

@@ -2,7 +2,7 @@
 
 DuckDB can then decode the columns of a filter or a join key first, and skip most of the other
 columns. A direct scan is used only where both readers return the same values: for flat columns
-that each file stores under their exact names and types, with statistics that Arrow trusts.
+that each file stores under their exact names and types, with bounds that can be trusted.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from pyarrow import types
 
 from peerdisco.dataflow.columns.footers import footer_of, parse_footer
 from peerdisco.dataflow.columns.parquet import BUFFERED_BATCHES, row_groups
-from peerdisco.dataflow.columns.statistics import has_misordered_bounds, may_hold
+from peerdisco.dataflow.columns.statistics import may_hold
 from peerdisco.dataflow.columns.value_ranges import has_trusted_bounds
 from peerdisco.dataflow.columns.widths import estimate_row_bytes
 from peerdisco.dataset.execution.source_files import SourceFiles
@@ -127,20 +127,20 @@ def _scan(
     needed_files = []
     for (local, file), footer in zip(opened, footers, strict=True):
         metadata = parse_footer(footer)
-        if not metadata.schema.equals(layout) or has_misordered_bounds(metadata):
+        if not metadata.schema.equals(layout):
             return None
         number, count = (local.split.number, local.split.count) if local.split else (0, 1)
         first, indexes = row_groups(metadata, number, count)
         groups = list(map(metadata.row_group, indexes))
-        # Arrow hides bounds whose sort order is wrong or undefined, but DuckDB would use them.
+        # DuckDB would use even the bounds that are known to be wrong.
         chunks = (group.column(index) for group in groups for index in columns)
-        if not all(map(has_trusted_bounds, chunks)):
+        if not all(has_trusted_bounds(metadata, chunk) for chunk in chunks):
             return None
         starts = accumulate((group.num_rows for group in groups), initial=first)
         needed = [
             range(start, start + group.num_rows)
-            for start, group in zip(starts, groups, strict=False)
-            if not bounds or may_hold(bounds, {}, group, columns)
+            for start, index, group in zip(starts, indexes, groups, strict=False)
+            if not bounds or may_hold(bounds, {}, metadata, index, columns)
         ]
         rows += sum(map(len, needed))
         size += os.fstat(file.fileno()).st_size // count

@@ -76,21 +76,18 @@ class KeyColumn:
         least = -count // 2 if pa.types.is_signed_integer(self.arrow_type) else 0
         return least, least + count
 
-    def trusts(self, column: Any) -> bool:
+    def is_comparable(self, column: Any) -> bool:
         """Return True if the statistics of a file's key column can be compared with keys."""
-        trusted = _PARQUET_TYPES[self.python_type] if self.python_type else set()
-        return (column.physical_type, column.logical_type.type) in trusted
+        comparable = _PARQUET_TYPES[self.python_type] if self.python_type else set()
+        return (column.physical_type, column.logical_type.type) in comparable
 
     def read_bounds(self, statistics: Any) -> tuple[Comparable, Comparable] | None:
-        """Return the minimum and maximum in a row group's statistics, or None if one is missing."""
-        if statistics is None or not statistics.has_min_max:
+        """Return the minimum and maximum in a result of `trusted_statistics`, which may be None."""
+        if statistics is None:
             return None
         if self.python_type is int:  # The raw form of a large unsigned integer is negative.
-            least, most = statistics.min, statistics.max
-        else:
-            least, most = statistics.min_raw, statistics.max_raw
-        # Some versions of Arrow report an empty maximum if a long string was left out.
-        return (least, most) if least <= most else None
+            return statistics.min, statistics.max
+        return statistics.min_raw, statistics.max_raw
 
 
 def successor(key: Comparable) -> Comparable:

@@ -14,7 +14,7 @@ from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.columns.parquet import read_parquet
 from peerdisco.dataflow.columns.parquet_file import ParquetFile
 from peerdisco.dataflow.columns.range_index import RangeIndex, range_index, with_index
-from peerdisco.dataflow.columns.statistics import has_misordered_bounds
+from peerdisco.dataflow.columns.statistics import trusted_statistics
 from peerdisco.dataset.lookup.keys import KeyColumn
 from peerdisco.dataset.lookup.row_groups import RowGroup
 from peerdisco.dataset.sources.files import File
@@ -62,19 +62,15 @@ class Part:
             if constant is None:
                 return
             bounds = constant, constant
-        is_trusted = (
-            leaf is not None
-            and key.trusts(footer.schema.column(leaf))
-            and not has_misordered_bounds(footer)
-        )
+        is_comparable = leaf is not None and key.is_comparable(footer.schema.column(leaf))
         first_row = 0
         for number in range(footer.num_row_groups):
             group = footer.row_group(number)
             nulls = 0
             if leaf is not None and (statistics := group.column(leaf).statistics) is not None:
                 nulls = statistics.null_count or 0
-            if is_trusted:
-                bounds = key.read_bounds(statistics)
+            if is_comparable:
+                bounds = key.read_bounds(trusted_statistics(footer, group.column(leaf)))
             if nulls < group.num_rows:
                 yield RowGroup(position, number, first_row, group.num_rows, *(bounds or ()))
             first_row += group.num_rows
@@ -110,7 +106,9 @@ def inspect_part(string_partitions: Sequence[str], content: Any, file: File) -> 
     constants: dict[str, object] = {}
     folders = partition_values(file.name, string_partitions)
     callbacks: dict[str, Any] = {"on_added": constants.update, "on_footer": footers.append}
-    next(read_parquet(content, file.name, None, folders, 1, is_needed=lambda _: False, **callbacks))
+    next(
+        read_parquet(content, file.name, None, folders, 1, is_needed=lambda *_: False, **callbacks)
+    )
     schema = ParquetFile(content, metadata=footers[0]).schema_arrow
     index = range_index(schema, lambda: footers[0].num_rows)
     blob = blob_id(readable(cast("Sequence[str]", file.place))[0])

@@ -71,7 +71,7 @@ def _with_columns(
         partitions: dict[str, Any] = {}
         footers: list[Any] = []
         read = partial(read_parquet, on_added=partitions.update, on_footer=footers.append)
-        empty = next(read(content, file.name, None, constants, 1, is_needed=lambda _: False))
+        empty = next(read(content, file.name, None, constants, 1, is_needed=lambda *_: False))
         return mark_geometries(empty.schema, footers[0]), partitions
 
     inspected = inspect_columns(cluster, files, inspect)

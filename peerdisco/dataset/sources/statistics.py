@@ -25,6 +25,7 @@ from peerdisco.client.file_cache import FILE_CACHE
 from peerdisco.client.jobs.splitting import SPLIT_BYTES_MIN
 from peerdisco.client.runs.current import current_run
 from peerdisco.dataflow.columns.footers import metadata_of
+from peerdisco.dataflow.columns.statistics import trusted_statistics
 from peerdisco.dataflow.columns.widths import SHORT_BYTES, estimate_row_bytes
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, inspect_files, limit_read_ahead
@@ -212,7 +213,7 @@ def statistics_from_footers(
                 if name in compared:
                     if chunk.has_dictionary_page:
                         dictionary_encoded.add(name)
-                    values.setdefault(name, []).extend(_extremes(chunk))
+                    values.setdefault(name, []).extend(_extremes(footer, chunk))
     columns = {}
     for name, data_type in zip(map(str.lower, schema.names), schema.types, strict=True):
         stored = sizes.get(name, 0) / max(1, rows_seen)
@@ -292,9 +293,9 @@ def as_number(value: object) -> float | None:
     return float(value) if isinstance(value, int | float | Decimal) else None
 
 
-def _extremes(chunk: Any) -> list[float | None]:
+def _extremes(footer: Any, chunk: Any) -> list[float | None]:
     try:
-        known = chunk.statistics
+        known = trusted_statistics(footer, chunk)
         return [as_number(known.min), as_number(known.max)] if known else []
     except (ValueError, OverflowError, pa.ArrowException):  # Python cannot represent the value.
         return []

@@ -80,8 +80,7 @@ class Match:
             return paths
         candidates = []
         for path, footer in zip(paths, table.footers(paths), strict=True):
-            groups = map(footer.row_group, range(footer.num_row_groups))
-            if any(may_hold(stored, {}, group) for group in groups):
+            if any(may_hold(stored, {}, footer, group) for group in range(footer.num_row_groups)):
                 candidates.append(path)
         return candidates
 

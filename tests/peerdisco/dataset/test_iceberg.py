@@ -15,6 +15,7 @@ pytest.importorskip("pyiceberg")
 import pyarrow as pa  # noqa: E402
 from pyiceberg import transforms, types  # noqa: E402
 from pyiceberg.expressions import EqualTo  # noqa: E402
+from pyiceberg.io.pyarrow import StatsAggregator  # noqa: E402
 from pyiceberg.manifest import DataFileContent, FileFormat  # noqa: E402
 from pyiceberg.typedef import Record  # noqa: E402
 
@@ -125,6 +126,16 @@ def test_files_that_cannot_match_are_skipped(catalog):
     orders = read(table)
     for condition in ("id = 2", "shop in ('north', 'x')", "t < '2026-01-02'", "price > 1"):
         assert "skip 3 of 4 files" in orders.filter(condition).explain(runner="inline"), condition
+
+
+def test_a_minimum_above_the_maximum_skips_no_file(catalog, monkeypatch):
+    table = catalog.create_table("shop.ids", pa.schema({"id": "int64"}))
+    with monkeypatch.context() as patch:
+        least, most = StatsAggregator.min_as_bytes, StatsAggregator.max_as_bytes
+        patch.setattr(StatsAggregator, "min_as_bytes", most)
+        patch.setattr(StatsAggregator, "max_as_bytes", least)
+        table.append(pa.table({"id": range(100)}))
+    assert read(table).filter("id = 50").count(runner="inline") == 1
 
 
 def test_buckets_are_skipped(catalog):

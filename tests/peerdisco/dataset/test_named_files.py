@@ -12,7 +12,7 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import BadInput, from_items, query, read
+from peerdisco import BadInput, from_items, query, read, sql
 from peerdisco.dataset.execution import direct_scans, streams
 
 pytestmark = pytest.mark.ci
@@ -128,6 +128,31 @@ def test_parquet_bounds_without_a_sort_order_are_ignored(tmp_path, monkeypatch):
     footer += b"\0"
     path.write_bytes(data[:start] + footer + len(footer).to_bytes(4, "little") + b"PAR1")
     assert read(path).filter("priority = 'mmm'").count(runner="inline") == 1
+
+
+@pytest.mark.ci("1-uint64")
+@pytest.mark.parametrize("kind", ["uint64", "uint32", "int64", "string"])
+@pytest.mark.parametrize("rows_min", [1, 100])
+def test_a_minimum_above_the_maximum_is_ignored(tmp_path, monkeypatch, kind, rows_min):
+    monkeypatch.setattr(direct_scans, "ROWS_MIN", rows_min)
+    largest = {"uint64": 2**64 - 9, "uint32": 2**32 - 9}.get(kind, 777_777)
+    keys = pa.array([111_111, 555_555, largest], pa.uint64()).cast(kind)
+    path = tmp_path / "hashes.parquet"
+    parquet.write_table(pa.table({"k": keys}), path)
+    least, most = (
+        key.encode() if kind == "string" else key.to_bytes(keys.type.byte_width, "little")
+        for key in keys.to_pylist()[::2]
+    )
+    data = path.read_bytes()
+    start = -8 - int.from_bytes(data[-8:-4], "little")
+    pieces = (piece.replace(most, least) for piece in data[start:].split(least))
+    path.write_bytes(data[:start] + most.join(pieces))
+    rows = read(path)
+    for operator, expected in (("=", 1), ("<", 1), (">=", 2)):
+        condition = sql(f"k {operator} $key", key=keys[1].as_py())
+        assert rows.filter(condition).count(runner="inline") == expected
+    wanted = from_items(pa.table({"k": keys[1:2]}))
+    assert rows.join(wanted, "k", broadcast=True).count(runner="inline") == 1
 
 
 @pytest.mark.parametrize("rows_min", [1, 100])

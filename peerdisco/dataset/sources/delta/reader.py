@@ -19,7 +19,7 @@ from peerdisco.dataflow.columns.conversion import converted
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, with_inner_arrays
 from peerdisco.dataflow.columns.parquet import first_row, read_parquet, row_groups
-from peerdisco.dataflow.columns.statistics import Bound, has_misordered_bounds, may_hold
+from peerdisco.dataflow.columns.statistics import Bound, may_hold
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataset.sources import decoding
@@ -96,8 +96,6 @@ def delta_file_reader(
     in_file = (field for field in fields if field.name not in file.partition)
     names = _match_fields(in_file, metadata.schema.to_arrow_schema(), mapping)
     bounds = [(names[name], sign, value) for name, sign, value in skip_unless if name in names]
-    if bounds and has_misordered_bounds(metadata):  # The mask must fit the groups that are read.
-        bounds = []
     is_needed = partial(may_hold, bounds, {}) if bounds else None
     is_kept = mask_of_split(file, metadata, split, bounds) if file.deletions else None
     for batch in read_parquet(fd, url, [*names.values()], {}, BATCH_ROWS, split, None, is_needed):
@@ -139,7 +137,7 @@ def mask_of_split(
     masks = (
         is_kept[starts[number] : starts[number + 1]]
         for number in row_groups(metadata, *split)[1]
-        if may_hold(bounds, {}, groups[number])
+        if may_hold(bounds, {}, metadata, number)
     )
     return np.concatenate([is_kept[:0], *masks])
 

@@ -29,7 +29,7 @@ from pyiceberg.types import DoubleType, FloatType, StructType
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.nesting import inner_arrays, with_inner_arrays
 from peerdisco.dataflow.columns.parquet import read_parquet
-from peerdisco.dataflow.columns.statistics import Bound, has_misordered_bounds, may_hold
+from peerdisco.dataflow.columns.statistics import Bound, may_hold
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataset.sources.delta.reader import DataFile, count_rows_before, mask_of_split
@@ -104,7 +104,7 @@ def iceberg_file_reader(
         converter = _Converter(selection, columns, metadata.schema.to_arrow_schema(), file)
     except (TypeError, ValueError, UnsupportedPyArrowTypeException) as error:
         raise _mismatch(url, error) from None
-    bounds = [] if has_misordered_bounds(metadata) else list(converter.rename(skip_unless))
+    bounds = list(converter.rename(skip_unless))
     is_needed = partial(may_hold, bounds, {}) if bounds else None
     is_kept = mask_of_split(file, metadata, split, bounds) if file.deletions else None
     for batch in read_parquet(fd, url, converter.names, {}, BATCH_ROWS, split, None, is_needed):

@@ -12,6 +12,7 @@ from typing import Any
 
 import pyarrow as pa
 from pyiceberg import expressions, types
+from pyiceberg.conversions import from_bytes
 from pyiceberg.expressions.visitors import (
     _InclusiveMetricsEvaluator,
     expression_evaluator,
@@ -91,4 +92,16 @@ def _build_test(snapshot: Snapshot, field: Any, predicate: Any) -> Callable[[Any
         )
         for number, spec in snapshot.specs.items()
     }
-    return lambda file: by_statistics(file) and by_partition[file.spec_id](file.partition)
+
+    def may_match(file: Any) -> bool:
+        is_within_bounds = by_statistics(file) or _has_inverted_bounds(file, field)
+        return is_within_bounds and by_partition[file.spec_id](file.partition)
+
+    return may_match
+
+
+def _has_inverted_bounds(file: Any, field: Any) -> bool:
+    """Return True if a manifest's minimum exceeds its maximum. Writers copy both from a footer."""
+    stored = [(side or {}).get(field.field_id) for side in (file.lower_bounds, file.upper_bounds)]
+    bounds: list[Any] = [from_bytes(field.field_type, data) for data in stored if data is not None]
+    return len(bounds) == 2 and bounds[0] > bounds[1]
