@@ -236,3 +236,19 @@ def test_idle_processes_end_with_an_installation_and_with_the_node(end, tmp_path
         wait_until(lambda: not any(read_proc(pid, "cmdline") for pid in processes))
     finally:
         nodes.stop()
+
+
+def test_an_idle_worker_returns_the_memory_of_a_large_query(node, tmp_path):
+    worker = node.warm_up()
+
+    def measure():
+        assert {worker} == node.idle_workers()
+        return int(read_proc(worker, "statm").split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+    limit = measure() + (64 << 20)
+    keys = pa.table({"key": range(4_000_000)})
+    parquet.write_table(keys, tmp_path / "keys.parquet")
+    distinct = node.read((tmp_path / "keys.parquet").as_uri()).group_by("key").count()
+    (job,) = distinct.agg(n="sum(count)").collect().jobs
+    assert max(stage.timing.peak_bytes for stage in job.status().stages) > limit
+    wait_until(lambda: measure() < limit)
