@@ -339,6 +339,8 @@ def _describe_choices(view: ScheduleView) -> list[str]:
             f"  peerdisco schedule backfill {view.name} {_describe_rest(view, hold)} --wait",
             "If those rows were deleted on purpose, or now have later timestamps, replace them:",
             f"{command} --repeat --allow-shrink",
+            "A load that replaces a whole partition with one interval needs replace_where instead.",
+            "A snapshot that may always shrink needs allow_shrink=True in its write.",
         ]
     lines += [
         "Loading the same interval again could count its rows twice. Choose one:",

@@ -7,11 +7,10 @@ Next: `peerdisco/node/schedules/outcomes.py`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import TypeVar
 
 from peerdisco.client.errors import Refused
-from peerdisco.client.runs.current import INTERVAL_FILE, Steps, current_attempt
+from peerdisco.client.runs.current import Steps, collect_child_markers, current_attempt
 from peerdisco.client.runs.rewrites import is_rewrite
 from peerdisco.client.table_ids import is_within, table_id
 from peerdisco.messages import JobSpec, TableChange
@@ -64,7 +63,5 @@ def change_tag(tag: str, operation: str, send: Callable[[], T], *, is_append: bo
 
 
 def _announce(append: TableAppend) -> None:
-    attempt = current_attempt()
-    if attempt is not None and Path(attempt.folder, INTERVAL_FILE).exists():
-        Steps.current.add_marker(run_logs.INTERVAL_USED)
+    collect_child_markers()
     Steps.current.add_marker(append.marker)

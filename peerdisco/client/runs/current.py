@@ -22,11 +22,11 @@ from peerdisco_common.rest.jobs import JobView
 T = TypeVar("T")
 
 RUN_VARIABLE = "PEERDISCO_RUN"
-INTERVAL_FILE = ".peerdisco-interval"
-"""A child process cannot write the journal, so it creates this file when it uses the interval."""
-CONTAINS_FILE = ".peerdisco-contains"
-"""A child process creates this file when it calls the interval's `contains`."""
-_MARKER_FILES = {run_logs.INTERVAL_USED: INTERVAL_FILE, run_logs.CONTAINS_USED: CONTAINS_FILE}
+MARKER_FILES = {
+    run_logs.INTERVAL_USED: ".peerdisco-interval",
+    run_logs.START_USED: ".peerdisco-contains",
+}
+"""A child process cannot write the journal, so it creates these files in place of the markers."""
 
 Parts = Mapping[str, str]
 """The named parts of a request. A restarted program must make a request with equal parts."""
@@ -90,11 +90,12 @@ def has_interval() -> bool:
     return attempt is not None and bool(attempt.schedule or attempt.since)
 
 
-def has_called_contains() -> bool:
-    """Return True if a scheduled run, or a child process, has called the interval's `contains`."""
+def collect_child_markers() -> None:
+    """Add the markers that the program's child processes have left to the run's journal."""
     attempt = current_attempt()
-    is_called_by_child = attempt is not None and Path(attempt.folder, CONTAINS_FILE).exists()
-    return is_called_by_child or Steps.current.has_marker(run_logs.CONTAINS_USED)
+    for marker, file in MARKER_FILES.items():
+        if attempt is not None and Path(attempt.folder, file).exists():
+            Steps.current.add_marker(marker)
 
 
 _is_peeking = ContextVar("is_peeking", default=False)
@@ -200,6 +201,13 @@ class Steps:
         del action
         return True
 
+    def choose_recorded(self, forms: Sequence[Parts]) -> Parts:
+        """Return the form of a request that the journal contains, or else the first form.
+
+        The other forms are those in which earlier releases would have recorded the request.
+        """
+        return forms[0]
+
     def change_tag(
         self, action: str, tag: str, describe: Callable[[], Parts], perform: Callable[[str], T]
     ) -> T:
@@ -259,8 +267,8 @@ class Steps:
         `run_logs.py` defines the markers.
         """
         attempt = current_attempt()
-        if attempt is not None and attempt.schedule and marker in _MARKER_FILES:
-            Path(attempt.folder, _MARKER_FILES[marker]).touch()
+        if attempt is not None and attempt.schedule and marker in MARKER_FILES:
+            Path(attempt.folder, MARKER_FILES[marker]).touch()
 
     def has_marker(self, marker: str) -> bool:
         """Return True if the journal of a scheduled run contains a marker."""

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 
-from peerdisco.client.runs.current import CONTAINS_FILE, INTERVAL_FILE
+from peerdisco.client.runs.current import MARKER_FILES
 
 LISTED_FILES_MAX = 20_000
 NAMES_SHOWN_MAX = 5
@@ -30,7 +30,7 @@ class FolderWatch:
     def _walk(self) -> Iterator[tuple[str, int, int]]:
         for parent, folders, names in os.walk(self._folder):
             folders[:] = sorted(set(folders) - {"__pycache__"})
-            for name in sorted(set(names) - {CONTAINS_FILE, INTERVAL_FILE}):
+            for name in sorted(set(names) - set(MARKER_FILES.values())):
                 path = os.path.join(parent, name)
                 with suppress(OSError):  # Another thread may have removed the file.
                     status = os.lstat(path)

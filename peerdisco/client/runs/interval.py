@@ -8,8 +8,9 @@ from datetime import UTC, datetime, tzinfo
 from pathlib import Path
 from typing import NamedTuple
 
-from peerdisco.client.runs.current import Steps, current_attempt
+from peerdisco.client.runs.current import Steps, current_attempt, is_scheduled
 from peerdisco.client.runs.interval_condition import build_condition
+from peerdisco.client.runs.start_watching import watch_start
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec.reports import run_logs
 from peerdisco.spec.running_task import RUNNING
@@ -39,7 +40,7 @@ class Interval(NamedTuple):
         Returns:
             A string, which you can combine with other SQL, as in `f"{night} and shop = 7"`.
         """
-        Steps.current.add_marker(run_logs.CONTAINS_USED)
+        Steps.current.add_marker(run_logs.START_USED)
         return build_condition(column, self.start, self.end, zone)
 
 
@@ -56,7 +57,7 @@ def run_time() -> datetime:
         >>> peerdisco.run_time() == peerdisco.run_time()
         True
     """
-    return _find_bounds()[1]
+    return find_bounds()[1]
 
 
 def run_interval() -> Interval:
@@ -78,7 +79,8 @@ def run_interval() -> Interval:
     if RUNNING.facts is not None and current_attempt() is None:
         _refuse_in_job_of_run()
     Steps.current.add_marker(run_logs.INTERVAL_USED)
-    return Interval(*_find_bounds())
+    interval = Interval(*find_bounds())
+    return watch_start(interval) if is_scheduled() else interval
 
 
 def _refuse_in_job_of_run() -> None:
@@ -96,7 +98,8 @@ def _refuse_in_job_of_run() -> None:
         )
 
 
-def _find_bounds() -> tuple[datetime | None, datetime]:
+def find_bounds() -> tuple[datetime | None, datetime]:
+    """Return the start and the end of the run's interval, without recording their use."""
     from zoneinfo import ZoneInfo
 
     attempt = current_attempt()

@@ -40,7 +40,14 @@ from peerdisco.client.jobs.future import Outages
 from peerdisco.client.runs import appends
 from peerdisco.client.runs.advice import Advisor, find_program_frames
 from peerdisco.client.runs.constants import PartsWithConstants, find_constants, to_texts
-from peerdisco.client.runs.current import Attempt, JobCluster, Parts, Steps, current_attempt
+from peerdisco.client.runs.current import (
+    Attempt,
+    JobCluster,
+    Parts,
+    Steps,
+    collect_child_markers,
+    current_attempt,
+)
 from peerdisco.client.runs.fenced_log import OUTAGE_S_MAX, FencedLog, Interrupted
 from peerdisco.client.runs.folder import FolderWatch, list_names
 from peerdisco.client.runs.replay import ADVICE, DIVERGED, OTHER_THREAD, Replay, Request, Step
@@ -85,6 +92,7 @@ class Journal(Steps):
             self._stop_executors(records)
         self._replay = Replay(step for step in records if step.number)
         self._known_actions = dict.fromkeys((step.request.action for step in records), True)
+        self._known_parts = {step.request.parts for step in records}
         self._last_earlier_number = max((step.number for step in records), default=0)
         self._numbers = itertools.count(self._last_earlier_number + 1)
         self._position = 0
@@ -112,6 +120,10 @@ class Journal(Steps):
         with self._lock:
             # The first response must hold for the whole attempt, or the next attempt would differ.
             return self._known_actions.setdefault(action, self._replay.next_change is None)
+
+    def choose_recorded(self, forms: Sequence[Parts]) -> Parts:
+        recorded = (form for form in forms if tuple(sorted(form.items())) in self._known_parts)
+        return next(recorded, forms[0])
 
     def change_tag(
         self, action: str, tag: str, describe: Callable[[], Parts], perform: Callable[[str], T]
@@ -195,6 +207,7 @@ class Journal(Steps):
                 outcome = call.perform()
             finally:
                 self._thread.once = ""
+            collect_child_markers()  # A restarted program does not start those processes again.
             self._check_call(call.name, outcome.data, folder.find_written_files())
             return outcome
 

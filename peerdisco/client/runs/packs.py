@@ -5,15 +5,14 @@ The submission of a ready-made pack is also recorded as a step in the run's jour
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from peerdisco import jobpack
 from peerdisco.client.runs.current import Attempt, JobCluster, Parts, Steps
+from peerdisco.client.runs.pack_digests import list_digests
 from peerdisco.spec.variables import MASK_ONLY
-from peerdisco_common.codec import encode
 
 
 def submit_in_run(
@@ -29,11 +28,8 @@ def submit_in_run(
     spec = pack.spec
 
     def describe() -> Parts:
-        same = replace(spec, name="", submitted_at=0.0, temporary_tag="")
-        # The fields after those of 0.8.0 are left out, so that earlier journals still match.
-        fields = astuple(same)[: same.__struct_fields__.index("is_plain_sql")]
-        digest = hashlib.sha256(encode(fields) + data[pack.payload_offset :]).hexdigest()
-        return {"the ready-made job pack": f"hash {digest:.20}"}
+        digests = list_digests(spec, data[pack.payload_offset :])
+        return steps.choose_recorded([{"the ready-made job pack": f"hash {d}"} for d in digests])
 
     def perform() -> str:
         steps.check_secrets(f"the job {spec.name.partition('@')[0]}", [data])

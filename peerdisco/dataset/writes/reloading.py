@@ -4,8 +4,12 @@ Replacing an interval's rows assumes that the source still has all of them. If t
 forgotten some, the new rows are fewer than the rows that they replace. A later part of the interval
 could hide that loss, so the rows are counted only up to the newest row that is replaced.
 
-A program that rebuilds a snapshot, such as today's open tickets, looks like such a load. If the
-load is only inferred and can be undone, a regular run therefore writes fewer rows and reports that.
+A program that rebuilds a snapshot, such as today's open tickets, looks like such a load. If a
+regular run has not used its interval's start, it therefore writes fewer rows and reports that,
+provided that the write can be undone.
+
+These rules are a safety net that cannot recognize every mistaken load. They are frozen, because
+each change would either stop a working schedule or let another load erase rows.
 """
 
 from __future__ import annotations
@@ -19,13 +23,14 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.runs.current import (
     Steps,
+    collect_child_markers,
     current_attempt,
     current_run,
-    has_called_contains,
     has_interval,
     is_scheduled,
+    read_recorded,
 )
-from peerdisco.client.runs.interval import run_interval
+from peerdisco.client.runs.interval import find_bounds
 from peerdisco.client.runs.rewrites import was_read
 from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import warn
@@ -39,6 +44,8 @@ from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
 from peerdisco.spec.reports import run_logs
 from peerdisco_common.plural import plural
+
+_CHECK_START = "check whether the interval's start was used"
 
 
 class Load(NamedTuple):
@@ -81,11 +88,12 @@ def _infer_load(field: pa.Field | None) -> Load | None:
     The interval's first day counts as a whole, because the column may contain only days. Earlier
     rows are not counted, because the write may be meant to expire them.
     """
+    collect_child_markers()
     # Only a scheduled run records its use of the interval. Other runs are given one on purpose.
     is_used = Steps.current.has_marker(run_logs.INTERVAL_USED) if is_scheduled() else has_interval()
     if field is None or not is_used:
         return None
-    start = run_interval().start
+    start = find_bounds()[0]
     if start is None:
         return None
     start = start.replace(hour=0, minute=0, second=0, microsecond=0)
@@ -124,18 +132,30 @@ def check_earlier_load_is_kept(
         return Removal(old["all"])
     replaced = plural(old["rows"], "row")
     is_regular = attempt is not None and attempt.follows_success
-    # The query does not show a `contains` that precedes `persist`, or that a database evaluates.
-    is_inferred = load.is_inferred and not has_called_contains()
-    if is_regular and is_inferred and request.target.is_tag and new["all"]:
+    may_be_snapshot = is_regular and load.is_inferred and request.target.is_tag and new["all"]
+    if may_be_snapshot and not _has_used_start(request):
         counts = f"had {replaced} to replace up to {old['newest']}, and now has {new['rows']:,}"
         return Removal(old["all"], f"{request.target} {counts}")
     Steps.current.add_marker(f"{run_logs.SHRINK}{request.target}")
-    option = "--allow-shrink" if attempt and attempt.schedule else "allow_shrink=True"
+    option = "--allow-shrink or allow_shrink=True" if is_scheduled() else "allow_shrink=True"
     raise BadQuery(
         f"{request.target} has {replaced} to replace up to {old['newest']}, "
         f"but the write brings only {new['rows']:,} for that period. Nothing was written. To keep "
         f"those rows, use mode='upsert'. To erase them, pass {option}"
     )
+
+
+def _has_used_start(request: Request) -> bool:
+    """Return True if the program may have selected its rows with the start of its interval."""
+
+    def check() -> bool:
+        collect_child_markers()
+        return Steps.current.has_marker(run_logs.START_USED)
+
+    # The answer is recorded, because a restarted run also has the markers that followed this write.
+    if Steps.current.may_read(_CHECK_START):
+        return read_recorded(_CHECK_START, request.target.tag, check)
+    return check()
 
 
 def report_load(cluster: Cluster, request: Request, job: str, removal: Removal, added: int) -> None:

@@ -27,8 +27,11 @@ EXIT = "run-exit:"
 """Precedes the program's exit status."""
 INTERVAL_USED = "run-interval:true"
 """The program has asked for the interval that it is to process."""
-CONTAINS_USED = "run-contains:true"
-"""The program has called the interval's `contains`, so none of its loads may shrink unasked."""
+START_USED = "run-contains:true"
+"""The program has used the interval's start, so none of its loads may shrink unasked.
+
+Release 0.9.0 added this marker only for a call of `contains`.
+"""
 APPEND = "run-append:"
 """Precedes an encoded `TableAppend` that the program is about to request."""
 REFUSED = "run-refused:"

@@ -149,7 +149,7 @@ def refused(cluster, add, tmp_path):
 @pytest.mark.ci
 def test_the_printed_commands_keep_both_nights(cluster, refused, command, nodes):
     assert refused.held.endswith("would have removed rows of an earlier load from tag://orders")
-    assert re.search(r"has 2 rows.* only 0 .*--allow-shrink", refused.error)
+    assert re.search(r"has 2 rows.* only 0 .*--allow-shrink.*allow_shrink=True", refused.error)
     assert column(cluster, "orders", "id") == [1, 2]
     assert "Allow fewer rows" in fetch(nodes[0], "/schedules/load")
     with pytest.raises(Refused, match="nothing to undo"):
@@ -277,3 +277,58 @@ def test_any_other_smaller_snapshot_is_refused(cluster, add, tmp_path, reason):
             peerdisco.Run(cluster.rerun(run.name), cluster).wait()
         return
     assert fail(cluster).held
+
+
+INCREMENTAL = """
+import subprocess
+interval = peerdisco.run_interval()
+orders = peerdisco.read(f"file://{{sys.argv[1]}}/export.csv")
+def ask_child():
+    code = "import peerdisco; print(peerdisco.run_interval().start)"
+    return subprocess.check_output([sys.executable, "-c", code], text=True).strip()
+def since(start):
+    return orders.filter(f"created >= '{{start}}'")
+def restart():
+    if not os.path.exists(flag := f"{{sys.argv[1]}}/{{peerdisco.run_time().timestamp()}}"):
+        open(flag, "w").close()
+        os.kill(os.getpid(), 9)
+{}
+new.with_columns(day="created::date").write(
+    "tag://orders", partition_by="day", mode="replace_partitions"
+)
+"""
+SELECTIONS = {
+    "unpacked": "start, end = interval; new = since(start)",
+    "parameter": 'new = orders.filter(peerdisco.sql("created >= $t", t=interval.start))',
+    "percent": """new = orders.filter("created >= '%s' and created < '%s'" % interval)""",
+    "task": 'new = orders.filter(lambda row: row["created"] >= interval.start)',
+    "child": "new = since(ask_child())",
+    "restart": "new = since(peerdisco.once(lambda: interval.start)); restart()",
+    "child and restart": "new = since(peerdisco.once(ask_child)); restart()",
+}
+
+
+@pytest.mark.ci("unpacked")
+@pytest.mark.parametrize("way", SELECTIONS)
+def test_a_second_load_of_a_day_does_not_erase_the_first(cluster, add, tmp_path, way):
+    export(tmp_path, 1, 2, 3)
+    add(INCREMENTAL.format(SELECTIONS[way]), tmp_path, since=datetime(2020, 1, 1, tzinfo=UTC))
+    cluster.schedules.trigger("load", wait=True)
+    export(tmp_path, 4)
+    view = fail(cluster)
+    assert re.search(r"has 3 rows.* only 1 .*--allow-shrink.*allow_shrink=True", view.error)
+    assert (view.state, column(cluster, "orders", "id")) == ("held", [1, 2, 3])
+
+
+def test_a_restart_repeats_the_decision_about_a_snapshot(cluster, add, tmp_path):
+    ending = """
+print(peerdisco.run_interval())
+if os.path.exists(f"{folder}/crash"):
+    os.remove(f"{folder}/crash")
+    os.kill(os.getpid(), 9)
+"""
+    rebuild_snapshot(cluster, add, tmp_path, "partitions", SNAPSHOT + ending)
+    (tmp_path / "crash").touch()
+    run = cluster.schedules.trigger("load", wait=True).runs[0]
+    assert peerdisco.Run(run.name, cluster).details().attempts == 2
+    assert column(cluster, "open", "id") == [1, 3]
