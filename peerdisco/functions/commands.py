@@ -20,7 +20,8 @@ from typing import Any, BinaryIO
 from peerdisco.dataflow.errors import BadRecord, UnreadableKind
 from peerdisco.dataflow.formats import ReadOptions, identify, identify_content
 from peerdisco.dataflow.record_stream import Batch
-from peerdisco.dataflow.texts.decoding import utf8
+from peerdisco.dataflow.texts.byte_ranges import without_range
+from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.functions.ready import nop_map
 from peerdisco.spec.job_options import BYTES, is_total
@@ -28,6 +29,7 @@ from peerdisco.spec.running_task import RUNNING
 
 BLOCK_BYTES = 1 << 16
 BLOCK_LINES = 1024
+INPUT_VARIABLE = "PEERDISCO_INPUT"
 
 _BYTE_ORDER = bytes(range(10))
 _KEY_ORDER = b"\t" + bytes(range(9))
@@ -55,12 +57,17 @@ class Command:
     line: str
     ok_exit: tuple[int, ...] = (0,)
 
-    def output(self, blocks: Iterator[bytes], *, raw: bool = False) -> Iterator[Record]:
+    def output(
+        self, blocks: Iterator[bytes], *, raw: bool = False, file: str = ""
+    ) -> Iterator[Record]:
         """Pipe `blocks` through the command, and yield the records that the command prints.
 
         With `raw=True`, the command runs in the C locale, so that it accepts bytes in any encoding.
+        `file` names the input that the blocks come from, if they come from only one.
         """
         variables = {"LC_ALL": "C"} if raw else {}  # else grep drops the lines that do not decode
+        if file:
+            variables[INPUT_VARIABLE] = file
         return records(RUNNING.pipe(self.line, blocks, self.ok_exit, variables))
 
 
@@ -73,7 +80,8 @@ class MapCommand:
 
     def __call__(self, file: BinaryIO, size: int, url: str) -> Iterator[Record]:
         del size
-        return self._command.output(_text(file, url, raw=self._raw), raw=self._raw)
+        name = origin_of(without_range(url))[0]
+        return self._command.output(_text(file, url, raw=self._raw), raw=self._raw, file=name)
 
 
 class ReduceCommand:

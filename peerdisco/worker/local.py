@@ -438,6 +438,7 @@ def _position(request: RunTask, task: Task, error: Exception) -> str:
     names = {
         local.url: given.described or local.origin or local.url
         for given, local in zip(assignment.inputs, request.inputs, strict=True)
+        if entries.origin in ("", local.origin)
     }
     where = ", ".join(filter(None, [names[entries.url], entries.rows]))
     at = f"at record {entries.position + 1} of" if entries.position >= 0 else "reading"

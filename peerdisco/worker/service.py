@@ -375,8 +375,8 @@ class _Attempt:
             functions=self._loaded,
             sources=self._task.sources if self._task is not None else (),
         )
-        if entries is not None and (rows := entries.rows):
-            explained = replace(explained, origin=rows)
+        if entries is not None and (origin := entries.rows or entries.origin):
+            explained = replace(explained, origin=origin)
         if self._task is not None and explained.kind is ErrorKind.USER:
             explained = replace(explained, place=self._task.place_of(error))
         input_warnings = entries.warnings if entries is not None else ()

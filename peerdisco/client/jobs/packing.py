@@ -511,7 +511,7 @@ def _choose_text_ranges(
     resumed: ResumedJob | None,
 ) -> tuple[list[tuple[str, str, Split]], Cut, int]:
     """Like `_choose_splits`, but for text files."""
-    from peerdisco.client.jobs import text_splitting  # slow to import
+    from peerdisco.client.jobs import table_headers, text_splitting  # slow to import
 
     values = source.plan.values
     size = values.get("text_inputs", {}).get(source.name, values.get("split_size"))
@@ -519,9 +519,13 @@ def _choose_text_ranges(
         if not any(name == source.name for name, _, _ in resumed.spec.splits):
             return [], pushed.cut, 0
         size = size or next((c.split_bytes for c in resumed.spec.cuts if c.name == source.name), 0)
-    splitter = text_splitting.TextSplitter(source.plan.reader, values.get("encoding"), size)
+    reader, encoding = source.plan.reader, values.get("encoding")
+    headers = table_headers.HeaderCheck(reader, encoding)
+    may_split = None if "text_inputs" in values else headers.may_split
+    splitter = text_splitting.TextSplitter(reader, encoding, size, may_split)
     candidates = [(url,) for url in groups.large] if groups else pushed.inputs
     chosen, _ = splitter.choose(candidates, values.get("schemes", ()))
+    headers.warn()
     splits = [(source.name, url, split) for url, split in chosen.items()]
     if not splits or text_splitting.find_cluster_obstacle(cluster, values.get("max_failed_inputs")):
         return [], pushed.cut, 0

@@ -7,7 +7,7 @@ are the same on every cluster. A file that this machine cannot read stays one ta
 from __future__ import annotations
 
 import os
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -42,11 +42,15 @@ _UNSUITABLE = "the compression, encoding or layout allows no byte ranges"
 
 @dataclass(frozen=True)
 class TextSplitter:
-    """Splits the files of one input, given its reader, its encoding and the option `split_size`."""
+    """Splits the files of one input, given its reader, its encoding and the option `split_size`.
+
+    `may_split` receives the URL and the first bytes of each file that could be split.
+    """
 
     reader: object
     encoding: str | None
     range_bytes: int | None
+    may_split: Callable[[str, bytes], bool] | None = None
 
     def choose(
         self, inputs: Sequence[Sequence[str]], schemes: Container[str] = ()
@@ -90,6 +94,8 @@ class TextSplitter:
             file.seek(0)
             reads_json = self.reader is not None and kind_of(self.reader) is ReaderKind.LINES
             if reads_json and is_document(peek_start(utf8(file))[0]):
+                return None
+            if self.may_split is not None and not self.may_split(url, start):
                 return None
             return Split(self._count_ranges(size), f"{TEXT_RANGE}{size}", validator)
 

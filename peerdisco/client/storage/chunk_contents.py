@@ -32,7 +32,7 @@ from peerdisco.dataflow.reader_kinds import Dialect, needs_size
 from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import DAMAGE_ERRORS
-from peerdisco.dataflow.texts.csv_parts import BEGINNING_BYTES, Layout
+from peerdisco.dataflow.texts.csv_parts import BEGINNING_BYTES, Layout, is_table_name
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, utf8
 from peerdisco.dataflow.texts.json_documents import is_document
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, FRAME_BYTES_MAX, START_BYTES_MAX
@@ -60,7 +60,6 @@ TEXT_READERS: dict[str, dict[str, Any]] = {
 }
 """The `Chunking` options for each reader that can be selected by name."""
 
-_TABLE = re.compile(r"\.(csv|tsv)(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
 _JSON = re.compile(r"\.json(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
 COUNT_BYTES = 1 << 20
 
@@ -123,7 +122,7 @@ class Chunking:
     def has_rows(self, source: UploadSource) -> bool:
         """Return True if an input is a CSV table, which must be split only between rows."""
         is_text = self.reader is None and not self.for_job
-        is_table = is_text and _TABLE.search(source.blob_name) is not None
+        is_table = is_text and is_table_name(source.blob_name)
         return is_table if self.rows is None else self.rows
 
 

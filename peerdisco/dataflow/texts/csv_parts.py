@@ -36,6 +36,7 @@ YEARS = range(1800, 2200)
 
 _ON_ONE_LINE = re.compile(rb'"(?<=[,\n]")[^"\n]*"(?=[,\r\n]|\Z)')
 """Matches a quoted field without a line end; a leading quote makes the search fast."""
+_TABLE_NAME = re.compile(r"\.(csv|tsv)(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
 _NAME = re.compile(r"[\w .()%/-]*")
 
 
@@ -154,6 +155,11 @@ class Layout:
                 whole = passed
             passed = parser.line_num
         return sum(map(len, lines[:whole]))
+
+
+def is_table_name(name: str) -> bool:
+    """Return True if a file's name says that the file is a CSV or TSV table."""
+    return _TABLE_NAME.search(name) is not None
 
 
 def header_of(beginning: bytes) -> tuple[bytes, bool]:

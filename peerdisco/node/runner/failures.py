@@ -53,6 +53,8 @@ class FailureReporter:
             producers = tuple(sorted({given.producer for given in unchecked}))
             if producers:
                 return InputsLost(producers)
+        # Files with equal contents have the same URL, so the worker also names the file.
+        suspects = [given for given in suspects if given.origin == error.origin] or suspects
         origin = suspects[0].described if suspects else ""
         if suspects and suspects[0].split and error.origin:  # the worker has named the rows
             origin += f", {error.origin}"

@@ -167,6 +167,7 @@ class Entries:
     Attributes:
         stream: All entries, counted.
         url: The input being read; empty before the first and after the last.
+        origin: That input's display name, unless the input is split. Equal files share a URL.
         shuffled: The formats of the previous stage's outputs that were read so far.
         pointed: For a function that reads ahead, the row of the last entry that it is at, or -1 if
             it is at an earlier entry.
@@ -200,6 +201,7 @@ class Entries:
         self._input_began = 0
         self._open_files: list[BinaryIO] = []
         self.url = ""
+        self.origin = ""
         self.bytes_in = 0
         self.warnings: dict[str, None] = {}
         self.shuffled: dict[FileFormat, None] = {}
@@ -468,6 +470,7 @@ class Entries:
         for local in inputs or self._inputs:
             self._input_began = self.count
             self.url, self._position = local.url, Position(_name(local))
+            self.origin = "" if local.split else local.origin
             self._reader = self._named.readers.get(local.name, self._reader)
             if local.name in self._named.encodings:
                 self._decode_as(self._named.encodings[local.name])
@@ -487,7 +490,7 @@ class Entries:
                 if self.gauge is not None:
                     self.gauge.follow_file(raw, _size(local, file))
                 yield read(local, *identify(file, _name(local)))
-        self.url = ""
+        self.url = self.origin = ""
         self._named.enter(inputs or self._inputs)
 
     def _read_range(self, read: Read, local: LocalInput, file: BinaryIO) -> Iterator[Any]:

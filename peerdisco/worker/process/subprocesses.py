@@ -15,11 +15,13 @@ import shutil
 import signal
 import stat
 import subprocess
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.functions.commands import INPUT_VARIABLE
 from peerdisco.functions.task import Task
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.loading import BadFunctions
@@ -66,14 +68,15 @@ def environment(line: str, extra: Mapping[str, str] | None = None) -> dict[str, 
     assert task is not None
     task.programs[line] = None
     first = origin_of(task.inputs[0])[0] if task.inputs else ""
+    name = (extra or {}).get(INPUT_VARIABLE, first)
     return {
         **basic_environment(),
         **given_variables,
         "PEERDISCO_JOB": task.jobname,
         "PEERDISCO_STAGE": task.stage,
         "PEERDISCO_TASK": str(task.taskid),
-        "PEERDISCO_INPUT": first[:INPUT_CHARACTERS_MAX].replace("\0", ""),
         **(extra or {}),
+        INPUT_VARIABLE: name[:INPUT_CHARACTERS_MAX].replace("\0", ""),
     }
 
 
@@ -117,8 +120,34 @@ def pipe(
 
     Raises ProgramFailed.
     """
+    assert Task.unasked is not None
+    if INPUT_VARIABLE not in variables or len(Task.unasked.inputs) == 1:
+        yield from _run_piped(line, source, ok_exit, variables, None)
+        return
+    make_runnable(line)  # The copies inherit the modes.
+    # The command runs once for each file of a group, and must not find what another run has left.
+    with tempfile.TemporaryDirectory(dir=os.getcwd(), ignore_cleanup_errors=True) as directory:
+        shutil.copytree(
+            os.curdir,
+            directory,
+            symlinks=True,
+            ignore=shutil.ignore_patterns(Path(directory).name),
+            dirs_exist_ok=True,
+        )
+        variables = {"HOME": directory, "TMPDIR": directory, **given_variables, **variables}
+        yield from _run_piped(line, source, ok_exit, variables, directory)
+
+
+def _run_piped(
+    line: str,
+    source: Iterator[bytes],
+    ok_exit: Sequence[int],
+    variables: Mapping[str, str],
+    directory: str | None,
+) -> Iterator[bytes]:
     programs = make_runnable(line)
-    process = start_shell(line, environment(line, variables), stderr=subprocess.PIPE)
+    variables = environment(line, variables)
+    process = start_shell(line, variables, stderr=subprocess.PIPE, directory=directory)
     assert process.stdin
     assert process.stdout
     assert process.stderr
