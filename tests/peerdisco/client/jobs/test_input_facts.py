@@ -125,8 +125,9 @@ def test_an_error_in_a_group_names_its_own_file(cluster, twins, bad, runner):
     def check(entry, params):
         return [(1 / (entry[::2] != (bad, b"b\n")), 1)]
 
-    options = {"input": twins, "map": check, "map_reader": read_named, "group_files": True}
-    with pytest.raises(ZeroDivisionError, match=f"record 2 of {bad}"):
+    peerdisco.DDFS(cluster).push("twins", twins)
+    options = {"input": "tag://twins", "map": check, "map_reader": read_named, "group_files": True}
+    with pytest.raises(ZeroDivisionError, match=rf"record 2 of \S*{bad}"):
         Job(peer=cluster).run(**options, **runner, retries=0).result()
     job = Job(peer=cluster).run(**options, **runner, max_bad_records=1)
     job.wait()
