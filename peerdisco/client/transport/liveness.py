@@ -37,7 +37,10 @@ Check = Callable[[Address], AbstractContextManager[Callable[[], bool]]]
 
 
 class WatchedSocket(socket.socket):
-    """A socket that blocks in short intervals, and checks its peer's health between them."""
+    """A socket that blocks in short intervals, and checks its peer's health between them.
+
+    gevent replaces the base class, so no name here may be one that its sockets use, like `_wait`.
+    """
 
     at_eof = False
     """Whether a read has found that the peer closed the connection."""
@@ -52,12 +55,13 @@ class WatchedSocket(socket.socket):
 
     def recv_into(self, buffer: WriteableBuffer, nbytes: int | None = 0, flags: int = 0) -> int:
         """Receive with health checks; `http.client` does all its reading through this method."""
-        count = self._wait(partial(super().recv_into, buffer, nbytes or 0, flags))
+        nbytes = nbytes or memoryview(buffer).nbytes  # gevent's TLS socket takes 0 literally.
+        count = self._transfer_watched(partial(super().recv_into, buffer, nbytes, flags))
         self.at_eof = not count
         return count
 
     def send(self, data: ReadableBuffer, flags: int = 0) -> int:
-        return self._wait(partial(super().send, data, flags))
+        return self._transfer_watched(partial(super().send, data, flags))
 
     def sendall(self, data: ReadableBuffer, flags: int = 0) -> None:
         """Send all data.
@@ -69,7 +73,7 @@ class WatchedSocket(socket.socket):
             while sent < len(view):
                 sent += self.send(view[sent:], flags)
 
-    def _wait(self, transfer: Callable[[], int]) -> int:
+    def _transfer_watched(self, transfer: Callable[[], int]) -> int:
         """Run a transfer, checking the node's health while it blocks. Raises TimeoutError."""
         try:
             return transfer()

@@ -61,6 +61,29 @@ def test_a_client_string_needs_no_cryptography(address, pin):
     assert "node-a\n" == subprocess.check_output(command, text=True)
 
 
+UNDER_GEVENT = """
+from gevent import monkey, pool
+monkey.patch_all()
+import sys, peerdisco
+cluster = peerdisco.connect(sys.argv[1])
+def store(number):
+    data = bytes([number]) * (3 << 20 if number < 2 else 100)
+    with cluster.open_blob(cluster.put_blob(data).id) as file:
+        return file.read() == data
+print(sum(pool.Pool(8).map(store, range(20))))
+"""
+
+
+@pytest.mark.ci("tls")
+@pytest.mark.parametrize("kind", ["plain", "tls"])
+def test_the_client_works_under_gevent(whole_node, address, pin, kind):
+    pytest.importorskip("gevent")
+    with whole_node.serving(whole_node.app()) as plain:
+        target = plain if kind == "plain" else f"pdc1.{pin}.good@{address[0]}:{address[1]}"
+        command = [sys.executable, "-c", UNDER_GEVENT, target]
+        assert "20\n" == subprocess.check_output(command, text=True)
+
+
 @pytest.mark.quick
 def test_an_upload_resumes_although_its_old_connection_seems_open(address, pin):
     """As after a network failure that only the client noticed."""
