@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from functools import wraps
 from typing import NoReturn, ParamSpec, TypeVar
 
 from peerdisco.client.warnings import did_you_mean
+from peerdisco.dataset.plan.hints import ALIAS
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -126,6 +128,34 @@ def with_argument_hints(method: Callable[P, T]) -> Callable[P, T]:
         return method(*arguments, **named)
 
     return checked
+
+
+def with_keyword_hint(example: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
+    """Decorate a method that takes only named columns, to give a hint for a positional argument.
+
+    The hint shows the user's own expression as a keyword if possible, and otherwise `example`.
+    """
+
+    def decorate(method: Callable[P, T]) -> Callable[P, T]:
+        @wraps(method)
+        def checked(*arguments: P.args, **named: P.kwargs) -> T:
+            if len(arguments) > 1:
+                name = method.__name__
+                raise TypeError(
+                    f"{name} takes no positional arguments. Name each result with a keyword, and "
+                    f"write it in SQL, as in {name}({_as_keyword(arguments[1]) or example})"
+                )
+            return method(*arguments, **named)
+
+        return checked
+
+    return decorate
+
+
+def _as_keyword(argument: object) -> str:
+    """Rewrite a string such as `sum(x) as total` as a keyword argument, or else return ""."""
+    alias = ALIAS.fullmatch(argument.strip()) if isinstance(argument, str) else None
+    return f"{alias['name']}={json.dumps(alias['value'], ensure_ascii=False)}" if alias else ""
 
 
 def _find_hint(name: str, hints: Mapping[str, str]) -> str:

@@ -29,6 +29,7 @@ from peerdisco.dataset.api_hints import (
     GROUPS_HINTS,
     refuse_attribute,
     with_argument_hints,
+    with_keyword_hint,
 )
 from peerdisco.dataset.arguments import (
     PARALLEL_OPTIONS,
@@ -209,6 +210,7 @@ class Dataset(DatasetActions):
             plan_projection(check_depth(self._table), results, keeps_others=False), self._peer
         )
 
+    @with_keyword_hint('total="price * amount"')
     def with_columns(self, /, **columns: Result) -> Dataset:
         """Add or replace columns, keeping all other columns.
 
@@ -507,6 +509,7 @@ class Dataset(DatasetActions):
             check_column_names("group_by", *keys, *named)
         return Groups(self, flatten_arguments(keys), constants_to_sql(named))
 
+    @with_keyword_hint('total="sum(amount)"')
     def agg(self, /, **columns: Result) -> Dataset:
         """Compute SQL aggregates over all rows, like `group_by().agg(...)`.
 
@@ -887,6 +890,7 @@ class Groups:
         self._named = {name: expression(sql) for name, sql in (named or {}).items()}
         self._keyed = rows._then(Project(self._named, keeps_others=True)) if named else rows
 
+    @with_keyword_hint('total="sum(amount)"')
     def agg(self, /, **columns: Result) -> Dataset:
         """Compute SQL aggregates for each group.
 

@@ -13,7 +13,7 @@ from peerdisco.dataset.plan.sql_steps import Aggregate, Project, Step
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.tables.schemas import HIDDEN, lowercase_names
 
-_ALIAS = re.compile(r"(?P<value>.+)\sas\s+(?P<name>\w+)", re.IGNORECASE)
+ALIAS = re.compile(r"(?P<value>.+)\sas\s+(?P<name>\w+)", re.IGNORECASE)
 _WORDS = re.compile(r"[\w./-]+")
 _MISSING = re.compile(r"there is no column '([^']*)'\.")
 
@@ -25,7 +25,7 @@ def about_missing_column(name: str, known: Sequence[str], step: Step) -> Iterato
         yield "For the name of each row's file, use read(..., filename=True)."
     elif quoted(name) in str(step):
         yield "A string needs 'single quotes'."
-    elif alias := _ALIAS.fullmatch(name):
+    elif alias := ALIAS.fullmatch(name):
         yield f'''Name a result with a keyword, as in {alias["name"]}="{alias["value"]}".'''
     elif not name.replace(" ", "").isidentifier():
         method = "group_by" if isinstance(step, Aggregate) else "with_columns"

@@ -98,7 +98,7 @@ _REFUSALS = {
     "RECURSIVE_CTE_NODE": ("WITH RECURSIVE", "loop in Python, and call persist() in each round"),
     "SHOW_REF": (
         "SUMMARIZE, SHOW, or DESCRIBE within a query",
-        "write DESCRIBE or SHOW TABLES by itself, or call Dataset.describe",
+        "write DESCRIBE or SHOW TABLES by itself, or call Dataset.summary",
     ),
     "at_clause": ("AT", "pass read(tag, version=...) as a table"),
     "export_state": ("EXPORT_STATE", "compute the aggregate itself"),

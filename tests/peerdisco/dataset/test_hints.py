@@ -137,3 +137,13 @@ def test_a_misspelt_column_gets_the_same_hint_in_every_format(tmp_path, name):
     ):
         with pytest.raises(BadQuery, match=r"no column 'adress'; did you mean address\?"):
             build(read(path)).take(1, runner="inline")
+
+
+def test_a_positional_expression_is_shown_as_a_keyword():
+    rows = from_items(ONE_ROW)
+    for method in (rows.with_columns, rows.agg, rows.group_by("day").agg):
+        with pytest.raises(TypeError, match=re.escape(f'{method.__name__}(d="avg(n)")')):
+            method("avg(n) AS d")
+        for argument in ({"n": "mean"}, "cast(n as int)", ["n"]):
+            with pytest.raises(TypeError, match=rf'{method.__name__}\(total="'):
+                method(argument, other="1")
