@@ -17,7 +17,8 @@ from peerdisco import query, read
 TEXT = r'(?:[^"\\]|\\.)*'
 """The text between quotes, in which Apache escapes a quote with a backslash."""
 LINE = (
-    rf'^(?:\S+:\d+ )?([\w.:%-]+) \S+ (?:""|[^"\[]+) \[([^\]]+)\] "({TEXT})" '
+    r"^(?:\S+:\d+ |[\w.-]+ )?([\w:][\w.:%-]*) "  # the client, perhaps after a virtual host
+    rf'\S+ (?:""|[^"\[]+) \[([^\]]+)\] "({TEXT})" '
     r"(\d{3}) (\d{1,18}|-)"
     rf'(?: "{TEXT}" "{TEXT}"(?: (?:"{TEXT}"|[^\s"]+))*)?\s*$'
 )

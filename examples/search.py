@@ -9,12 +9,13 @@ A page matches if it contains every word and every quoted phrase. BM25 ranks the
 
 import argparse
 import asyncio
+import codecs
 import re
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from html import escape
-from html.parser import HTMLParser
+from contextlib import suppress
+from html import escape, unescape
 from math import log
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -30,41 +31,72 @@ MANUAL = sorted(Path(__file__).resolve().parents[1].glob("docs/*.md"))
 COLUMNS = ["word", "url", "title", "score", "positions"]
 MARKS = "".join(mark for mark in map(chr, range(0xFE00)) if category(mark).startswith("M"))
 WORD = re.compile(rf"\w[\w{MARKS}]*")  # \w alone would split Hindi words at their vowel signs.
+MARKUP = re.compile(
+    r"""<!(?=--) .*? (?:-->|\Z)
+    | <(script|style) (?=[\s>]) (?![^<>]*/>) .*? (?:</\1[^>]*>?|\Z)
+    | <title (?:\s[^<>]*)? > (?P<title>[^<]*)
+    | <[a-z/!?] (?: =\s*"[^"]*"? | =\s*'[^']*'? | [^>] )*+ >?""",
+    re.DOTALL | re.IGNORECASE | re.VERBOSE,
+)
+"""Unclosed markup extends to the page's end. `html.parser` can take quadratic time for it."""
+CHARSETS = {
+    **dict.fromkeys(("ascii", "iso8859-1"), "cp1252"),
+    **dict.fromkeys(("windows-874", "dos-874", "tis-620", "iso8859-11"), "cp874"),
+    **dict.fromkeys(("shift_jis", "windows-31j"), "cp932"),
+    **dict.fromkeys(("gb2312", "gbk"), "gb18030"),
+    **dict.fromkeys(("euc_kr", "windows-949"), "cp949"),
+    **dict.fromkeys(("idna", "punycode"), "utf-8"),  # These are slow, and meant for host names.
+    "iso8859-9": "cp1254",
+    "iso-8859-8-i": "iso8859-8",
+    "big5": "big5hkscs",
+}
+"""The labels that mean another encoding on the web than in Python."""
 Pairs = Iterator[tuple[str, Any]]
 
 
-class Page(HTMLParser):
+class Page:
     """The title and the visible text of an HTML or plain-text record."""
 
     def __init__(self, record: dict[str, Any]) -> None:
-        super().__init__()
-        self.title, self.texts, self.tag = "", [], ""
-        kind, content = record["content_type"].lower(), record["payload"]
-        metas = re.findall(rb"<meta[^>]*", content[:1024].lower())
-        charset = re.search(r"charset=\W*([\w-]+)", f"{kind} {metas}")
-        default = "utf-16" if content.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8"
-        try:
-            text = content.decode(charset[1] if charset else default, "replace")
-        except (LookupError, UnicodeError):
-            text = content.decode("utf-8", "replace")
-        self.feed(text.replace("<![", "<!") if "html" in kind else escape(text))  # <![ can raise.
-        self.close()
+        kind = record["content_type"].lower()
+        text, titles = decode(record["payload"], kind), []
 
-    def handle_starttag(self, tag: str, attrs: Any) -> None:
-        self.tag = tag
+        def remove_markup(match: re.Match[str]) -> str:
+            if match["title"]:
+                titles.append(unescape(match["title"]))
+            return f" {match['title'] or ''} "
 
-    def handle_endtag(self, tag: str) -> None:
-        self.tag = ""
+        if "html" in kind:
+            text = re.sub(r"&#\d{20,}", " ", text)  # `unescape` raises for a huge number.
+            text = unescape(MARKUP.sub(remove_markup, text))
+        self.text = text
+        self.title = " ".join("".join(titles[:1]).split())[:200].encode(errors="replace").decode()
 
-    def handle_data(self, data: str) -> None:
-        if self.tag == "title" and not self.title:
-            self.title = " ".join(data.split())[:200].encode(errors="replace").decode()
-        if self.tag not in ("script", "style"):
-            self.texts.append(data)
+
+def decode(content: bytes, content_type: str) -> str:
+    """Decode a page as a browser does: by its byte order mark, its header or its own label."""
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return content.decode("utf-16", "replace")
+    tags = str(re.findall(rb"<(?:meta|\?xml)[^>]*", content[:4096].lower()))
+    tags = tags.replace("utf-16", "utf-8")  # A label that is legible as ASCII is not in UTF-16.
+    labels = re.findall(r"(?:charset|encoding) ?=\W*(?:x-)?([\w-]+)", f"{content_type} {tags}")
+    for label in () if content.startswith(codecs.BOM_UTF8) else labels:
+        with suppress(LookupError, UnicodeError):
+            name = codecs.lookup(CHARSETS.get(label, label)).name
+            if name == "utf-8":
+                break
+            return content.decode(CHARSETS.get(name, name), "replace")
+    text = content.decode("utf-8-sig", "surrogateescape")  # Other bytes are usually Windows-1252.
+    return re.sub("[\udc80-\udcff]+", decode_stray_bytes, text)
+
+
+def decode_stray_bytes(match: re.Match[str]) -> str:
+    return match[0].encode(errors="surrogateescape").decode("cp1252", "replace")
 
 
 def split_words(text: str) -> list[str]:
-    return WORD.findall(normalize("NFC", text.casefold().replace("\N{SOFT HYPHEN}", "")))
+    words = WORD.findall(text.casefold().replace("\N{SOFT HYPHEN}", ""))
+    return [normalize("NFC", word[:200]) for word in words]  # Endless accents would take minutes.
 
 
 def read_text_file(file: BinaryIO, size: int, url: str, params: Any) -> Iterator[dict[str, Any]]:
@@ -73,18 +105,19 @@ def read_text_file(file: BinaryIO, size: int, url: str, params: Any) -> Iterator
 
 
 def extract_text(record: dict[str, Any], params: Any) -> Pairs:
-    if record["type"] in ("response", "conversion") and record["status"] != 304:
+    if record["url"] and record["type"] in ("response", "conversion") and record["status"] != 304:
         title, words = "", []
         is_text = re.match(r"(?i)text/(html|plain)|.*xhtml", record["content_type"] or "")
         if is_text and record["status"] in (200, None):
             page = Page(record)
-            title, words = page.title, split_words(" ".join(page.texts))
+            title, words = page.title, split_words(page.text)
         yield record["url"], (record["date"], title, " ".join(words))
 
 
 def keep_newest(records: Iterable[Any], params: Any) -> Pairs:
     for url, captures in kvgroup(records):
-        _, title, text = max(captures)
+        # A capture without a date counts as the oldest.
+        _, title, text = max(captures, key=lambda capture: (capture[0] is not None, capture))
         if text:
             increment_counter("pages")
             increment_counter("words", text.count(" ") + 1)

@@ -1,6 +1,7 @@
 """Train a naive Bayes spam filter on a table of labelled texts, and label new texts.
 
     python spam_filter.py [LABELLED [NEW]] [--label COLUMN] [--text COLUMN] [--output FILE]
+                          [--encoding NAME]
 
 Each table is a path, pattern or URL of CSV, Parquet or JSON files. Without arguments, the program
 generates both. Training is a word count, and the counts form the model that the tasks of the next
@@ -70,6 +71,17 @@ class Model:
         return max(self.counts, key=score)
 
 
+def read_table(source: str, encoding: str | None, *needed: str) -> Dataset:
+    table = read(source, encoding=encoding)
+    for name in needed:
+        if name.lower() not in map(str.lower, table.columns):
+            raise SystemExit(
+                f"{source} has no column {name!r}. Choose among {table.columns} with --label and "
+                "--text"
+            )
+    return table
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("labelled", nargs="?", help="the table to train on")
@@ -77,9 +89,11 @@ if __name__ == "__main__":
     parser.add_argument("--label", default="label", help="the column of labels")
     parser.add_argument("--text", default="text", help="the column of texts")
     parser.add_argument("--output", help="where to write the new rows, with the column `predicted`")
+    parser.add_argument("--encoding", help="of CSV and JSON files, such as cp1252 (default: UTF-8)")
     given = parser.parse_args()
     if given.labelled:
-        known, new = read(given.labelled), read(given.new or given.labelled)
+        known = read_table(given.labelled, given.encoding, given.label, given.text)
+        new = read_table(given.new, given.encoding, given.text) if given.new else known
     else:
         known, new = from_items(make_messages(2000, 3)), from_items(make_messages(1000, 4))
     model = Model(known.select(label=f'"{given.label}"', text=f'"{given.text}"::varchar'))

@@ -103,6 +103,20 @@ def test_log_analytics_escapes_control_characters(run, tmp_path):
     assert r"/\x1b[2J" in run(EXAMPLES / "log_analytics.py", "log")
 
 
+@pytest.mark.ci
+def test_log_analytics_does_not_count_a_virtual_host_as_a_client(run, tmp_path):
+    pytest.importorskip("duckdb")
+    starts = ["192.0.2.1 - -", "192.0.2.2 - a user", "::1 name -", "a.example.net - -"]
+    lines = [
+        f'{host}{start} [04/May/2026:00:00:00 +0000] "GET /{len(host)} HTTP/1.1" 200 5\n'
+        for host in ("", "example.org ", "example.org:443 ")
+        for start in starts
+    ]
+    (tmp_path / "log").write_text("".join(lines))
+    rows = run(EXAMPLES / "log_analytics.py", "log").splitlines()[4:7]
+    assert [row.split()[:2] for row in rows] == [["4", "4"]] * 3
+
+
 @pytest.mark.skipif(NGINX is None, reason="needs nginx")
 def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path):
     pytest.importorskip("duckdb")
@@ -146,6 +160,17 @@ def test_spam_filter(run):
     _, *rows = map(str.split, run(EXAMPLES / "spam_filter.py").splitlines())
     assert 1000 == sum(int(count) for *_, count in rows)
     assert sum(int(count) for label, predicted, count in rows if label == predicted) > 900
+
+
+def test_spam_filter_reads_a_corpus_with_another_encoding_and_unnamed_columns(run, tmp_path):
+    pytest.importorskip("duckdb")
+    text = 'v1,v2,,,\r\nham,"See you, José",,,\r\nspam,Win £100,now,,\r\n'
+    (tmp_path / "sms.csv").write_bytes(text.encode("latin-1"))
+    arguments = (EXAMPLES / "spam_filter.py", "sms.csv", "--encoding", "latin-1")
+    with pytest.raises(AssertionError, match=r"no column 'label'\. Choose among \['v1', 'v2'"):
+        run(*arguments)
+    printed = run(*arguments, "--label", "v1", "--text", "v2")
+    assert printed.splitlines()[1:] == ["ham\tham\t1", "spam\tspam\t1"]
 
 
 def test_spam_filter_predicts_what_scikit_learn_predicts(run, tmp_path):

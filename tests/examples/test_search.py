@@ -82,6 +82,17 @@ def test_the_manual_is_indexed_by_default(run):
         ("text/html", "<p>Tea".encode("utf-16"), "tea"),
         ("text/html", "हिन्दी Cafe\u0301 tea&shy;pot".encode(), "हिन्दी café teapot"),
         ("text/html", b"a <![wrong[ b ]]> c", "a c"),
+        ("text/html", b"<a b='>' c=\">\">d</a> 1 < 2 <script src=e />f<!-->g", "d 1 2 f g"),
+        ("text/html; charset=iso-8859-1", "œuvre".encode("cp1252"), "œuvre"),
+        ("text/html; charset=Shift_JIS", "髙橋".encode("cp932"), "髙橋"),
+        ("text/html; charset=gb2312", "朱镕基".encode("gbk"), "朱镕基"),
+        ("text/html; charset=euc-kr", "똠방".encode("cp949"), "똠방"),
+        ("text/html; charset=windows-874", "ชา".encode("cp874"), "ชา"),
+        ("text/html; charset=iso-8859-8-i", "תה".encode("iso8859-8"), "תה"),
+        ("text/html", "thé ".encode() + "café".encode("latin-1"), "thé café"),
+        ("text/html; charset=latin1", "thé".encode("utf-8-sig"), "thé"),
+        ("text/html; charset=none", "<meta charset=x-cp1251>Чай".encode("cp1251"), "чай"),
+        ("text/html", b"<meta charset=utf-16>tea", "tea"),
         ("text/plain", b"<script> is a tag", "script is a tag"),
         ("image/png", b"a", ""),
         (None, b"a", ""),
@@ -91,6 +102,25 @@ def test_only_visible_text_is_indexed(example, kind, content, words):
     record = {"url": "u", "date": 1, "type": "response", "status": 200}
     record |= {"content_type": kind, "payload": content}
     assert [("u", (1, "", words))] == list(example["extract_text"](record, None))
+
+
+@pytest.mark.parametrize(
+    "odd", ["<a ", "<!--", "<script ", "<title ", '<a b="', "= ", "&#1", "1", "\u0301\u0323"]
+)
+def test_an_odd_page_does_not_stall_the_index(example, odd):
+    """Quadratic work on one of these pages would exceed the test's timeout."""
+    record = {"url": "u", "date": 1, "type": "response", "status": 200}
+    record |= {"content_type": "text/html; charset=punycode"}
+    record |= {"payload": f"tea &#{odd * 500_000}".encode()}
+    [(_, (_, _, words))] = example["extract_text"](record, None)
+    assert words.startswith("tea")
+
+
+def test_a_capture_without_a_date_is_the_oldest(example, monkeypatch):
+    captures = [("u", (date, "", f"text {date}")) for date in (None, 2, None, 1)]
+    keep_newest = example["keep_newest"]
+    monkeypatch.setitem(keep_newest.__globals__, "increment_counter", lambda *_: None)
+    assert list(keep_newest(captures, None)) == [("u", ("", "text 2"))]
 
 
 def test_a_title_can_always_be_stored(example):
