@@ -13,6 +13,7 @@ from peerdisco.stores.azure import AzureStore
 from peerdisco.stores.objects import ObjectStore
 from peerdisco.stores.s3 import S3Store
 from peerdisco.stores.store import Store
+from peerdisco_common.content_codings import list_codings
 from peerdisco_common.urls import AZURE, FILE, OBJECT_STORES, S3, split_chain
 
 
@@ -51,8 +52,13 @@ def cannot_move(url: str) -> bool:
 
 def is_encoded(info: Mapping[str, Any]) -> bool:
     """Return True if the store decompresses an object on reading, so its listed size is wrong."""
+    return bool(list_codings(content_encoding_of(info)))
+
+
+def content_encoding_of(info: Mapping[str, Any]) -> str:
+    """Return the `Content-Encoding` of an object in a store that may act on it, or else ""."""
     azure = getattr(info.get("content_settings"), "content_encoding", None)
-    return (info.get("contentEncoding") or azure or "identity") != "identity"
+    return str(info.get("contentEncoding") or azure or "")
 
 
 def _implements(system: Any, schemes: Sequence[str]) -> bool:

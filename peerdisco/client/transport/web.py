@@ -13,6 +13,7 @@ from urllib.request import Request, getproxies_environment
 
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.connection_errors import reason_of
+from peerdisco_common.content_codings import list_codings
 from peerdisco_common.proxies import proxy_for, to_encoded_url, via_proxy
 from peerdisco_common.web import open_web
 
@@ -68,8 +69,7 @@ def _open_body(response: HTTPResponse, url: str) -> tuple[io.BufferedIOBase, int
 
 
 def _is_compressed(response: HTTPResponse) -> bool:
-    coding = response.headers.get("Content-Encoding", "").strip().lower()
-    return coding in ("gzip", "x-gzip", "deflate", "br", "zstd")
+    return bool(list_codings(",".join(response.headers.get_all("Content-Encoding", ()))))
 
 
 def get(url: str, timeout_s: float, headers: Mapping[str, str] = {}) -> HTTPResponse:

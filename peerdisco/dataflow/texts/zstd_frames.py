@@ -4,10 +4,13 @@ A block holds at most 128 KiB of text, however well it compresses.
 
 The library returns all the output of its input at once, and accepts truncated frames. So frames are
 parsed here (RFC 8878, 3.1.1), and their blocks are decompressed one at a time.
+
+A `.warc.zst` file may begin with a skippable frame that holds the dictionary of the later frames.
 """
 
 from __future__ import annotations
 
+import io
 import struct
 from collections.abc import Iterator
 from typing import BinaryIO
@@ -23,7 +26,12 @@ WINDOW_BYTES_MAX = 1 << 28
 """The maximum window size; a decompressor keeps its window in memory."""
 NOTE_BYTES_MAX = 1 << 16
 """The content of a larger skippable frame is ignored."""
+DICTIONARY_BYTES_MAX = 1 << 25
+"""The maximum size of an embedded dictionary, both as stored and as decompressed."""
 
+_DICTIONARY_FRAME = 0x184D2A5D
+"""Text chunks use this number too, but UTF-8 cannot start with the magic of a dictionary."""
+_DICTIONARY_MAGIC = b"\x37\xa4\x30\xec"
 _RUN = 1
 """The kind of block that holds a single byte, to be repeated."""
 _CHECKSUM_BYTES = 4
@@ -43,21 +51,46 @@ def read_frames(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
 
     Raises CorruptRecords, also at the end of a truncated file, and UnreadableKind.
     """
+    dictionary = None
     while magic := file.read(4):
         magic += _read(file, 4 - len(magic))
         (number,) = struct.unpack("<I", magic)
         if number & ~0xF == SKIPPABLE:
             (size,) = struct.unpack("<I", _read(file, 4))
-            note = _read(file, size) if size <= NOTE_BYTES_MAX else _skip(file, size)
-            yield number, note
+            start = _read(file, min(size, len(MAGIC)))
+            rest = size - len(start)
+            if number == _DICTIONARY_FRAME and start in (MAGIC, _DICTIONARY_MAGIC):
+                dictionary = _read_dictionary(file, start, rest)
+            else:
+                note = start + _read(file, rest) if size <= NOTE_BYTES_MAX else _skip(file, rest)
+                yield number, note
         elif magic == MAGIC:
-            for text in _read_frame(file):
+            for text in _read_frame(file, dictionary):
                 yield 0, text
         else:
             raise CorruptRecords("the compressed text is damaged: unexpected data after a frame")
 
 
-def _read_frame(file: BinaryIO) -> Iterator[bytes]:
+def _read_dictionary(file: BinaryIO, start: bytes, rest: int) -> zstandard.ZstdCompressionDict:
+    """Read the `rest` of a dictionary that begins with `start`, and may itself be compressed."""
+    too_large = UnreadableKind(
+        f"the file's zstd dictionary exceeds the limit of {DICTIONARY_BYTES_MAX >> 20} MiB. "
+        "Compress the file with a smaller dictionary"
+    )
+    if len(start) + rest > DICTIONARY_BYTES_MAX:
+        raise too_large
+    stored = _read(file, rest)
+    content = bytearray()
+    for piece in _read_frame(io.BytesIO(stored), None) if start == MAGIC else [start, stored]:
+        content += piece
+        if len(content) > DICTIONARY_BYTES_MAX:
+            raise too_large
+    return zstandard.ZstdCompressionDict(bytes(content))
+
+
+def _read_frame(
+    file: BinaryIO, dictionary: zstandard.ZstdCompressionDict | None
+) -> Iterator[bytes]:
     head = MAGIC + _read(file, 2)
     head += _read(file, zstandard.frame_header_size(head) - len(head))
     try:
@@ -68,7 +101,12 @@ def _read_frame(file: BinaryIO) -> Iterator[bytes]:
                 f"is {WINDOW_BYTES_MAX >> 20} MiB. Compress it with `zstd "
                 f"--long={WINDOW_BYTES_MAX.bit_length() - 1}` or without --long"
             )
-        decompressor = zstandard.ZstdDecompressor(max_window_size=WINDOW_BYTES_MAX).decompressobj()
+        if frame.dict_id and dictionary is None:
+            raise UnreadableKind(
+                "the file was compressed with a zstd dictionary that it does not contain. "
+                "Decompress it first (`zstd -d -D DICTIONARY`)"
+            )
+        decompressor = zstandard.ZstdDecompressor(dictionary, WINDOW_BYTES_MAX).decompressobj()
         decompressor.decompress(head)
         is_last = False
         while not is_last:

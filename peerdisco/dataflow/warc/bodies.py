@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import re
 import zlib
+from collections import deque
 from collections.abc import Callable, Iterator
 
 import brotli
@@ -17,25 +18,31 @@ from peerdisco.dataflow.errors import BadRow, CorruptRecords, shown
 from peerdisco.dataflow.texts.compression import GZIP, is_text
 from peerdisco.dataflow.texts.streams import HEAD_BYTES, READ_BYTES
 from peerdisco.dataflow.texts.zstd_frames import is_zstd, read_frames
+from peerdisco_common.content_codings import IGNORED_CODING, list_codings, split_values
 
 ENCODINGS_MAX = 8
 """The limit on the number of encodings of one body."""
 
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,16})[ \t]*(?:;[^\r\n]*)?\r?\n")
 _CHUNK_END = re.compile(rb"\r?\n")
-_NO_ENCODINGS = frozenset({"", "identity", "none", "binary", "8bit", "utf-8", "utf8"})
-"""Values that servers send for a body without an encoding."""
+_TRAILERS = re.compile(rb"(?:[\w-]+:.*\n)*(?:\r?\n)*")
+_NO_CHUNKS = re.compile(rb"0+[ \t]*(?:;.*)?\r\n(?:[\w-]+:.*\r\n)*(?:\r\n)+")
+"""The whole chunked encoding of an empty body."""
 
 
-def decode_body(body: bytes, encodings: str, bytes_max: int, *, is_partial: bool) -> bytes:
+def decode_body(
+    body: bytes, encodings: str, bytes_max: int, warn: Callable[[str], None], *, is_partial: bool
+) -> bytes:
     """Undo a comma-separated list of encodings, from the last to the first. Raises BadRow.
 
     With `is_partial`, the record says that it lacks a part of the body, so an early end is allowed.
     """
-    names = [name.strip() for name in encodings.lower().split(",")]
+    values = split_values(encodings)
     # A proxy may repeat the header, but chunking is never applied twice.
-    is_chunked = "chunked" in names
-    names = [name for name in names if name not in _NO_ENCODINGS and name != "chunked"]
+    is_chunked = "chunked" in values
+    names = list_codings(encodings)
+    if len(names) + values.count("chunked") < len(values):
+        warn(IGNORED_CODING)
     if len(names) > ENCODINGS_MAX:
         raise BadRow(f"the HTTP body has more than {ENCODINGS_MAX} encodings")
     for name in reversed([*names, "chunked"] if is_chunked else names):
@@ -59,13 +66,32 @@ def _decode(body: bytes, name: str, bytes_max: int, *, is_partial: bool) -> byte
         if not (is_partial and isinstance(error, EOFError)):
             problem = "it is truncated" if isinstance(error, EOFError) else error
             raise BadRow(f"cannot decode the HTTP body as {shown(name)}: {problem}") from None
-    return decoded.getvalue()
+    # Even a single digit can be the Brotli encoding of nothing.
+    return decoded.getvalue() or (body if body.isalnum() else b"")
 
 
-def _join_chunks(body: bytes) -> Iterator[bytes]:
+def _has_chunks(body: bytes) -> bool:
+    """Return False for a decoded body, even if its first line happens to be a number."""
+    first = _CHUNK_SIZE.match(body)
+    if first is None:
+        return False
+    if not int(first[1], 16):
+        return _NO_CHUNKS.fullmatch(body) is not None
+    if first[0].endswith(b"\r\n"):
+        return True
+    try:  # Few servers omit the carriage return, so such a body must be flawless.
+        deque(_join_chunks(body, is_strict=True), 0)
+    except (EOFError, CorruptRecords):
+        return False
+    return True
+
+
+def _join_chunks(body: bytes, *, is_strict: bool = False) -> Iterator[bytes]:
     position = 0
     while match := _CHUNK_SIZE.match(body, position):
         if not (size := int(match[1], 16)):
+            if is_strict and not _TRAILERS.fullmatch(body, match.end()):
+                raise CorruptRecords("other data follows the last chunk")
             return
         position = min(match.end() + size, len(body))
         yield body[match.end() : position]
@@ -126,7 +152,7 @@ def _refuse(_body: bytes) -> Iterator[bytes]:
 _DECODERS: dict[
     str, tuple[Callable[[bytes], Iterator[bytes]], Callable[[bytes], object] | None]
 ] = {
-    "chunked": (_join_chunks, _CHUNK_SIZE.match),
+    "chunked": (_join_chunks, _has_chunks),
     **dict.fromkeys(("gzip", "x-gzip"), (_gunzip, lambda body: body.startswith(GZIP))),
     "deflate": (_inflate, None),
     "br": (_decompress_brotli, None),

@@ -10,8 +10,10 @@ import base64
 import hashlib
 import io
 import re
-from collections.abc import Iterator
+import warnings
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
+from functools import cache
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRow, UnreadableKind, shown
@@ -19,6 +21,7 @@ from peerdisco.dataflow.row_watcher import skipping_watcher
 from peerdisco.dataflow.texts import compression
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.streams import READ_BYTES, join_blocks, peek
+from peerdisco.spec.running_task import RUNNING
 
 try:
     from warcio.statusandheaders import StatusAndHeadersParser
@@ -44,6 +47,17 @@ _INNER_RECORD = b"\r\n\r\nWARC/1."
 _ENDS_EARLY = "the file ends within the record, or its Content-Length is too large"
 _REPLACE = "Replace it with an intact WARC or WET file, or pass max_failed_inputs to leave it out"
 _STORE_WHOLE = "The archive was divided into chunks of lines. Store it whole with `ddfs push`"
+_ARC = "the file has the older ARC format, which is not supported. Convert it (`warcio recompress`)"
+_ZIP = (
+    "the file is a zip archive, such as a WACZ file, which is not supported. Unpack it (`unzip`), "
+    "and read the WARC files in it"
+)
+_ODD_DATE = (
+    "a record of a web archive has a WARC-Date that is not a date, so its `date` is null. In a "
+    'dataset, filter("date is null") finds such records'
+)
+"""The warning names no record, so that a job reports it only once."""
+_FOLD = re.compile(rb"\r?\n(?=[ \t])")
 _HEADER_END = re.compile(rb"\n\r?\n")
 _STATUS = re.compile(rb"(?:HTTP/[\d.]+|ICY)[ \t]+(\d{3})\b", re.IGNORECASE)
 _LISTS = ("content-encoding", "transfer-encoding")
@@ -57,10 +71,12 @@ class _Damage(Exception):
 def read_records(file: BinaryIO, name: str, bytes_max: int) -> Iterator[dict[str, Any]]:
     """Yield a row for each record. Raises BadRow with the file's name and the offset."""
     archive, watcher = _Archive(), skipping_watcher()
+    warn = cache(RUNNING.warn or warnings.warn)  # Each text is reported once.
     try:
         for place, headers, block, ending in archive.split(file, name, bytes_max):
             try:
-                row = _make_row(headers, _check_block(headers, block, ending, bytes_max), bytes_max)
+                whole = _check_block(headers, block, ending, bytes_max)
+                row = _make_row(headers, whole, bytes_max, warn)
             except BadRow as error:
                 if watcher is None:
                     raise BadRow(
@@ -69,8 +85,10 @@ def read_records(file: BinaryIO, name: str, bytes_max: int) -> Iterator[dict[str
                 watcher.set_aside(BadRow(f"{place}: {error}"), _find_url(headers), file=name)
             else:
                 yield row
+    except UnreadableKind as error:
+        raise BadRow(f"{name}: {error}") from None
     except Exception as error:
-        if not (isinstance(error, _Damage | UnreadableKind) or compression.is_damage(error)):
+        if not (isinstance(error, _Damage) or compression.is_damage(error)):
             raise
         remedy = _REPLACE if origin_of(name)[0] == name else _STORE_WHOLE
         raise BadRow(f"{name}, {archive.locate_damage(error)}: {error}. {remedy}") from None
@@ -96,6 +114,8 @@ class _Archive:
         """
         content = self._open(file, name)
         _, line = _skip_blank_lines(content)
+        if line.startswith(b"filedesc://"):
+            raise UnreadableKind(_ARC)
         if not _VERSION.fullmatch(line):
             found = f"starts with {shown(line[:20])}" if line else "is empty"
             raise _Damage(f"the file {found}, but a web archive starts with 'WARC/'")
@@ -133,7 +153,12 @@ class _Archive:
         self._is_compressed = compression.is_compressed(head, name)
         if head.startswith(compression.GZIP):
             return join_blocks(self._decompress_gzip(file))
-        return compression.open_decompressed(head, file, name)
+        try:
+            return compression.open_decompressed(head, file, name)
+        except UnreadableKind:
+            if head.startswith(b"PK"):
+                raise UnreadableKind(_ZIP) from None
+            raise
 
     def _decompress_gzip(self, file: BinaryIO) -> Iterator[bytes]:
         def note_member(offset: int) -> None:
@@ -170,14 +195,11 @@ def _read_headers(content: BinaryIO, line: bytes) -> Headers:
 
 def _parse_headers(header: bytes) -> Headers:
     """Parse the fields that follow the first line. Of a repeated field, the first value counts."""
-    headers: Headers = {}
-    for field, value in _PARSER.parse(io.BytesIO(header)).headers:
-        name = field.lower()
-        if name not in headers:
-            headers[name] = value
-        elif name in _LISTS:
-            headers[name] += f",{value}"
-    return headers
+    values: dict[str, list[str]] = {}
+    # warcio would need quadratic time to join folded lines.
+    for field, value in _PARSER.parse(io.BytesIO(_FOLD.sub(b"", header))).headers:
+        values.setdefault(field.lower(), []).append(value)
+    return {name: ",".join(found) if name in _LISTS else found[0] for name, found in values.items()}
 
 
 def _read_block(content: BinaryIO, headers: Headers, bytes_max: int) -> bytes | None:
@@ -221,7 +243,9 @@ def _matches_digest(headers: Headers, block: bytes) -> bool | None:
     )
 
 
-def _make_row(headers: Headers, block: bytes, bytes_max: int) -> dict[str, Any]:
+def _make_row(
+    headers: Headers, block: bytes, bytes_max: int, warn: Callable[[str], None]
+) -> dict[str, Any]:
     record_type = headers.get("warc-type", "").lower()
     if not record_type:
         raise BadRow("the record has no WARC-Type")
@@ -235,10 +259,10 @@ def _make_row(headers: Headers, block: bytes, bytes_max: int) -> dict[str, Any]:
         content_type = http.get("content-type")
         encodings = ",".join(http.get(name, "") for name in _LISTS)
         is_partial = "warc-truncated" in headers or status == 206 or record_type == "revisit"
-        block = decode_body(block, encodings, bytes_max, is_partial=is_partial)
+        block = decode_body(block, encodings, bytes_max, warn, is_partial=is_partial)
     return {
         "url": url,
-        "date": _parse_date(headers.get("warc-date", "")),
+        "date": _parse_date(headers.get("warc-date", ""), warn),
         "type": record_type,
         "status": status,
         "content_type": content_type,
@@ -269,7 +293,7 @@ def _find_url(headers: Headers) -> str | None:
     return url[1:-1] if url and url[0] + url[-1] == "<>" else url  # Wget writes the brackets.
 
 
-def _parse_date(text: str) -> datetime | None:
+def _parse_date(text: str, warn: Callable[[str], None]) -> datetime | None:
     if not text:
         return None
     try:
@@ -277,4 +301,5 @@ def _parse_date(text: str) -> datetime | None:
         date = datetime.fromisoformat(text + {4: "-01-01", 7: "-01"}.get(len(text), ""))
         return date.astimezone(UTC) if date.tzinfo else date.replace(tzinfo=UTC)
     except (ValueError, OverflowError):
-        raise BadRow(f"the record's WARC-Date {shown(text)} is not a date") from None
+        warn(_ODD_DATE)
+        return None

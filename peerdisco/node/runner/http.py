@@ -28,11 +28,12 @@ from peerdisco.spec.shuffle.moves import WebRange
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.addresses import format_address
 from peerdisco_common.connection_errors import reason_of
+from peerdisco_common.content_codings import IGNORED_CODING, has_ignored_value, list_codings
 from peerdisco_common.proxies import proxy_for, to_encoded_url, via_proxy
 from peerdisco_common.rest.errors import BadRequest
 from peerdisco_common.retry_after import parse_retry_after
 from peerdisco_common.web import encode_login
-from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompress_stream
+from peerdisco_webui.http.wire import WINDOW_BITS, decompress_stream
 
 WHOLE, PARTIAL, UNAUTHORIZED = 200, 206, 401
 RANGE_STATUSES = (PARTIAL, 400, 416, 501)
@@ -45,6 +46,8 @@ MOVED_COPY_BYTES_MIN = 16 << 20
 SAME_HEADERS = ("ETag", "Last-Modified", "Content-Encoding")
 """A mover accepts a range only if these headers match the response that the daemon received."""
 GZIP = {"Accept-Encoding": "gzip"}
+_RECOGNIZED_LATER = frozenset({"gzip", "x-gzip", "zstd"})
+"""The codings that may stay in a copy, because the readers of files detect and undo them."""
 _CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 
 TRANSIENT = (407, 408, 425, 429)
@@ -60,6 +63,8 @@ WAIT_S_MAX = 120.0
 
 OnVersion = Callable[[str], object]
 """A callback that receives the version of the document being read; see `input_versions.py`."""
+Warn = Callable[[str], object]
+"""A callback that receives the text of a warning for the task."""
 
 
 class BadResponse(OSError):
@@ -153,6 +158,7 @@ async def open_http(
     validator: str,
     on_version: OnVersion,
     movers: Movers,
+    warn: Warn = lambda _: None,
 ) -> Document | None:
     """Open a large web document for range requests, if its server supports them.
 
@@ -161,6 +167,7 @@ async def open_http(
     Otherwise, copy the whole document to `file` and return None.
     """
     async with _request(url, _first_headers(validator, in_ranges=True), config) as response:
+        _warn_of_ignored_coding(response, warn)
         found = validator_of_headers(response.headers.get)
         if response.status == WHOLE:
             await _copy(response, file, validator)
@@ -177,7 +184,9 @@ async def open_http(
                 _require_validator(found, validator)
                 on_version(_version(response, size))
                 return Document(url, size, found, _MoverAccess(movers, response, size).move)
-    await fetch_http(url, file, config, validator=validator, on_version=on_version, movers=movers)
+    await fetch_http(
+        url, file, config, validator=validator, on_version=on_version, movers=movers, warn=warn
+    )
     return None
 
 
@@ -188,12 +197,14 @@ async def fetch_http(
     validator: str = "",
     on_version: OnVersion | None = None,
     movers: Movers | None = None,
+    warn: Warn = lambda _: None,
 ) -> None:
     """Download a whole web document to `file`. Raises OSError with a reason for the user.
 
     If `validator` is given, the document must still have that version, such as an ETag.
     """
     async with _request(url, _first_headers(validator, in_ranges=False), config) as response:
+        _warn_of_ignored_coding(response, warn)
         size = 0 if movers is None else _size_in_ranges(response)
         if movers is not None and size >= MOVED_COPY_BYTES_MIN:
             _require_validator(validator_of_headers(response.headers.get), validator)
@@ -219,7 +230,7 @@ async def current_version(
             size = None
             if found := _parse_content_range(response):
                 size = found[2]
-            elif response.status == WHOLE and _coding(response) not in WINDOW_BITS:
+            elif response.status == WHOLE and not _codings(response):
                 size = response.content_length
             version = _version(response, size) if response.status in (WHOLE, PARTIAL) else ""
             if version:
@@ -321,8 +332,7 @@ def _parse_content_range(response: aiohttp.ClientResponse) -> tuple[int, int, in
     Returns None unless the response is partial and uncompressed.
     """
     found = _CONTENT_RANGE.fullmatch(response.headers.get("Content-Range", "").strip())
-    coding = _coding(response)
-    if response.status != PARTIAL or found is None or coding in WINDOW_BITS or coding == "br":
+    if response.status != PARTIAL or found is None or _codings(response):
         return None
     return int(found[1]), int(found[2]) + 1, int(found[3])
 
@@ -332,22 +342,27 @@ def _require_validator(found: str, validator: str) -> None:
         raise NoDocument(CHANGED)
 
 
-def _coding(response: aiohttp.ClientResponse) -> str:
-    return response.headers.get("Content-Encoding", "").strip().lower()
+def _content_encoding(response: aiohttp.ClientResponse) -> str:
+    return ",".join(response.headers.getall("Content-Encoding", ()))
+
+
+def _codings(response: aiohttp.ClientResponse) -> list[str]:
+    return list_codings(_content_encoding(response))
+
+
+def _warn_of_ignored_coding(response: aiohttp.ClientResponse, warn: Warn) -> None:
+    if has_ignored_value(_content_encoding(response)):
+        warn(IGNORED_CODING)
 
 
 async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: str) -> None:
-    """Decompress a response body into `file`.
-
-    Unknown content encodings are ignored, because some servers put a charset in that header.
-    """
+    """Decompress a response body into `file`."""
     _require_validator(validator_of_headers(response.headers.get), validator)
-    coding = _coding(response)
-    if coding == "br":
-        raise NoDocument(
-            "the server sent Brotli compression, which was not requested and is not supported"
-        )
-    coding = coding if coding in WINDOW_BITS else ""
+    codings = _codings(response)
+    coding = codings.pop() if codings and codings[-1] in WINDOW_BITS else ""
+    if unsupported := [name for name in codings if name not in _RECOGNIZED_LATER]:
+        what = "Brotli compression" if unsupported[-1] == "br" else f"the coding {unsupported[-1]}"
+        raise NoDocument(f"the server sent {what}, which was not requested and is not supported")
     async with aclosing(
         decompress_stream(response.content.iter_chunked(PIECE_BYTES), coding)
     ) as pieces:
@@ -360,7 +375,7 @@ def _size_in_ranges(response: aiohttp.ClientResponse) -> int:
     """Return a web document's size if it can be downloaded with range requests, or else 0."""
     size = response.content_length or 0
     has_ranges = response.headers.get("Accept-Ranges", "").strip().lower() == "bytes"
-    return size if has_ranges and _coding(response) in PLAIN and _version(response, size) else 0
+    return size if has_ranges and not _codings(response) and _version(response, size) else 0
 
 
 async def _copy_with_mover(

@@ -14,7 +14,7 @@ from peerdisco.machine import Movers
 from peerdisco.messages import Input
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.downloads import Downloads
-from peerdisco.node.runner.http import OnVersion, current_version, fetch_http, open_http
+from peerdisco.node.runner.http import OnVersion, Warn, current_version, fetch_http, open_http
 from peerdisco.node.runner.spool import SpoolFile
 from peerdisco.worker.messages import Stream
 from peerdisco_dht import Blobs
@@ -66,6 +66,7 @@ async def open_document(
     config: ExecutionConfig,
     on_version: OnVersion,
     movers: Movers,
+    warn: Warn,
 ) -> Stream | SpoolFile:
     """Open a web document as a stream, or else download it to the temporary input file `name`.
 
@@ -73,12 +74,18 @@ async def open_document(
     """
     validator = given.split.validator if given.split else ""
     copy = partial(
-        fetch_http, url, config=config, validator=validator, on_version=on_version, movers=movers
+        fetch_http,
+        url,
+        config=config,
+        validator=validator,
+        on_version=on_version,
+        movers=movers,
+        warn=warn,
     )
     async with downloads.spool.creating(name) as file:
         if not _may_stream(url, given):
             await copy(file)
-        elif document := await open_http(url, file, config, validator, on_version, movers):
+        elif document := await open_http(url, file, config, validator, on_version, movers, warn):
             source = partial(document.pieces, config)
             return downloads.add_file(document.size, source, copy, move=document.move)
     return file

@@ -514,9 +514,11 @@ class Runner:
             state = running
             if check is not None:
                 state = replace(running, assignment=assignment, check=check)
-            outcome = await self._attempt(
-                state, Staging(downloads, hold, dependencies=dependencies), target, work
-            )
+            staging = Staging(downloads, hold, dependencies=dependencies)
+            outcome = await self._attempt(state, staging, target, work)
+            if staging.warnings and isinstance(outcome, Finished):
+                warnings = (*outcome.warnings, *sorted(staging.warnings))
+                outcome = msgspec.structs.replace(outcome, warnings=warnings)
             return running.variables.mask.apply_to_fields(outcome, *MASKED_FIELDS)
 
         try:

@@ -95,6 +95,7 @@ class Staging:
         dependencies: What the attempt has read, which decides whether its outputs can be reused
             later.
         hold: Returns the path of a blob, which stays on this node until the attempt ends.
+        warnings: What the user should know about the inputs that the node has fetched.
     """
 
     downloads: Downloads
@@ -102,6 +103,7 @@ class Staging:
     streams: list[Stream] = field(default_factory=list)
     blames: dict[int, Blame] = field(default_factory=dict)
     dependencies: Dependencies = field(default_factory=Dependencies)
+    warnings: set[str] = field(default_factory=set)
 
     @property
     def spool(self) -> Spool:
@@ -347,7 +349,14 @@ class Stager:
         if prefix in WEB:
             on_version = partial(staging.dependencies.versions.note, url)
             opened = await open_document(
-                url, given, staging.downloads, name, self._config, on_version, self.shuffle.movers
+                url,
+                given,
+                staging.downloads,
+                name,
+                self._config,
+                on_version,
+                self.shuffle.movers,
+                staging.warnings.add,
             )
             return _describe_remote_input(url, given, opened, staging)
         if "://" in url:

@@ -24,8 +24,10 @@ from peerdisco.spec.input_versions import (
     info_differs,
     validator_of_info,
 )
-from peerdisco.stores.urls import is_encoded, locate
+from peerdisco.spec.running_task import RUNNING
+from peerdisco.stores.urls import content_encoding_of, is_encoded, locate
 from peerdisco.worker.inputs.ranged_file import STREAMED_BYTES_MIN, open_ranged
+from peerdisco_common.content_codings import IGNORED_CODING, has_ignored_value
 
 Schemes = Mapping[str, Callable[[str], BinaryIO]]
 """For each scheme a function that gets a URL and returns an open binary file."""
@@ -104,6 +106,8 @@ class _Source:
         self._has_validator = bool(validator)
         self.size: int = self._before.get("size") or 0
         self._is_encoded = is_encoded(self._before)
+        if has_ignored_value(content_encoding_of(self._before)) and (warn := RUNNING.warn):
+            warn(IGNORED_CODING)
         if self._is_encoded and self.size > ENCODED_BYTES_MAX:
             raise OSError(
                 f"the file has a Content-Encoding and more than {ENCODED_BYTES_MAX >> 20} MiB, so "

@@ -4,7 +4,9 @@ import gzip
 import hashlib
 import io
 import lzma
+import struct
 import tracemalloc
+import zipfile
 import zlib
 from datetime import UTC, datetime
 from itertools import accumulate
@@ -18,6 +20,7 @@ warcio = pytest.importorskip("warcio")
 
 from peerdisco import BadInput, read  # noqa: E402
 from peerdisco.dataflow.errors import BadRow  # noqa: E402
+from peerdisco.dataflow.texts import zstd_frames  # noqa: E402
 from peerdisco.dataset.execution import running  # noqa: E402
 from peerdisco.dataset.sources import warc  # noqa: E402
 from peerdisco.functions import warc_reader  # noqa: E402
@@ -135,6 +138,69 @@ def test_encodings_are_undone_unless_the_crawler_has_done_so(header):
         assert PAGE.startswith(part)
 
 
+@pytest.mark.parametrize(
+    "body",
+    [b"0\n17\n4\n", b"0\r\n17\r\n", b"0\n", b"0\r\n", b"0\na: b\n\n", b"17\n", b"1\n2\n0\n3\n"],
+)
+@pytest.mark.parametrize("extra", [b"", b"WARC-Truncated: length\r\n"])
+def test_a_decoded_body_that_starts_like_a_chunk_is_kept(body, extra):
+    assert payloads_of(response(body, b"Transfer-Encoding: chunked\r\n", extra=extra)) == [body]
+
+
+def test_only_a_body_that_encodes_nothing_becomes_empty():
+    chunks, compressed = b"Transfer-Encoding: chunked\r\n", b"Content-Encoding: br\r\n"
+    empty = [response(body, chunks) for body in (b"0\r\n\r\n", b"000;a\r\nA: b\r\n\r\n")]
+    assert payloads_of(b"".join(empty) + response(brotli.compress(b""), compressed)) == [b""] * 3
+    assert payloads_of(response(b"1\na\n0\n\n", chunks)) == [b"a"]
+    for digit in (b"%d" % number for number in range(10)):
+        assert payloads_of(response(digit, compressed)) == [digit]
+
+
+def test_invalid_dates_are_null_and_cause_one_warning():
+    dates = ("2009-03-65T08:43:19-0800", "soon", "0001-01-01T00:00:00+01:00")
+    with pytest.warns(UserWarning, match="WARC-Date") as caught:
+        rows = rows_of(b"".join(response(PAGE, date=date) for date in dates) + RECORDS[0])
+    assert [row["date"] for row in rows] == [None, None, None, DATE]
+    assert len(caught) == 1
+
+
+def test_values_that_are_no_codings_are_ignored_with_one_warning():
+    archive = response(PAGE, b"Content-Encoding: ISO-8859-1\r\n")
+    archive += response(gzip.compress(PAGE), b"Content-Encoding: gzip, aws-chunked\r\n")
+    with pytest.warns(UserWarning, match="no registered coding") as caught:
+        assert payloads_of(archive) == [PAGE, PAGE]
+    assert len(caught) == 1
+
+
+@pytest.mark.parametrize("store", [bytes, zstandard.compress])
+def test_a_zstd_file_may_begin_with_its_dictionary(store, monkeypatch):
+    payloads = [b"page %x" % number**9 for number in range(3000)]
+    records = list(map(response, payloads))
+    dictionary = zstandard.train_dictionary(100_000, records)
+    frames = b"".join(map(zstandard.ZstdCompressor(dict_data=dictionary).compress, records))
+    stored = store(dictionary.as_bytes())
+    archive = struct.pack("<II", 0x184D2A5D, len(stored)) + stored + frames
+    assert payloads_of(archive * 2) == payloads * 2
+    with pytest.raises(BadRow, match=r"dictionary that it does not contain\. Decompress"):
+        rows_of(frames)
+    with pytest.raises(BadRow, match="truncated"):
+        rows_of(archive[:100])
+    monkeypatch.setattr(zstd_frames, "DICTIONARY_BYTES_MAX", len(dictionary) - 1)
+    with pytest.raises(BadRow, match="dictionary exceeds the limit"):
+        rows_of(archive)
+
+
+def test_other_formats_are_unsupported_and_not_damaged():
+    arc = b"filedesc://a.arc 0.0.0.0 20050614070144 text/plain 9\n1 0 Alexa\n\n"
+    with zipfile.ZipFile(wacz := io.BytesIO(), "w") as package:
+        package.writestr("datapackage.json", "{}")
+        package.writestr("archive/data.warc.gz", MEMBERS[0])
+    for data, name in ((arc, "ARC"), (gzip.compress(arc), "ARC"), (wacz.getvalue(), "WACZ")):
+        with pytest.raises(BadRow, match=f" {name} .* not supported") as refusal:
+            rows_of(data)
+        assert "intact" not in str(refusal.value)
+
+
 @pytest.mark.parametrize("parts", [RECORDS, MEMBERS])
 def test_a_file_that_is_cut_within_a_record_is_an_error(parts):
     data, starts = b"".join(parts), [0, *accumulate(map(len, parts))]
@@ -177,9 +243,9 @@ def test_a_digest_confirms_a_length_despite_unusual_line_breaks():
         (b"<html>", "offset 0: the file starts with b'<html>'"),
         (RECORDS[0][:31] + RECORDS[1], "another record starts"),
         (RECORDS[0].replace(b"Content-Length", b"Size"), "Content-Length is missing"),
-        (record(b"", date="2026-03-65"), "'2026-03-65' is not a date"),
+        (response(b"\x01\x02", b"Content-Encoding: exi\r\n"), "'exi': .* not supported"),
         (response(b"a", extra=b"WARC-Segment-Number: 1\r\n"), "is a segment"),
-        (response(b"\x01\x02", b"Content-Encoding: sdch\r\n"), "'sdch': .* not supported"),
+        (response(b"\x01\x02", b"Content-Encoding: compress\r\n"), "'compress': .* not supported"),
         (response(b"2\r\nabc\r\n0\r\n\r\n", b"Transfer-Encoding: chunked\r\n"), "wrong size"),
         (gzip.compress(RECORDS[0] + b"WAR"), f"offset {len(RECORDS[0])} of the decompressed"),
     ],
@@ -211,7 +277,7 @@ def test_huge_records_and_bodies_are_refused_in_bounded_memory():
 
 def test_a_dataset_may_skip_bad_records_but_not_the_rest_of_a_file(tmp_path, monkeypatch):
     monkeypatch.setattr(warc, "BATCH_BYTES", 1)
-    (tmp_path / "a.warc").write_bytes(RECORDS[0] + record(b"", date="soon") + RECORDS[1])
+    (tmp_path / "a.warc").write_bytes(RECORDS[0] + record(b"", kind="") + RECORDS[1])
     with pytest.raises(BadRow, match=rf"a\.warc, offset {len(RECORDS[0])}: "):
         read(tmp_path / "a.warc").count(runner="inline")
     (tmp_path / "b.wet.gz").write_bytes(b"".join(MEMBERS)[:-1])

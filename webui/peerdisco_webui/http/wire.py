@@ -23,6 +23,7 @@ from urllib.parse import unquote
 import msgspec
 from aiohttp import HttpVersion11, StreamReader, hdrs, web
 
+from peerdisco_common.content_codings import list_codings
 from peerdisco_common.rest.errors import (
     ApiError,
     BadRequest,
@@ -74,7 +75,6 @@ For Basic, programs send any user name, and the token as the password. Browsers 
 Basic, because they would show a login dialog each time a page refreshes.
 """
 
-PLAIN = ("", "identity")
 WINDOW_BITS = {
     "gzip": 16 + zlib.MAX_WBITS,
     "x-gzip": 16 + zlib.MAX_WBITS,
@@ -367,10 +367,11 @@ async def decompress_stream(
 ) -> AsyncGenerator[bytes, None]:
     """Decompress a stream into pieces of at most PIECE_BYTES, whatever the compression ratio.
 
-    Raises WrongMediaType for an unsupported coding, and BadRequest for corrupt data.
+    A value that is no registered coding is ignored. Raises WrongMediaType for an unsupported
+    coding, and BadRequest for corrupt data.
     """
-    coding = coding.strip().lower()
-    if coding in PLAIN:
+    coding = ", ".join(list_codings(coding))
+    if not coding:
         async for piece in pieces:
             yield piece
         return

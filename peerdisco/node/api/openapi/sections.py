@@ -45,7 +45,7 @@ RULES = """\
   `X-Peerdisco: 1`.
 - Errors use the content type `application/problem+json`, and contain a readable message.
 - Blobs are stored exactly as sent, regardless of `Content-Encoding`. JSON bodies may use the gzip
-  or deflate encoding.
+  or deflate encoding. A value that is no registered coding, such as `UTF-8`, is ignored.
 - The server checks access before it decompresses a body or sends `100 Continue`. It may close the
   connection after responding to an upload of 1 MiB or larger.
 - Unless a field says otherwise, times are seconds since the epoch, sizes are bytes, and -1 means

@@ -185,6 +185,7 @@ class Misleading(AsyncFileSystem):
         ("2000000/3000000/gzip", 30_000),
         ("100000000/500/gzip", "Content-Encoding"),
         ("100/500/identity", 5),
+        ("70000000/500/UTF-8", "ended after"),
         ("900/500/identity", "ended after 500 of 900"),
         ("2000000/3000000/identity", "more than the 2000000 bytes"),
         ("3000000/2000000/identity", "ended after"),

@@ -3,7 +3,8 @@
 import gzip
 import subprocess
 import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from functools import partial
+from http.server import BaseHTTPRequestHandler, HTTPServer, SimpleHTTPRequestHandler
 
 import pytest
 
@@ -100,3 +101,25 @@ def test_an_archive_that_was_stored_as_chunks_is_refused(cluster, pages, tmp_pat
     DDFS(cluster).chunk("archives:chunks", [tmp_path / "b.warc"], chunk_size=1000)
     with pytest.raises(JobError, match="Store it whole with `ddfs push`"):
         read("tag://archives:chunks", "warc", peer=cluster).count()
+
+
+def test_odd_dates_and_codings_cause_one_warning_for_each_job(cluster, tmp_path):
+    class Mislabelled(SimpleHTTPRequestHandler):
+        def end_headers(self):
+            self.send_header("Content-Encoding", "UTF-8")
+            super().end_headers()
+
+    for day in ("65", "66"):
+        fields = f"WARC-Type: resource\nWARC-Date: 2009-03-{day}\nContent-Length: 1\n"
+        (tmp_path / f"{day}.warc").write_text(f"WARC/0.18\n{fields}\na\n\n" * 2)
+    with HTTPServer(("127.0.0.1", 0), partial(Mislabelled, directory=tmp_path)) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        urls = [f"http://127.0.0.1:{server.server_port}/{day}.warc" for day in ("65", "66")]
+        try:
+            result = read(urls, "warc", peer=cluster).select("date").collect(single_task=False)
+        finally:
+            server.shutdown()
+    assert list(result.rows()) == [(None,)] * 4
+    warnings = result.jobs[0].status().task_warnings
+    assert sorted("WARC-Date" in text for text in warnings) == [False, True]
+    assert any("no registered coding" in text for text in warnings)

@@ -44,6 +44,7 @@ async def test_a_blob_is_stored_as_it_was_sent(web, more):
         ("GZIP", gzip.compress(TEXT[:70_000]) + gzip.compress(TEXT[70_000:])),
         ("deflate", zlib.compress(TEXT)),
         ("identity", TEXT),
+        ("UTF-8", TEXT),
     ],
 )
 async def test_compressed_text_is_chunked_by_its_decompressed_lines(web, coding, packed):

@@ -17,6 +17,8 @@ BODIES = {
     "identity": TEXT,
     "UTF-8": TEXT,
     "gzip": gzip.compress(TEXT[:99]) + gzip.compress(TEXT[99:]),
+    "aws-chunked,gzip": gzip.compress(TEXT),
+    "\r\nContent-Encoding: gzip": gzip.compress(TEXT),
     "deflate": zlib.compress(TEXT),
     "Deflate": zlib.compress(TEXT, wbits=-15),
 }
@@ -78,6 +80,12 @@ async def test_a_truncated_stream_is_an_error_that_is_retried(coding, end):
 async def test_a_transfer_that_ends_early_is_an_error(end, lost):
     with pytest.raises(OSError, match="not completed"):
         await fetched(response(TEXT, end=end)[:-lost])
+
+
+@pytest.mark.parametrize("coding", ["br", "UTF-8, br", "aes128gcm"])
+async def test_a_registered_coding_that_cannot_be_undone_is_an_error(coding):
+    with pytest.raises(NoDocument, match="not supported"):
+        await fetched(response(TEXT, coding))
 
 
 async def test_a_compressed_body_that_never_begins_is_an_error():
