@@ -37,6 +37,7 @@ from peerdisco.host.movers.messages import (
     encode_frame,
 )
 from peerdisco.host.processes.variables import worker_variables
+from peerdisco.host.socket_pairs import connect_to_child
 from peerdisco.host.storage.disk import HostWriter
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import FileWriter, PeerPort
@@ -276,7 +277,7 @@ class _Process:
         self._used_at = self._loop.time()
         self._stuck_s = 2 * setup.timeout_s
         """The timeout for an order that hangs on a disk, while its mover still answers pings."""
-        self._ours, self._theirs = socket.socketpair()
+        self._ours, self._theirs = connect_to_child()
         self._ours.setblocking(False)
         self._ours.sendall(encode_frame(setup))
         self._sent = ExitStack()
@@ -349,7 +350,7 @@ class _Process:
 
         Raises OSError if the process fails or stalls.
         """
-        ours, theirs = socket.socketpair()
+        ours, theirs = connect_to_child()
         with ours:
             ours.setblocking(False)
             with theirs:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
 from peerdisco.host.processes.variables import worker_variables
+from peerdisco.host.socket_pairs import connect_to_child
 from peerdisco.spec.messages.export_messages import FRAME_BYTES_MAX, LENGTH
 
 
@@ -35,7 +35,7 @@ class HostExporter:
 @asynccontextmanager
 async def start_exporter(memory_bytes_max: int) -> AsyncIterator[HostExporter]:
     """Start a process for a preview or download, and kill it after the block. Raises OSError."""
-    ours, theirs = socket.socketpair()
+    ours, theirs = connect_to_child()
     with ours:
         with theirs:
             process = await asyncio.create_subprocess_exec(

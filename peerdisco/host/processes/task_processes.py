@@ -26,6 +26,7 @@ from peerdisco.host.hardware.free_memory import memory_of_tree
 from peerdisco.host.processes.leftovers import kill_leftovers, process_marker
 from peerdisco.host.processes.oom_kills import OomKills
 from peerdisco.host.processes.variables import worker_variables
+from peerdisco.host.socket_pairs import connect_to_child
 from peerdisco.machine import PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
@@ -96,7 +97,7 @@ class HostProcesses:
     ) -> HostProcess:
         parent = await self._ensure_parent()
         no_fork_reason = NOT_FORKED or self._no_fork_reasons.get(pack, {}).get(variables, "")
-        frames, their_frames = socket.socketpair()
+        frames, their_frames = connect_to_child()
         frames.setblocking(False)
         output, their_output = os.pipe()
         status, their_status = os.pipe()
@@ -210,7 +211,7 @@ class HostProcesses:
         marker = self._marker()
         environment = self._environment
         kill_leftovers(marker)
-        control, theirs = socket.socketpair()
+        control, theirs = connect_to_child()
         control.setblocking(False)
         log = tempfile.TemporaryFile("ab+", dir=self._root, prefix="worker-")  # noqa: SIM115 - kept
         try:

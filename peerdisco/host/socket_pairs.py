@@ -1,0 +1,16 @@
+"""Creates the sockets through which the daemon talks to its child processes."""
+
+from __future__ import annotations
+
+import os
+import socket
+
+
+def connect_to_child() -> tuple[socket.socket, socket.socket]:
+    """Return the daemon's end of a socket pair, and the child's end, which blocks.
+
+    An embedded node may run under gevent, which makes the descriptor of every socket non-blocking.
+    """
+    ours, theirs = socket.socketpair()
+    os.set_blocking(theirs.fileno(), True)
+    return ours, theirs
