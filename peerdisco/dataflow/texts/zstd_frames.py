@@ -102,9 +102,9 @@ def _read_frame(
                 f"--long={WINDOW_BYTES_MAX.bit_length() - 1}` or without --long"
             )
         if frame.dict_id and dictionary is None:
-            raise UnreadableKind(
-                "the file was compressed with a zstd dictionary that it does not contain. "
-                "Decompress it first (`zstd -d -D DICTIONARY`)"
+            raise CorruptRecords(
+                "the compressed text needs a zstd dictionary that the file does not contain "
+                "(`zstd -d -D DICTIONARY` decompresses it), or it is damaged"
             )
         decompressor = zstandard.ZstdDecompressor(dictionary, WINDOW_BYTES_MAX).decompressobj()
         decompressor.decompress(head)

@@ -181,7 +181,7 @@ def test_a_zstd_file_may_begin_with_its_dictionary(store, monkeypatch):
     stored = store(dictionary.as_bytes())
     archive = struct.pack("<II", 0x184D2A5D, len(stored)) + stored + frames
     assert payloads_of(archive * 2) == payloads * 2
-    with pytest.raises(BadRow, match=r"dictionary that it does not contain\. Decompress"):
+    with pytest.raises(BadRow, match="dictionary that the file does not contain"):
         rows_of(frames)
     with pytest.raises(BadRow, match="truncated"):
         rows_of(archive[:100])
