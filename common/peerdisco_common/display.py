@@ -192,7 +192,12 @@ def rate(per_s: float) -> str:
 
 
 def row_progress(stage: StageView) -> list[str]:
-    """Format the finished rows and the rate of a parallel step. Other stages return no phrases."""
+    """Format the progress of a statement, or the finished rows and the rate of a parallel step.
+
+    Other stages return no phrases.
+    """
+    if stage.percent:
+        return [f"about {stage.percent}% of the statement"]
     if not stage.rows:
         return []
     done = f"{stage.rows_done:,} of {stage.rows:,} rows"

@@ -28,12 +28,16 @@ _PLAN = """binding exchanges join_step partitions programs repartitioning repeat
 _SOURCES = """csv.columns csv.nulls csv.spellings csv.tables csv.types filenames json_files
     json_lines long_decimals"""
 _PYTHON_STEPS = "Draw Limit Read Settle Tabulate TabulateDocuments Union"
-_PROCESS = "peerdisco.dataset.execution.tasks:Process"
+_PROCESSES = (
+    "peerdisco.dataset.execution.tasks:Process",
+    "peerdisco.dataset.execution.statement_tasks:StatementProcess",
+)
 
 SAFE = frozenset(
     {
         *(f"peerdisco.dataset.plan.{module}" for module in _PLAN.split()),
         *(f"peerdisco.dataset.plan.python_steps:{step}" for step in _PYTHON_STEPS.split()),
+        *(f"peerdisco.dataset.plan.statements:{name}" for name in ("Statement", "Table")),
         *(f"peerdisco.dataset.sources.{module}" for module in _SOURCES.split()),
         *(f"peerdisco.dataset.sources.decoding:{name}" for name in ("as_read", "tables")),
         *(f"peerdisco.dataset.sql.{module}" for module in ("expressions", "windows")),
@@ -42,7 +46,7 @@ SAFE = frozenset(
         "peerdisco.dataset.execution.session:Session",
         "peerdisco.dataset.summary",
         "peerdisco.program.per_process:PerProcess",
-        _PROCESS,
+        *_PROCESSES,
         *("builtins:range", "builtins:str", "datetime", "decimal", "functools:partial"),
         "pyarrow.lib",
     }
@@ -56,7 +60,7 @@ def is_plain_sql(spec: JobSpec, functions: Mapping[str, Any], contents: Contents
     `functions` are the job's options for workers, and `contents` describes their pickle.
     """
     names = [_name_of(definition) for definition in contents.definitions.values()]
-    if _PROCESS not in names or functions.keys() - OPTIONS:
+    if set(_PROCESSES).isdisjoint(names) or functions.keys() - OPTIONS:
         return False
     if not all(name in SAFE or name.partition(":")[0] in SAFE for name in names):
         return False

@@ -167,6 +167,8 @@ class CurrentTask:
         call_host: Returns the process's event loop, which it starts at the first use.
         building: Returns a context in which a thread builds or awaits a `per_process` object.
         temporary_folder: Where the task creates its own files. A worker uses its working directory.
+        may_start_threads: Whether this is a real worker, whose SQL may use several threads.
+        find_percent: While the task runs a query as one statement, returns its progress.
     """
 
     facts: TaskFacts | None = None
@@ -178,6 +180,8 @@ class CurrentTask:
     call_host: Callable[[], CallHost] = field(default=_no_loop)
     building: Callable[[], AbstractContextManager[None]] = field(default=nullcontext)
     temporary_folder: str = "."
+    may_start_threads: bool = False
+    find_percent: Callable[[], int] | None = None
     _stepping: ContextVar[TaskFacts | None] = field(
         default_factory=lambda: ContextVar("stepping", default=None)
     )

@@ -306,6 +306,8 @@ class Interface:
         sides: For datasets, the inputs of the next stage's joins, by name.
         grown_bytes: For datasets, the memory that the task has received automatically, or 0.
         is_retry: For datasets, whether an earlier attempt of the task has failed.
+        threads: For a query that is one statement, the number of slots that its node has granted.
+        may_give_up: For such a query, whether a client waits that can run its stages instead.
         enter: For datasets, begins a folder of the job's output; see `Parts.enter`.
     """
 
@@ -322,6 +324,9 @@ class Interface:
         grown_bytes = request.assignment.grown_bytes
         self.grown_bytes = min(grown_bytes, request.node_bytes or grown_bytes)
         self.is_retry = request.assignment.is_retry
+        self.threads = request.assignment.threads
+        statement = request.assignment.statement
+        self.may_give_up = statement is not None and statement.may_give_up
         self.buffer_bytes = request.memory_bytes_max
         self.share = request.assignment.share
         self.stage_tasks = request.assignment.stage_tasks

@@ -1,5 +1,6 @@
 """The node of the differential tests, and the report of a long run."""
 
+from contextlib import ExitStack
 from functools import cache
 from importlib.util import find_spec
 
@@ -7,14 +8,16 @@ import pytest
 
 from tests.differential import examples
 from tests.differential.entrances import site_of
+from tests.statements import without_statements
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _without_shortcuts():
     """Queries pass through all their stages, unless a test passes `single_task=True`."""
-    with pytest.MonkeyPatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch, ExitStack() as ending:
         if find_spec("duckdb"):
             patch.setattr("peerdisco.dataset.execution.planning.SINGLE_TASK_DEFAULT", False)
+            ending.enter_context(without_statements())
         yield
 
 

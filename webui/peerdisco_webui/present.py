@@ -126,6 +126,8 @@ class Piece:
 
 def bar(stage: StageView) -> list[Piece]:
     """Split a stage's progress bar into segments by task state. Pending tasks leave it empty."""
+    if stage.percent:
+        return _build_pieces({"done": stage.percent, "running": 100 - stage.percent})
     counts = {
         "reused": stage.reused,
         "done": stage.done - stage.reused - stage.skipped,

@@ -80,6 +80,7 @@ class StageView(View, frozen=True, kw_only=True):
         rows: The number of rows that the stage's parallel steps receive, or 0 without such steps.
         rows_done: How many of these rows belong to finished tasks.
         rows_per_s: The average rate at which these rows were processed, or 0 if it is unknown.
+        percent: While a query runs as one statement, DuckDB's estimate of its progress.
     """
 
     name: str
@@ -107,6 +108,7 @@ class StageView(View, frozen=True, kw_only=True):
     rows: int = 0
     rows_done: int = 0
     rows_per_s: float = 0.0
+    percent: int = 0
 
     @property
     def total(self) -> int:

@@ -235,6 +235,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         is_searching: Whether the search for such blobs is unfinished.
         other_side: The names of the running nodes that continue as a separate cluster, because
             each side of an outage has given the other side up.
+        task_timeout_s: The responding node's default for the job option `timeout`, or 0.
+        task_memory_bytes: The responding node's default memory limit of a task, or 0.
     """
 
     cluster: str
@@ -278,6 +280,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     lost_tags: int = 0
     is_searching: bool = False
     other_side: tuple[str, ...] = ()
+    task_timeout_s: float = 0.0
+    task_memory_bytes: int = 0
 
 
 class Level(enum.StrEnum):

@@ -188,7 +188,8 @@ class Lines(Display):
         line += f"; {escape_line(job.preparing)}" if job.preparing else ""
         line += "".join(f"; {calls}" for calls in _describe_calls(job))
         pace = self._pace.describe(job)
-        if job.items or job.calls or any(0 < stage.rows_done < stage.rows for stage in job.stages):
+        is_counting = any(stage.percent or 0 < stage.rows_done < stage.rows for stage in job.stages)
+        if job.items or job.calls or is_counting:
             if not job.state.is_final and time.monotonic() < self._items_due:
                 return
             self._items_due = time.monotonic() + ITEM_LINES_PAUSE_S
@@ -336,8 +337,8 @@ def _build_bars(job: JobView, pace: _Pace) -> list[_Bar]:
     bars = [
         _Bar(
             stage.name,
-            stage.done,
-            stage.total,
+            stage.percent or stage.done,
+            100 if stage.percent else stage.total,
             _describe_rows(stage)
             + [f"{stage.reused} reused"] * may_reuse(job)
             + _format_nonzero(running=stage.running, failed=stage.failed),

@@ -11,13 +11,13 @@ import math
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from hashlib import blake2b
 from itertools import accumulate
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, BinaryIO, NamedTuple
 
 import pyarrow as pa
+from blake3 import blake3
 from pyarrow import types
 
 from peerdisco.dataflow.columns.footers import footer_of, parse_footer
@@ -86,14 +86,14 @@ def open_direct_scan(
     if not is_parquet or step.guess or step.declared or step.draws:
         return None
     if (
-        not all(map(_is_plain, schema))
+        not all(map(is_plain, schema))
         or not DESCRIPTORS.is_dir()
         or RUNNING.batch_limits.is_cautious
     ):
         return None
     opened = files.entries.open_local(files.name, ending)
     try:
-        opened = [(local, _copy(file, ending) if local.slice else file) for local, file in opened]
+        opened = [(local, as_file(local, file, ending)) for local, file in opened]
         footers = [footer_of(file) for _, file in opened]
         if not footers or not all(footers):
             return None
@@ -102,8 +102,10 @@ def open_direct_scan(
         return None
 
 
-def _copy(contents: BinaryIO, ending: ExitStack) -> BinaryIO:
-    """Copy a small file of a combined blob to a temporary file, which DuckDB can open."""
+def as_file(local: LocalInput, contents: BinaryIO, ending: ExitStack) -> BinaryIO:
+    """Return a file that DuckDB can open. A small file of a combined blob is copied for that."""
+    if not local.slice:
+        return contents
     file = ending.enter_context(TemporaryFile(dir=RUNNING.temporary_folder))  # noqa: SIM115
     file.write(contents.read())
     file.flush()
@@ -118,7 +120,7 @@ def _scan(
     ending: ExitStack,
 ) -> DirectScan | None:
     layout = parse_footer(footers[0]).schema
-    if not _has_exact_columns(layout, schema):
+    if not has_exact_columns(layout, schema):
         return None
     names = set(schema.names)
     columns = [index for index, column in enumerate(layout) if column.path in names]
@@ -146,7 +148,7 @@ def _scan(
         size += os.fstat(file.fileno()).st_size // count
         if not needed:
             continue
-        if not _fits_memory(file, metadata, indexes, columns):
+        if not fits_memory(file, metadata, indexes, columns):
             return None
         needed_files.append((local, file, footer))
         assert not local.split or len(opened) == 1, "a split is never grouped with other files"
@@ -168,7 +170,7 @@ def _scan(
     return DirectScan(query, rows, size, dict(zip(paths, origins, strict=True)))
 
 
-def _fits_memory(file: BinaryIO, metadata: Any, groups: list[int], columns: list[int]) -> bool:
+def fits_memory(file: BinaryIO, metadata: Any, groups: list[int], columns: list[int]) -> bool:
     """Return False if rows are too wide for DuckDB, or row groups too large to be read whole."""
     limits = RUNNING.batch_limits
     bytes_max = BUFFERED_BATCHES * limits.bytes_max
@@ -211,14 +213,20 @@ def _link_file(file: BinaryIO, footer: bytes, number: int, ending: ExitStack) ->
 
     DuckDB caches footers by path, so the path contains a hash of the footer.
     """
-    name = f"scan-{number}-{blake2b(footer, digest_size=16).hexdigest()}"
+    name = f"scan-{number}-{hash_footer(footer)}"
     link = f"{RUNNING.temporary_folder}/{name}"
     os.symlink(f"{DESCRIPTORS}/{file.fileno()}", link)
     ending.callback(os.unlink, link)
     return link
 
 
-def _is_plain(field: pa.Field) -> bool:
+def hash_footer(footer: bytes) -> str:
+    """Return a hash that identifies a Parquet footer."""
+    return blake3(footer).hexdigest(16)
+
+
+def is_plain(field: pa.Field) -> bool:
+    """Return True for a flat column that DuckDB reads as Arrow does."""
     data_type = field.type
     if field.name != to_duckdb_name(field.name) or is_hidden(data_type):
         return False
@@ -228,7 +236,7 @@ def _is_plain(field: pa.Field) -> bool:
     return is_number or data_type in _PLAIN_TYPES
 
 
-def _has_exact_columns(layout: Any, schema: pa.Schema) -> bool:
+def has_exact_columns(layout: Any, schema: pa.Schema) -> bool:
     """Return True if a Parquet schema has each wanted column, with exactly the wanted type."""
     stored = layout.to_arrow_schema()
     names = lowercase_names(stored.names)

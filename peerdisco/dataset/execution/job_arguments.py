@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -13,6 +13,7 @@ from peerdisco.dataset.execution.planning import (
     find_sql_inputs,
 )
 from peerdisco.dataset.execution.session import Session
+from peerdisco.dataset.execution.statement_tasks import StatementProcess
 from peerdisco.dataset.execution.tasks import Process
 from peerdisco.dataset.execution.text_inputs import find_text_inputs
 from peerdisco.dataset.plan.describing import Description, shorten
@@ -109,16 +110,22 @@ class JobArguments:
                 "plan": description.steps(self.label.sql) if is_first else (),
                 "calls": tuple(self.limits[number] for number in _limited_steps(stage)),
             }
+            process: Callable[..., None] = Process(
+                stage.program,
+                is_last,
+                bool(target),
+                session,
+                layout if is_last else None,
+                read_options if is_first else (),
+            )
+            if plan.statement is not None:
+                spec["statement"] = plan.statement_spec
+                process = StatementProcess(
+                    plan.statement, bool(target), session, layout, read_options
+                )
             job_stage = pipelines.Stage(
                 name,
-                process=Process(
-                    stage.program,
-                    is_last,
-                    bool(target),
-                    session,
-                    layout if is_last else None,
-                    read_options if is_first else (),
-                ),
+                process=process,
                 input_chain={key: source.reader for key, source in inputs.items()}
                 if is_first
                 else (),

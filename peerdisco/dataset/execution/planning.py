@@ -63,6 +63,8 @@ class Choices:
         has_sides: False if the job resumes one whose shuffles did not use `plan/skew.py`.
         may_sort_by_columns: False if the job resumes one that was planned before 0.9.0.
         allows_column_sorts: Returns whether all nodes know the steps of `plan/sorting.py`.
+        statement_obstacle: Why the options rule out one statement, or "".
+        resumes_statement: Whether the job resumes one that ran as one statement.
     """
 
     may_read_less: bool = True
@@ -75,6 +77,8 @@ class Choices:
     has_sides: bool = True
     may_sort_by_columns: bool = True
     allows_column_sorts: Callable[[], bool] = lambda: True
+    statement_obstacle: str = ""
+    resumes_statement: bool = False
 
 
 def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choices:
@@ -87,7 +91,15 @@ def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choice
     counts_inputs = has_fraction or options.get("max_failed_inputs") or options.get("split_size")
     may_use_one_task = may_hand_over and not counts_inputs
     may_form_teams = may_use_one_task
-    if resumed is not None:  # Its finished tasks fit only the same kind of plan.
+    resumes_statement = resumed is not None and resumed.stages[0].statement is not None
+    statement_obstacle = ""
+    if not may_use_one_task:
+        statement_obstacle = "its options ask for the usual tasks"
+    elif options.get("timeout", math.inf) != math.inf:
+        statement_obstacle = "its timeout applies to each task"
+    elif resumed is not None and not resumes_statement:
+        statement_obstacle = "the job that it resumes was not"
+    if resumed is not None and not resumes_statement:  # Its tasks fit only the same kind of plan.
         may_use_one_task &= resumed.stages[0].grouping is Grouping.GROUP_ALL
         may_form_teams &= any(rule.team for rule in resumed.file_groups)
         names = (decision.name for stage in resumed.stages for decision in stage.decisions)
@@ -101,6 +113,8 @@ def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choice
         may_form_teams=may_form_teams,
         has_sides=resumed is None or any(stage.sides for stage in resumed.stages),
         may_sort_by_columns=resumed is None or supports(resumed.wire, Feature.COLUMN_SORTS),
+        statement_obstacle=statement_obstacle,
+        resumes_statement=resumes_statement,
     )
 
 
@@ -129,9 +143,12 @@ def plan_query(query: Node, cluster: Cluster, choices: Choices | None = None) ->
 
 
 @reporting_planner_bugs()
-def optimize_query(query: Node, cluster: Cluster, choices: Choices) -> Node:
+def optimize_query(
+    query: Node, cluster: Cluster, choices: Choices, *, has_shuffles: bool = True
+) -> Node:
     """Return the optimized logical plan of a query, without the files that it can skip."""
-    query = optimize(_with_statistics(query, cluster), keeps_reading=not choices.may_read_less)
+    query = _with_statistics(query, cluster)
+    query = optimize(query, keeps_reading=not choices.may_read_less, has_shuffles=has_shuffles)
     if choices.may_read_less:
         for skip in (skip_folders, skip_by_metadata):
             query = skip(query, lambda source: list_files(cluster, source.inputs))
@@ -183,7 +200,7 @@ def _measure(read: Node, cluster: Cluster) -> float:
         files = list_files(cluster, source.inputs, SINGLE_TASK_FILES + 1)
     except (BadInput, Refused):  # The job reports this error.
         return math.inf
-    if len(files) > SINGLE_TASK_FILES or not all(map(_is_stored, files)):
+    if len(files) > SINGLE_TASK_FILES or not all(map(is_stored, files)):
         return math.inf
     # Statistics sample their files, so pass them in batches that are inspected completely.
     batches = [files[start : start + FILES_MAX] for start in range(0, len(files), FILES_MAX)]
@@ -197,7 +214,7 @@ def _measure(read: Node, cluster: Cluster) -> float:
     return sum(part.size(read.wanted) for part in measured) / SINGLE_TASK_COLUMN_BYTES
 
 
-def _is_stored(file: File) -> bool:
+def is_stored(file: File) -> bool:
     """Return True if an input is a stored file, which can safely be opened more than once.
 
     Opening a pipe or a web page might consume its content.

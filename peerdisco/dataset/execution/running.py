@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import cached_property, partial
 from importlib import import_module
-from typing import Any
+from typing import Any, NamedTuple
 
 from peerdisco.client.call_limits import files_sent, spent_by
 from peerdisco.client.cluster import Cluster
@@ -29,7 +29,12 @@ from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.execution.finished import Result, build_result
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.in_process import compute_here, fits_process, may_run_here
+from peerdisco.dataset.execution.in_process import (
+    QUERY_ERRORS,
+    compute_here,
+    fits_process,
+    may_run_here,
+)
 from peerdisco.dataset.execution.job_arguments import JobArguments, build_label
 from peerdisco.dataset.execution.limits import assign_call_limits
 from peerdisco.dataset.execution.planning import (
@@ -39,21 +44,24 @@ from peerdisco.dataset.execution.planning import (
     choose,
     map_sources,
     optimize_query,
-    plan_query,
     plan_stages,
 )
+from peerdisco.dataset.execution.statement_failures import giving_way_to_stages, is_failed_statement
+from peerdisco.dataset.execution.statement_planning import Room, StatementPlanner, find_room
 from peerdisco.dataset.execution.text_inputs import (
     RERUN_WARNING,
     describe_text_inputs,
     discard_parts,
     may_be_caused_by_ranges,
 )
-from peerdisco.dataset.plan.describing import Description
+from peerdisco.dataset.plan.describing import FIRST_STAGE, Description
 from peerdisco.dataset.plan.hints import suggest_json_column
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import push_limit_before_calls
 from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.query_times import find_times, restore_times
+from peerdisco.dataset.plan.stages import PhysicalPlan
+from peerdisco.dataset.plan.statement_steps import Obstacle
 from peerdisco.dataset.sources.listing import Lister, Listing
 from peerdisco.errors import BadQuery
 from peerdisco.messages import JobSpec
@@ -85,6 +93,27 @@ def pin_listings(query: Node, cluster: Cluster, target: str | None) -> tuple[Nod
     return query, [
         listing for listing in listings if target is None or listing.table == table_id(target)
     ]
+
+
+class _Action(NamedTuple):
+    """What an action asks for, whichever plan computes it.
+
+    Attributes:
+        query: The query as the user has built it.
+        prepared: The query with a fixed list of files, and with its call limits.
+        output: The job's output options, if the rows are written to a target.
+        is_stored: Whether the result is written, or kept for later queries.
+    """
+
+    query: Node
+    prepared: Node
+    layout: Layout | None
+    output: dict[str, Any]
+    is_stored: bool
+
+    @property
+    def target(self) -> str:
+        return str(self.output.get("output", ""))
 
 
 class Run:
@@ -131,37 +160,101 @@ class Run:
     def _compute(
         self, query: Node, layout: Layout | None, is_reused: bool, output: dict[str, Any]
     ) -> Result:
-        target = output.get("output", "")
         is_stored = is_reused or "output" in output
-        may_stay_here = not (is_stored or self._show) and may_run_here(self._peer, self._options)
-        job = Job(self._name, self._peer)
-        # The inline runner calls the user's functions in this block. A run records its requests.
-        with nullcontext() if self._is_inline or current_run() else reused_answers():
-            prepared = self._with_limits(self._prepare(query), target)
+        with self._planning():
+            prepared = self._with_limits(self._prepare(query), output.get("output", ""))
+            action = _Action(query, prepared, layout, output, is_stored)
             choices = replace(self._choices(), keeps_parts=is_stored)
-            # An embedded node that has not started yet would allow a single task.
-            if not (self._is_inline or may_stay_here):
-                choices = replace(
-                    choices,
-                    allows_one_task=partial(allows_one_task, self.cluster),
-                    allows_column_sorts=partial(allows_column_sorts, self.cluster),
-                )
-            optimized = optimize_query(prepared, self.cluster, choices)
-            plan = plan_stages(optimized, self.cluster, choices)
-            label = build_label(query, plan, target)
-            builder = JobArguments(self._options, self.cluster, self._limits, label, is_stored)
-            arguments = builder.build(plan, target, layout) | output
-            arguments["query_times"] = find_times(prepared) or self._query_times or None
-            arguments = collect_arguments(job, arguments)
-            if may_stay_here and fits_process(optimized, plan, self.cluster):
-                name = unique_job_name(job.name.partition("@")[0])
-                result = compute_here(name, arguments | {"in_place": True}, plan, label)
-                if result is not None:
-                    return result
-            if self._reads_in_place():
-                arguments["in_place"] = True
-            job._submit_job(arguments)  # noqa: SLF001 - for internal options
-        self._previous_job = None if self._is_inline else job
+            optimized, plan = self._plan(prepared, choices, is_written="output" in output)
+            job = Job(self._name, self._peer)
+            try:
+                result, arguments = self._submit(job, action, optimized, plan)
+            except QUERY_ERRORS:  # An inline job runs while it is submitted.
+                if not (plan.statement and self._is_inline):
+                    raise
+                return self._compute_by_stages(action, choices)
+        if result is not None:
+            return result
+        if plan.statement is None:
+            return self._finish(job, action, plan, arguments)
+        try:
+            return build_result(job, job.cluster, self._wait(job), plan, action.target)
+        except Exception as error:  # An error of the SQL is raised in place of the JobError.
+            failure = error if isinstance(error, JobError) else error.__cause__
+            if not (isinstance(failure, JobError) and is_failed_statement(failure)):
+                raise
+        with giving_way_to_stages(job, failure):
+            return self._compute_by_stages(action, choices)
+
+    def _compute_by_stages(self, action: _Action, choices: Choices) -> Result:
+        """Run a query whose statement has failed. The stages return its rows or its real error."""
+        if choices.resumes_statement:  # The earlier job's task does not fit these stages.
+            self._options["recompute_from"] = FIRST_STAGE
+        choices = replace(choices, statement_obstacle="its statement has failed")
+        with self._planning():
+            optimized, plan = self._plan(action.prepared, choices)
+            job = Job(self._name, self._peer)
+            result, arguments = self._submit(job, action, optimized, plan)
+        return result or self._finish(job, action, plan, arguments)
+
+    def _planning(self) -> AbstractContextManager[None]:
+        # The inline runner calls the user's functions in this block. A run records its requests.
+        return nullcontext() if self._is_inline or current_run() else reused_answers()
+
+    def _may_stay_here(self, *, is_stored: bool) -> bool:
+        return not (is_stored or self._show) and may_run_here(self._peer, self._options)
+
+    def _plan(
+        self, query: Node, choices: Choices, *, is_written: bool = False
+    ) -> tuple[Node, PhysicalPlan]:
+        """Return the optimized plan, and its job: one statement if possible, or else stages."""
+        # An embedded node that has not started yet would allow a single task.
+        is_idle = self._is_inline or self._may_stay_here(is_stored=choices.keeps_parts)
+        room = Room if self._is_inline else partial(find_room, self.cluster, self._options)
+        planner = StatementPlanner(self.cluster, choices, self._options, room, is_idle, is_written)
+        try:
+            return planner.plan(query)
+        except Obstacle as error:
+            obstacle = str(error)
+        if not is_idle:
+            choices = replace(
+                choices,
+                allows_one_task=partial(allows_one_task, self.cluster),
+                allows_column_sorts=partial(allows_column_sorts, self.cluster),
+            )
+        optimized = optimize_query(query, self.cluster, choices)
+        return optimized, replace(plan_stages(optimized, self.cluster, choices), obstacle=obstacle)
+
+    def _submit(
+        self, job: Job, action: _Action, optimized: Node, plan: PhysicalPlan
+    ) -> tuple[Result | None, dict[str, Any]]:
+        """Submit a planned query as `job`, unless this process can compute its result.
+
+        Returns any such result, and the arguments of the job.
+        """
+        label = build_label(action.query, plan, action.target)
+        builder = JobArguments(self._options, self.cluster, self._limits, label, action.is_stored)
+        arguments = builder.build(plan, action.target, action.layout) | action.output
+        arguments["query_times"] = find_times(action.prepared) or self._query_times or None
+        arguments = collect_arguments(job, arguments)
+        may_stay_here = self._may_stay_here(is_stored=action.is_stored)
+        if may_stay_here and fits_process(optimized, plan, self.cluster):
+            name = unique_job_name(job.name.partition("@")[0])
+            result = compute_here(name, arguments | {"in_place": True}, plan, label)
+            if result is not None:
+                return result, arguments
+        if self._reads_in_place():
+            arguments["in_place"] = True
+        job._submit_job(arguments)  # noqa: SLF001 - for internal options
+        if not (self._is_inline or plan.statement):  # A statement makes no calls.
+            self._previous_job = job
+        return None, arguments
+
+    def _finish(
+        self, job: Job, action: _Action, plan: PhysicalPlan, arguments: dict[str, Any]
+    ) -> Result:
+        """Wait for a job of stages. If its byte ranges may have failed, read whole files."""
+        target = action.target
         try:
             return build_result(job, job.cluster, self._wait(job), plan, target)
         except Exception as error:  # An error of the SQL is raised in place of the JobError.
@@ -196,7 +289,7 @@ class Run:
 
     def explain(self, query: Node) -> str:
         """Plan a query as `result` would, and return a readable description of its stages."""
-        plan = plan_query(self._prepare(query), self.cluster, self._choices())
+        _, plan = self._plan(self._prepare(query), self._choices())
         return str(Description(plan, describe_text_inputs(plan, self._options, self.cluster)))
 
     def _prepare(self, query: Node) -> Node:

@@ -23,10 +23,11 @@ from peerdisco.dataset.plan.remedies import find_remedy, find_remedy_after
 from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.sql_steps import KEY, Project, describe_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
-from peerdisco.spec.messages.stage_messages import Decision, PlanStep
+from peerdisco.spec.messages.stage_messages import Decision, PlanStep, StatementSpec
 from peerdisco.spec.writing.written_output import without_tag_tokens
 from peerdisco_common.units import format_size
 
+FIRST_STAGE = "read"
 STEP_CHARACTERS_MAX = 200
 SQL_CHARACTERS_MAX = 20_000
 
@@ -56,11 +57,15 @@ class Description:
         for name, stage in zip(self.names, self._plan.stages, strict=True):
             resources = "".join(f", {k}={v}" for k, v in (stage.resources or {}).items())
             lines += [f"stage {name}{resources}:", *(f"  {line}" for line in self.lines(stage))]
+        if self._plan.obstacle and not self._plan.statement:
+            lines.append(f"not one statement, because {self._plan.obstacle}")
         return "\n".join(lines)
 
     def lines(self, stage: Stage) -> Iterator[str]:
         """Yield one line per step of a stage, with indented lines that say where the rows go."""
-        if self._plan.is_single_task:
+        if self._plan.statement_spec:
+            yield self._describe_statement(self._plan.statement_spec)
+        elif self._plan.is_single_task:
             yield "the inputs are small, so one task runs all steps"
         reads = (node for node in stage.program.inputs.values() if isinstance(node.step, Read))
         for name in dict.fromkeys(self._homes[node] for node in reads if node not in stage.nodes):
@@ -84,6 +89,12 @@ class Description:
                 yield "cut the rows of the sort into ranges"
             elif isinstance(node.step, Exchange) and not stage.nodes:
                 yield f"pass on the rows of stage {self._homes[node]}"
+
+    def _describe_statement(self, spec: StatementSpec) -> str:
+        text = "one task runs all steps as one statement"
+        if self._plan.obstacle:
+            return f"{text}, with one thread, because {self._plan.obstacle}"
+        return f"{text}, with the free slots of its node" if spec.threads_max > 1 else text
 
     def _describe_pruning(self, read: Operator) -> str:
         scans = (scan for stage in self._plan.stages for scan in stage.program.pruned)
@@ -175,7 +186,7 @@ def shorten(text: str, characters_max: int) -> str:
 
 def _name(number: int, stage: Stage) -> str:
     if not number:
-        return "read"
+        return FIRST_STAGE
     if not stage.nodes:
         return f"pass{number}"
     steps = (node.step for node in stage.nodes if not isinstance(node.step, Exchange | Settle))

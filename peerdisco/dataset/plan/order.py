@@ -55,6 +55,13 @@ def has_order(node: Node, keys: Keys = (), *, as_written: bool = False) -> bool:
     return has_order(node.inputs[0], kept, as_written=as_written)
 
 
+def find_order_origin(node: Node) -> Node:
+    """Return the last step of a plan that does not just keep the order of its input."""
+    while _keeps_order(node):
+        (node,) = node.inputs
+    return node
+
+
 def had_order(node: Node) -> bool:
     """Return True if the plan has a defined row order, ignoring window steps at its end."""
     while _keeps_order(node) or isinstance(node.step, Window):

@@ -52,13 +52,15 @@ SCANS_MAX = 3
 Inputs = tuple[Node, ...]
 
 
-def optimize(root: Node, *, keeps_reading: bool = False) -> Node:
+def optimize(root: Node, *, keeps_reading: bool = False, has_shuffles: bool = True) -> Node:
     """Apply the optimizer rules to a logical plan.
 
-    `keeps_reading` disables the rules that change how many records the tasks read.
+    `keeps_reading` disables the rules that change how many records the tasks read. A query that
+    runs as one statement has no shuffles, and needs none of the rules that serve them.
     """
+    omitted = (*(_CHANGING_READS if keeps_reading else ()), *(() if has_shuffles else _FOR_STAGES))
     for rule in RULES:
-        if not (keeps_reading and rule in _CHANGING_READS):
+        if rule not in omitted:
             root = rule(root)
     return root
 
@@ -269,6 +271,13 @@ _CHANGING_READS = (
     stage_aggregates,
     broadcast_totals,
     drop_needless_duplicates,
+)
+_FOR_STAGES = (
+    spread_growing_joins,
+    add_partial_aggregation,
+    stage_aggregates,
+    broadcast_totals,
+    read_json_as_columns,
 )
 
 

@@ -52,8 +52,9 @@ from peerdisco.dataset.plan.skew import list_sides
 from peerdisco.dataset.plan.sorting import ColumnRanges
 from peerdisco.dataset.plan.sql_steps import Aggregate, Step
 from peerdisco.dataset.plan.stateful import find_fixed_nodes
+from peerdisco.dataset.plan.statements import Statement
 from peerdisco.dataset.plan.vectors import find_numpy_inputs
-from peerdisco.spec.messages.stage_messages import Pruning, StageInput
+from peerdisco.spec.messages.stage_messages import Pruning, StageInput, StatementSpec
 from peerdisco.spec.shuffle.sides import Side
 
 
@@ -108,12 +109,21 @@ class Stage:
 
 @dataclass(frozen=True)
 class PhysicalPlan:
-    """A planned query: its stages, its final operator, and its source nodes by input name."""
+    """A planned query: its stages, its final operator, and its source nodes by input name.
+
+    Attributes:
+        statement: The SQL of a query that runs as one statement; see `statements.py`.
+        statement_spec: What the nodes must know about that statement.
+        obstacle: Why the query is not one statement, or why its statement has only one thread.
+    """
 
     stages: Sequence[Stage]
     root: Operator
     reads: Mapping[str, Node]
     is_single_task: bool = False
+    statement: Statement | None = None
+    statement_spec: StatementSpec | None = None
+    obstacle: str = ""
 
 
 def lower(

@@ -119,8 +119,15 @@ def _with_columns(
         stored=stored,
         selects=True,
         spellings=others,
+        uneven_columns=_find_uneven_columns(schema, schemas).difference(*folders.values()),
         folders=folders if all(folders.values()) else {},
     )
+
+
+def _find_uneven_columns(united: pa.Schema, schemas: Sequence[pa.Schema]) -> set[str]:
+    """Return the columns that do not have the same name and type in all files."""
+    layouts = [dict(zip(schema.names, schema.types, strict=True)) for schema in schemas]
+    return {name for name in united.names if len({layout.get(name) for layout in layouts}) > 1}
 
 
 def _group_by_schema(

@@ -55,6 +55,7 @@ class Source:
         stored: The Parquet columns whose statistics can be used to skip row groups.
         selects: Whether the reader accepts a `columns` argument.
         spellings: Variants of the column names, in another letter case, that some files use.
+        uneven_columns: The columns that some Parquet files lack, or store with another type.
         is_files: Whether `inputs` come from the user, and may be patterns, folders or tags.
         is_stored: Whether the files are read in place, instead of being uploaded for each action.
         options: The CSV and Excel options that the user passed, as text.
@@ -109,6 +110,7 @@ class Source:
     stored_rows: StoredRows | None = None
     may_hide_totals: bool = False
     libraries: Sequence[str] = ()
+    uneven_columns: Collection[str] = ()
 
     @property
     def anchored_inputs(self) -> Sequence[Input]:

@@ -89,7 +89,7 @@ class Statistics:
     """A source's estimated row count, column statistics and total file size.
 
     Columns are keyed by lowercase name. The defaults describe a source that the client cannot
-    inspect, which is assumed to be large.
+    inspect, which is assumed to be large. `footers` has the metadata of the sampled Parquet files.
     """
 
     rows: float = 1e10
@@ -98,6 +98,7 @@ class Statistics:
     file_bytes: float = math.inf
     row_groups: float = 0
     frequent_values: FrequentValues | None = field(default=None, compare=False)
+    footers: Sequence[Any] = field(default=(), compare=False)
 
     def find_excess(self, wanted: RequiredColumns) -> int:
         """Return how many times more tasks the decoded columns need than the file sizes suggest.
@@ -232,6 +233,7 @@ def statistics_from_footers(
         file_bytes=file_bytes,
         row_groups=groups,
         frequent_values=frequent,
+        footers=footers,
     )
 
 

@@ -7,7 +7,8 @@ import math
 import os
 import threading
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain, islice
 from typing import Any, NamedTuple
@@ -68,6 +69,17 @@ _SCAN_OPTIMIZERS = "filter_pushdown join_filter_pushdown"
 """The additional optimizers for a statement that reads Parquet files.
 
 `statistics_propagation` must stay off: it takes `min` and `max` from the bounds in footers.
+"""
+_UNSAFE_OPTIMIZERS = (
+    "statistics_propagation",
+    "in_clause",  # It turns a filter into a join, which loses the order of the rows.
+    # These replace a window's sort, which breaks the ties of its rows.
+    *("top_n_window_elimination", "window_self_join", "window_rewriter"),
+)
+"""The optimizers that stay off even for a whole query."""
+_WATCHING = """
+SET enable_progress_bar = true; SET enable_progress_bar_print = false; SET progress_bar_time = 0;
+SET enable_profiling = 'no_output'
 """
 _LOOPS = ("asof_loop_join_threshold", "nested_loop_join_threshold", "merge_join_threshold")
 """Thresholds that are set to 0, since DuckDB assumes streams are tiny and would pick loop joins."""
@@ -134,6 +146,27 @@ class Query(NamedTuple):
         return f"(SELECT * REPLACE ({', '.join(terms)}) FROM ({self.text}))"  # noqa: S608
 
 
+@dataclass(slots=True)
+class WholeQuery:
+    """Asks for threads and all safe optimizers for a statement, and lets the caller watch it.
+
+    Attributes:
+        cursor: The cursor that runs the statement, while it runs.
+        profile: DuckDB's JSON profile, once the statement has ended.
+    """
+
+    threads: int
+    cursor: duckdb.DuckDBPyConnection | None = None
+    profile: str = ""
+
+    def find_percent(self) -> int:
+        """Return DuckDB's estimate of the progress. Another thread may call this."""
+        cursor = self.cursor
+        with suppress(duckdb.Error):  # The statement may just have ended.
+            return max(0, int(cursor.query_progress())) if cursor else 0
+        return 0
+
+
 def quoted(name: str) -> str:
     """Quote a column name as a SQL identifier."""
     return '"' + to_duckdb_name(name).replace('"', '""') + '"'
@@ -177,8 +210,9 @@ def sql_bytes(task_bytes: int, reserved_bytes: int = 0) -> int:
 class Engine:
     """An in-memory DuckDB connection that runs SQL over Arrow streams.
 
-    It starts no threads, so input streams are read on the caller's thread. Its methods raise
-    BadQuery for SQL errors, MemoryError if memory runs out, and OSError for disk errors.
+    It starts threads only for a `WholeQuery`. Otherwise, input streams are read on the caller's
+    thread. Its methods raise BadQuery for SQL errors, MemoryError if memory runs out, and OSError
+    for disk errors.
     """
 
     def __init__(self) -> None:
@@ -272,7 +306,7 @@ class Engine:
                 ending.callback(cursor.unregister, name)
             yield cursor
 
-    def run(self, query: Query) -> Iterator[pa.Table]:
+    def run(self, query: Query, whole: WholeQuery | None = None) -> Iterator[pa.Table]:
         """Run a query and yield its result tables. Input stream errors propagate unchanged."""
         failures: list[BaseException] = []
         readers = {}
@@ -285,11 +319,9 @@ class Engine:
             readers[name] = _reader(schema, chain(first, tables), failures)
         rows = RUNNING.batch_limits.fit_result_rows(rows)
         try:
-            with self._cursor() as cursor:
+            with self._cursor_for(query, whole) as cursor:
                 for name, reader in readers.items():
                     cursor.register(name, _OpaqueStream(reader))
-                further = f" {_SCAN_OPTIMIZERS}" if query.has_scan else ""
-                self._enable_optimizers(_OPTIMIZERS + further)
                 result = cursor.sql(query.text)
                 sql_types = result.types
                 suspects = _list_new_nanoseconds(query, sql_types)
@@ -303,9 +335,37 @@ class Engine:
             raise failures[0]
 
     @contextmanager
-    def _cursor(self) -> Iterator[duckdb.DuckDBPyConnection]:
-        with self._translating_errors(), self._open_cursor() as cursor:
-            yield cursor
+    def _cursor_for(
+        self, query: Query, whole: WholeQuery | None
+    ) -> Iterator[duckdb.DuckDBPyConnection]:
+        """Yield a new cursor, with the optimizers and the threads that a query may use."""
+        threads = self._using_threads(whole.threads) if whole else nullcontext()
+        with self._translating_errors(), threads, self._open_cursor() as cursor:
+            if whole is None:
+                further = f" {_SCAN_OPTIMIZERS}" if query.has_scan else ""
+                self._enable_optimizers(_OPTIMIZERS + further)
+                yield cursor
+                return
+            safe = (name for name in self._optimizers if name not in _UNSAFE_OPTIMIZERS)
+            self._enable_optimizers(" ".join(safe))
+            cursor.execute(_WATCHING)
+            whole.cursor = cursor
+            try:
+                yield cursor
+            finally:
+                whole.cursor = None
+            whole.profile = cursor.get_profiling_information(format="json")
+
+    @contextmanager
+    def _using_threads(self, threads: int) -> Iterator[None]:
+        if threads == 1:
+            yield
+            return
+        self._database.execute(f"SET threads = {threads}")
+        try:
+            yield
+        finally:
+            self._database.execute("SET threads = 1")  # This joins the other threads.
 
     @contextmanager
     def _planning_cursor(self) -> Iterator[duckdb.DuckDBPyConnection]:

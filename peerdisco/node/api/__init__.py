@@ -135,7 +135,7 @@ class Api:
             join_after_s=layout_group.join_after_s,
             since=feed.since,
             build=machine.build,
-            default_failed_inputs=coordination.jobs.default_failed_inputs,
+            job_defaults=coordination.jobs.get_defaults,
             former_address=former_address,
         )
 

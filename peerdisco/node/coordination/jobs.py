@@ -41,7 +41,7 @@ from peerdisco.node.coordination.job_groups import JobGroups
 from peerdisco.node.coordination.leader_client import LeaderClient, Route
 from peerdisco.node.coordination.output_folders import OutputFolders
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
-from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig, JobDefaults
 from peerdisco.node.coordination.scheduling.placement import (
     explain_refusal,
     explain_refusal_beside_run,
@@ -107,9 +107,9 @@ class Jobs:
 
     # Submission.
 
-    def default_failed_inputs(self) -> float:
-        """Return the fraction of inputs that may fail in a job that does not set this option."""
-        return self._config.job.max_failed_inputs
+    def get_defaults(self) -> JobDefaults:
+        """Return the values of the options that a job does not set."""
+        return self._config.job
 
     async def submit(self, pack: bytes) -> JobHandle:
         """Submit a serialized job, and wait until its Raft group has committed it.

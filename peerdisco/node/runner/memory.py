@@ -26,6 +26,7 @@ from peerdisco.machine import MemoryLevel
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.pool import PooledWorker, WorkerPool
 from peerdisco.spec.messages.task_messages import Assignment, ErrorKind, TaskError
+from peerdisco.spec.reports.statements import LACKS_MEMORY
 from peerdisco_common.units import format_size
 
 logger = logging.getLogger(__name__)
@@ -82,6 +83,12 @@ class MemoryWatch:
         """
         text = f"{self._name} is short of memory, and runs fewer tasks than it has slots"
         return () if self.intake is Intake.FULL and self._recovered_at <= since else (text,)
+
+    def measure_available(self) -> float:
+        """Return how many more bytes tasks can use before memory is short, or infinity."""
+        levels = self._levels() if self._config.memory_spare else ()
+        available = (level.free_bytes - self._short_bytes(level) for level in levels)
+        return max(0, min(available, default=math.inf))
 
     async def run(self, pool: WorkerPool) -> None:
         """Poll the free memory until cancelled.
@@ -226,6 +233,14 @@ def explain_eviction(
         is_transient=not was_alone,
         reserve_bytes=2 * max(peak_bytes, 0 if was_alone else reserved_bytes),
     )
+
+
+def give_up_statement(error: TaskError, assignment: Assignment) -> TaskError:
+    """Make a statement's lack of memory permanent, if a client can run the query by stages."""
+    may_give_up = assignment.statement is not None and assignment.statement.may_give_up
+    if not (may_give_up and (error.out_of_memory or error.reserve_bytes)):
+        return error
+    return TaskError(ErrorKind.USER, LACKS_MEMORY, node=error.node)
 
 
 def grant_memory(error: TaskError, assignment: Assignment, memory_bytes: int) -> TaskError:

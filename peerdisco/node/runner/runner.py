@@ -36,7 +36,12 @@ from peerdisco.node.runner.downloads import Downloads, SourceFailed
 from peerdisco.node.runner.failures import FailureReporter
 from peerdisco.node.runner.job_blobs import JobBlobs
 from peerdisco.node.runner.job_variables import JobVariables
-from peerdisco.node.runner.memory import MemoryWatch, explain_eviction, grant_memory
+from peerdisco.node.runner.memory import (
+    MemoryWatch,
+    explain_eviction,
+    give_up_statement,
+    grant_memory,
+)
 from peerdisco.node.runner.paths import (
     SEGMENTS,
     SPOOL,
@@ -325,6 +330,9 @@ class Runner:
                 downloads = Downloads(spool, spawn, self._config)
                 outcome = await self._restore_or_run(running, downloads, target, work)
                 outcome = running.attach_timing(outcome)
+            if isinstance(outcome, Failed):
+                error = give_up_statement(outcome.error, assignment)
+                outcome = msgspec.structs.replace(outcome, error=error)
             if isinstance(outcome, Finished):
                 self.totals.add(assignment, outcome)
                 # Final results have been copied to blobs or into the outcome, so their files can
@@ -381,9 +389,9 @@ class Runner:
         return self._busy_slots(running) * (asyncio.get_running_loop().time() - since)
 
     def _busy_slots(self, running: Running) -> int:
-        return (
-            reserved(running.assignment.resources, self.capacity).slots if running.uses_slots else 0
-        )
+        task = running.assignment
+        slots = max(reserved(task.resources, self.capacity).slots, task.threads)
+        return slots if running.uses_slots else 0
 
     def printed(self, job: str) -> dict[int, tuple[str, ...]]:
         """Return the lines that a job's attempts printed since the last call, by attempt number."""
@@ -514,7 +522,8 @@ class Runner:
             state = running
             if check is not None:
                 state = replace(running, assignment=assignment, check=check)
-            staging = Staging(downloads, hold, dependencies=dependencies)
+            copies_blobs = assignment.statement is not None
+            staging = Staging(downloads, hold, dependencies=dependencies, copies_blobs=copies_blobs)
             outcome = await self._attempt(state, staging, target, work)
             if staging.warnings and isinstance(outcome, Finished):
                 warnings = (*outcome.warnings, *sorted(staging.warnings))

@@ -96,6 +96,7 @@ class Staging:
             later.
         hold: Returns the path of a blob, which stays on this node until the attempt ends.
         warnings: What the user should know about the inputs that the node has fetched.
+        copies_blobs: Whether the task needs its blobs as local files, however large they are.
     """
 
     downloads: Downloads
@@ -104,6 +105,7 @@ class Staging:
     blames: dict[int, Blame] = field(default_factory=dict)
     dependencies: Dependencies = field(default_factory=Dependencies)
     warnings: set[str] = field(default_factory=set)
+    copies_blobs: bool = False
 
     @property
     def spool(self) -> Spool:
@@ -338,6 +340,8 @@ class Stager:
             return LocalInput(
                 url, InputKind.LINES, _file_path(url), size=given.size, replicas=replicas
             )
+        if prefix == BLOB and staging.copies_blobs:
+            return LocalInput(url, InputKind.LINES, await staging.hold(url), size=given.size)
         if prefix == BLOB:
             if (path := await self._blobs.local_path(blob_id(url))) is not None:
                 return LocalInput(url, InputKind.LINES, path, size=given.size)

@@ -97,6 +97,7 @@ def wire_of_plan(stages: Sequence[StageSpec]) -> int:
             stage.inputs and stage.grouping is Grouping.GROUP_ALL for stage in stages[:1]
         ),
         Feature.PARALLEL_STEPS: any(stage.gathered_bytes for stage in stages),
+        Feature.STATEMENTS: any(stage.statement for stage in stages),
         Feature.CALL_LIMITS: any(stage.calls for stage in stages),
         Feature.CALL_BATCHES: any(
             limits.batch_size or limits.max_failures for stage in stages for limits in stage.calls

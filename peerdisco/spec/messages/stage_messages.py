@@ -114,6 +114,21 @@ class PlanStep(Message, frozen=True, array_like=True):
     remedy: str = ""
 
 
+class StatementSpec(Message, frozen=True, array_like=True):
+    """Marks a stage whose only task runs a whole query as one SQL statement.
+
+    The task reads local copies of its blobs, and takes the slots that are free when it starts.
+
+    Attributes:
+        threads_max: The most slots that the task can use.
+        may_give_up: Whether the task should fail at once if it lacks resources, because a client
+            then runs the query by stages.
+    """
+
+    threads_max: int = 1
+    may_give_up: bool = False
+
+
 class StageSpec(Message, frozen=True, array_like=True):
     """The definition of one stage of a job's pipeline.
 
@@ -139,6 +154,7 @@ class StageSpec(Message, frozen=True, array_like=True):
             wire versions ignore them; see `spec/shuffle/sides.py`.
         slots: If not 0, the stage's results do not depend on its tasks, and it may have smaller
             tasks than usual in order to use this many slots. Jobs of older wire versions ignore it.
+        statement: Set if the stage runs a whole query as one statement.
     """
 
     name: str
@@ -161,3 +177,4 @@ class StageSpec(Message, frozen=True, array_like=True):
     gathered_bytes: int = 0
     sides: tuple[Side, ...] = ()
     slots: int = 0
+    statement: StatementSpec | None = None

@@ -16,6 +16,7 @@ from peerdisco.messages import (
 )
 from peerdisco.spec.inputs.findings import Findings
 from peerdisco.spec.messages.bundle_messages import Bundled
+from peerdisco.spec.messages.stage_messages import StatementSpec
 from peerdisco.spec.reports.counters import Counters
 from peerdisco.spec.reports.error_groups import ErrorGroup
 from peerdisco.spec.reports.timing import Timing
@@ -89,6 +90,9 @@ class Assignment(Message, frozen=True, array_like=True):
         partitioned_into: If not 0, the count that the stage's resumed tasks passed to
             `partitioned_output`.
         shares_workers: True if the task's process may also serve other jobs with this property.
+    A query that is one statement:
+        statement: The stage's `StatementSpec`.
+        threads: The number of slots that the task has. The node sets it when the task starts.
     """
 
     job: str
@@ -133,6 +137,8 @@ class Assignment(Message, frozen=True, array_like=True):
     sides: tuple[Side, ...] = ()
     grown_bytes: int = 0
     shares_workers: bool = False
+    statement: StatementSpec | None = None
+    threads: int = 1
 
     @property
     def reads_job_inputs(self) -> bool:

@@ -39,6 +39,7 @@ from peerdisco.program.per_process import Objects
 from peerdisco.security.private_dirs import make_private
 from peerdisco.spec.calls.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.reports.masking import Mask
+from peerdisco.spec.reports.statements import PERCENT
 from peerdisco.spec.reports.timing import Phase
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker import call_warnings
@@ -228,6 +229,7 @@ class _TaskProcess:
 
     def run(self) -> None:
         RUNNING.ask = self._ask
+        RUNNING.may_start_threads = True
         RUNNING.pipe, RUNNING.call_host = pipe, self._event_loop
         os.register_at_fork(before=_note_fork, after_in_child=self._renew_lock)
         os.register_at_fork(after_in_child=RUNNING.note_fork)
@@ -308,7 +310,10 @@ class _TaskProcess:
                 if (progress := self._service.progress) is not None:
                     report = progress()
                     busy = CallMarks.current.sample(time.monotonic()) if CallMarks.current else ()
-                    self._write(msgspec.structs.replace(report, counters=report.counters + busy))
+                    find_percent = RUNNING.find_percent
+                    percent = ((PERCENT, find_percent()),) if find_percent else ()
+                    counters = report.counters + busy + percent
+                    self._write(msgspec.structs.replace(report, counters=counters))
             finally:
                 self._talking.release()
 

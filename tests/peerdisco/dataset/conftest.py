@@ -2,10 +2,17 @@
 
 import pytest
 
+from tests.statements import without_statements
+
 
 @pytest.fixture(autouse=True)
 def _without_shortcuts(distributed_queries):
-    """The tests of the single-task shortcut pass `single_task=True`."""
+    """The tests of the single-task shortcut pass `single_task=True`.
+
+    That task runs the stages. Queries as one statement are tested in `tests/differential/`.
+    """
+    with without_statements():
+        yield
 
 
 @pytest.fixture

@@ -14,6 +14,7 @@ from peerdisco.config import NodeConfig
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import GPU
 from peerdisco.node.access.client_access import left_open, open_to_network, warn_of_single_entry
+from peerdisco.node.coordination.scheduling.config import JobDefaults
 from peerdisco.node.joining.clocks import warn_of_wrong_clocks
 from peerdisco.node.joining.identity import Identity
 from peerdisco.node.joining.layout_group import LIVING
@@ -100,7 +101,7 @@ class ClusterApi:
         join_after_s: How long a new node must be alive before it stores data.
         since: Returns the time at which a member entered its current state.
         build: The hash of this node's code.
-        default_failed_inputs: Returns the default of the job option `max_failed_inputs`.
+        job_defaults: Returns the values of the options that a job does not set.
         former_address: Returns the address at which the other nodes last knew this node, or "".
     """
 
@@ -116,7 +117,7 @@ class ClusterApi:
         join_after_s: float = 0.0,
         since: Callable[[str], float] = lambda _: 0.0,
         build: str = "",
-        default_failed_inputs: Callable[[], float] = float,
+        job_defaults: Callable[[], JobDefaults] = JobDefaults,
         former_address: Callable[[], str] = str,
     ) -> None:
         self._identity = identity
@@ -130,7 +131,7 @@ class ClusterApi:
         self._since = since
         self._build = build
         self._former_address = former_address
-        self._default_failed_inputs = default_failed_inputs
+        self._job_defaults = job_defaults
         self._moved_at = -math.inf
         """When a permanent member last joined or left."""
         self._returned_at = -math.inf
@@ -234,7 +235,9 @@ class ClusterApi:
             node=self._identity.node_id,
             name=self._config.name,
             version=__version__,
-            max_failed_inputs=self._default_failed_inputs(),
+            max_failed_inputs=self._job_defaults().max_failed_inputs,
+            task_timeout_s=self._job_defaults().timeout_s,
+            task_memory_bytes=self._job_defaults().memory_bytes,
             wire=wire,
             replicas=layout.replicas,
             epoch=layout.epoch,

@@ -15,6 +15,7 @@ from peerdisco.node.coordination.details.reader import DetailReader
 from peerdisco.spec.messages.stage_messages import PlanStep, StageSpec
 from peerdisco.spec.reports.counters import JOIN_METHODS, ROWS, TIME, sum_counters
 from peerdisco.spec.reports.error_groups import OTHERS, ErrorGroup
+from peerdisco.spec.reports.statements import decode_operators
 from peerdisco.spec.reports.timing import MICROSECONDS
 from peerdisco.spec.variables import MASK_ONLY
 from peerdisco_common.rest.job_details import (
@@ -148,6 +149,16 @@ class JobDetailsApi:
 def _describe_plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
     counts = sum_counters(pair for stage in job.stages for pair in stage.step_counts.items())
     steps = [step for stage in spec.stages for step in stage.plan]
+    if operators := decode_operators(counts):
+        for operator in operators:
+            yield PlanStepView(
+                text=mask_credentials(operator.text),
+                inputs=operator.inputs,
+                rows=operator.rows,
+                stage=spec.stages[0].name,
+                time_s=operator.time_us / MICROSECONDS,
+            )
+        return
     times = [sum(counts.get(f"{number} {TIME}", 0) for number in step.operators) for step in steps]
     fused = _find_fused(steps, times)
     failed = _find_failed(steps, job)

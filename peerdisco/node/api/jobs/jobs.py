@@ -40,6 +40,7 @@ from peerdisco.spec.bad_records import bad_records_in
 from peerdisco.spec.earlier_queries import is_earlier_query
 from peerdisco.spec.messages.task_messages import TaskError
 from peerdisco.spec.reports.counters import step_counts, sum_user_counters
+from peerdisco.spec.reports.statements import PERCENT
 from peerdisco.spec.reports.timing import MICROSECONDS, Timing
 from peerdisco.spec.reports.warning_texts import TASK_WARNING
 from peerdisco.spec.wire_versions import Feature, supports
@@ -655,6 +656,7 @@ def _describe_stage(stage: StageStatus, error: TaskError | None) -> StageView:
         rows=stage.rows,
         rows_done=stage.rows_done,
         rows_per_s=stage.rows_per_s,
+        percent=dict(stage.counters).get(PERCENT, 0),
         timing=describe_timing(stage.timing),
     )
 

@@ -242,6 +242,11 @@ def _copy_spec(
     if splits != spec.splits:
         # Byte ranges fit one version of a text file, and only a client can choose new ranges.
         spec = msgspec.structs.replace(spec, splits=splits, surplus_splits=0)
+    first, *later = spec.stages
+    if first.statement is not None:  # No client waits that could run the query's stages instead.
+        statement = msgspec.structs.replace(first.statement, may_give_up=False)
+        first = msgspec.structs.replace(first, statement=statement)
+        spec = msgspec.structs.replace(spec, stages=(first, *later))
     if spec.reuse is not None and spec.blocks is None:
         # The job that the original has resumed may be gone by now.
         reuse = msgspec.structs.replace(spec.reuse, resumes="", resumed_stages=0, ranges=None)

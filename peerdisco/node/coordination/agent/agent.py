@@ -33,6 +33,7 @@ from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 
 from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.agent.grants import grant_threads
 from peerdisco.node.coordination.agent.leftovers import Leftovers
 from peerdisco.node.coordination.agent.preparation import Preparation
 from peerdisco.node.coordination.agent.slots import Shares, SlotClaim, SlotQueue
@@ -710,8 +711,8 @@ class Agent:
                     # If the attempt borrowed its slot, the slot that was counted for it is free.
                     if self._slot_queue.loans.borrowed:
                         self._wake_next(job)
-                    with self._count_turn(job, assignment):
-                        outcome = await self._outputs.run(assignment, devices)
+                    with self._count_turn(job, assignment), self._grant(job, assignment) as task:
+                        outcome = await self._outputs.run(task, devices)
                 self._set_width(claim, assignment, outcome, loop.time() - began)
             is_fault = isinstance(outcome, Failed) and outcome.error.kind is not ErrorKind.USER
             if is_fault and self._ports.is_ephemeral:
@@ -732,6 +733,31 @@ class Agent:
                 job.kept_until = loop.time() + self._config.stage_gap_s
             job.wake.set()
             self._wake_next(job)
+
+    @contextmanager
+    def _grant(self, job: TrackedJob, task: Assignment) -> Iterator[Assignment]:
+        """Give a statement's task the free slots for the `with` block; see `grants.py`."""
+        if task.statement is None:
+            yield task
+            return
+        free = self._slot_queue.free
+        if self._shares.has_others_for_slots(job.name) or not self._slot_queue.is_empty:
+            free.slots = 0
+        claims = (claim for other in self._jobs.values() for claim in other.claims.values())
+        free.slots -= sum(claim.awaited_slots for claim in claims if claim.name != job.name)
+        execution = self._ports.execution
+        memory_bytes = execution.memory.measure_available()
+        if execution.capacity.memory_bytes:
+            memory_bytes = min(memory_bytes, free.memory_bytes)
+        task = grant_threads(task, free.slots, memory_bytes)
+        granted = max(0, task.threads - task.resources.slots)
+        self._shares.granted_slots += granted
+        self._slot_queue.add_slots(-granted)
+        try:
+            yield task
+        finally:
+            self._shares.granted_slots -= granted
+            self._slot_queue.add_slots(granted)
 
     @contextmanager
     def _count_turn(self, job: TrackedJob, task: Assignment) -> Iterator[None]:

@@ -112,6 +112,12 @@ class SlotClaim:
         """
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
 
+    @property
+    def awaited_slots(self) -> int:
+        """The slots that the job keeps or requests for known work, but does not use yet."""
+        is_expecting = self.has_work or self.keeps_slot or len(self.running) > self.begun
+        return max(0, self.seated - self.begun) * self.need.slots if is_expecting else 0
+
     def for_need(self, need: Resources) -> SlotClaim:
         """Return a new `SlotClaim` of this job, for tasks that require the resources `need`."""
         return SlotClaim(
@@ -199,6 +205,8 @@ class Shares:
         self._runs_waiting = 0
         self.throttled_slots = 0
         """The slots that throttled attempts have given up to other jobs."""
+        self.granted_slots = 0
+        """The slots that the tasks of statements have received in addition to their own."""
         self._capacity = capacity
         self._policy = policy
         self._loans = loans or Loans()
@@ -269,6 +277,11 @@ class Shares:
         """Return True if any other job is waiting for resources."""
         return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
 
+    def has_others_for_slots(self, job: str) -> bool:
+        """Like `has_others`, but ignore runs, which need no slots."""
+        lines = (line for need, line in self._lines.items() if not need.is_run)
+        return any(len(line.claims) > (job in line.claims) for line in lines)
+
     def is_holding(self, claim: SlotClaim) -> bool:
         """Return True if free resources are being saved up for this job's next task.
 
@@ -337,7 +350,7 @@ class Shares:
 
     @property
     def _free_slots(self) -> int:
-        taken = self._slots_taken - self._loans.borrowed - self.throttled_slots
+        taken = self._slots_taken + self.granted_slots - self._loans.borrowed - self.throttled_slots
         return self._capacity.slots * (2 if self._crowding else 1) - taken
 
     def _compute_headroom(self) -> Headroom:
@@ -436,6 +449,11 @@ class SlotQueue:
     def is_empty(self) -> bool:
         return not self._waiting
 
+    @property
+    def free(self) -> Headroom:
+        """A copy of the resources that no running attempt has reserved."""
+        return self._free.copy()
+
     def waits_for_runs(self, need: Resources, only: Container[str] | None = None) -> bool:
         """Return True if a task would fit on this node, but runs occupy the resources it needs.
 
@@ -456,7 +474,8 @@ class SlotQueue:
     def add_slots(self, slots: int) -> None:
         """Add `slots` to the number of free slots, or subtract if the number is negative.
 
-        An attempt frees its slots in this way while it waits for a rate limit.
+        An attempt frees its slots in this way while it waits for a rate limit, and a statement
+        takes further slots.
         """
         self._free.slots += slots
         self._admit()

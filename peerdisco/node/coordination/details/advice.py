@@ -32,11 +32,16 @@ TEXTS: dict[str, str] = {
     ),
 }
 SEVERAL_STAGES = "pass `single_task=False`, because one task has run several stages"
+ONE_STATEMENT = (
+    "pass `single_task=False`, because one node has run the whole query as one statement"
+)
 _OF_FUNCTIONS = (Remedy.PARALLEL, Remedy.REPARTITION)
 
 
 def advise(state: JobState, stage: int, number: int) -> str:
     """Return advice for a stage whose longest task is `number`, or "" if none is known to help."""
+    if state.stage_specs[stage].statement is not None:
+        return ONE_STATEMENT
     plan = state.stage_specs[0].plan
     task = state.task((stage, number))
     is_scan = state.reads_job_inputs((stage, number))

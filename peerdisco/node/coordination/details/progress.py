@@ -21,6 +21,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.coordination.state.tasks import Attempt
 from peerdisco.spec.reports.counters import BUSY, sum_counters, sum_user_counters
+from peerdisco.spec.reports.statements import PERCENT, THREADS
 from peerdisco.spec.resources import tasks_at_once
 
 SLOW_STEP_S = 10
@@ -98,7 +99,8 @@ class LiveProgress:
                 counters_by_stage.setdefault(attempt.stage, []).extend(live.counters)
         stages = list(status.stages)
         for number, counters in counters_by_stage.items():
-            totals = sum_counters([*stages[number].counters, *sum_user_counters(counters).items()])
+            shown = sum_user_counters(counters) | {n: c for n, c in counters if n == PERCENT}
+            totals = sum_counters([*stages[number].counters, *shown.items()])
             stages[number] = replace(stages[number], counters=tuple(totals.items()))
         return replace(status, stages=tuple(stages))
 
@@ -137,13 +139,21 @@ class LiveProgress:
         longest = next(chain(running, stage.slowest), 0) if is_query else 0
         # The stages may have been replaced while the statistics were collected.
         has_task = number < len(state.stages) and longest < len(state.stages[number].tasks)
+        task_slots = max(need.slots, self._count_threads(state) if not number else 0)
         return replace(
             stage,
-            room=self._compute_room(state, number),
+            room=self._compute_room(state, number) * max(1, need.slots) // max(1, task_slots),
             is_of_query=is_query,
-            task_slots=0 if need.is_run else max(1, need.cpus),
+            task_slots=task_slots,
             advice=advise(state, number, longest) if is_query and has_task else "",
         )
+
+    def _count_threads(self, state: JobState) -> int:
+        """Return how many slots the task of a statement has received, or 0 for any other job."""
+        if not state.stages or state.stage_specs[0].statement is None:
+            return 0
+        live = (dict(live.counters).get(THREADS, 0) for _, live in self._iterate_running(state))
+        return max([state.stages[0].read_counter(state.totals(0), THREADS), *live])
 
     def find_slow_steps(self, node: str, state: JobState) -> Iterator[str]:
         """Yield the Python steps that have long kept a task of a node busy, beside idle slots."""

@@ -203,6 +203,7 @@ def _build_assignment(
         env=spec.options.env,
         secrets=spec.options.secrets,
         shares_workers=spec.shares_workers,
+        statement=spec.stages[stage].statement,
         put_version=max((earlier.put_version for earlier in draft.stages[:stage]), default=0),
     )
 

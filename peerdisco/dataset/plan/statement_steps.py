@@ -1,0 +1,214 @@
+"""Lists the steps and functions that may run in one statement, and those that may use threads.
+
+Anything that is not listed here keeps a query in stages. With several threads, rows reach a step in
+an order that changes from run to run, so a step must be known not to depend on that order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from typing import NamedTuple
+
+import pyarrow as pa
+
+from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.order import find_order_origin, has_order
+from peerdisco.dataset.plan.partitions import Partition
+from peerdisco.dataset.plan.python_steps import Limit, Read, Tabulate, Union
+from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
+from peerdisco.dataset.plan.sql_steps import (
+    BY_PLACE,
+    EVERY,
+    FIRST,
+    Aggregate,
+    Arrange,
+    Distinct,
+    Filter,
+    Project,
+    Sort,
+    SqlStep,
+    Ties,
+    Window,
+    output_columns,
+)
+from peerdisco.dataset.plan.windows import Numbering
+from peerdisco.dataset.sql.engine import planning_engine
+from peerdisco.dataset.sql.expressions import (
+    CACHED_MAX,
+    function_names,
+    names_a_column,
+    parse_tree,
+    tree_to_sql,
+    walk_tree,
+)
+from peerdisco.dataset.sql.variances import VARIANCES
+from peerdisco.dataset.tables.schemas import UNKNOWN, find_field, lowercase_names
+
+STEPS = (
+    *(Read, Filter, Project, Rename, Drop, Arrange, Unnest, Union, Join),
+    *(Aggregate, Distinct, Window, Numbering, Sort, Partition, Limit),
+)
+EXACT = (
+    *("count", "count_star", "count_if", "countif", "min", "max"),
+    *("bool_and", "bool_or", "bit_and", "bit_or", "bit_xor"),
+    *("median", "quantile", "quantile_cont", "quantile_disc"),
+)
+"""The aggregates that return the same value in any order of the rows."""
+AVERAGES = ("avg", "mean")
+SUMS = ("sum", *AVERAGES)
+"""These aggregates are exact for integers and decimals, but not for floats."""
+ROUNDING = (
+    *VARIANCES,
+    *("fsum", "kahan_sum", "favg", "product", "geomean", "skewness", "kurtosis"),
+    *("corr", "covar_pop", "covar_samp", "regr_slope", "regr_intercept", "regr_r2"),
+)
+"""The aggregates whose last digits depend on the order for every type."""
+SEQUENCES = ("first", "last", "any_value", "list", "array_agg", "string_agg")
+"""The aggregates that need an `order by` or a window. Rows that tie in that order may swap."""
+POSITIONS = (
+    *("row_number", "rank", "dense_rank", "rank_dense", "percent_rank", "cume_dist", "ntile"),
+    *("lag", "lead", "first_value", "last_value", "nth_value"),
+)
+"""The window functions that are exact, because a window step breaks all ties that they can see."""
+
+
+class Obstacle(Exception):
+    """A query cannot run as one statement. The message is a clause that follows "because"."""
+
+
+class Call(NamedTuple):
+    """A call of an aggregate or a window function.
+
+    Attributes:
+        summed: For a sum or an average, the SQL of the argument.
+        column: The name of that argument, if it is a plain column.
+        has_order: Whether the arguments end with an `order by`.
+    """
+
+    function: str
+    summed: str
+    column: str
+    has_order: bool
+
+
+def is_table(node: Node) -> bool:
+    """Return True if a node provides the rows of a source with their final types."""
+    read = node.inputs[0] if isinstance(node.step, Tabulate) else node
+    return isinstance(read.step, Read) and node.is_typed
+
+
+def check_steps(root: Node) -> None:
+    """Raise Obstacle unless all steps of a plan, before optimization, are listed."""
+    for node in walk(root):
+        step = node.step
+        if isinstance(step, Read):
+            _check_read(node, step)
+        elif not (type(step) in STEPS or is_table(node)):
+            raise Obstacle(f"it has the step '{step}'" if str(step) else "it has a Python step")
+        elif node.schema is None or UNKNOWN in node.schema.names:
+            raise Obstacle("its column types are inferred while it runs")
+        elif isinstance(step, SqlStep):
+            _check_sql(node, step)
+
+
+def _check_read(node: Node, step: Read) -> None:
+    assert node.source is not None
+    if step.draws:
+        raise Obstacle(f"it samples {node.source.name}")
+    if step.guess:
+        raise Obstacle(f"the column types of {node.source.name} may change while it is read")
+
+
+def _check_sql(node: Node, step: SqlStep) -> None:
+    if isinstance(step, Unnest):
+        may_multiply = not pa.types.is_struct(find_field(node.inputs[0].schema, step.name).type)
+    else:
+        may_multiply = any(term.unnests for term in step.expressions)
+    if may_multiply:
+        raise Obstacle(f"the step '{step}' may multiply its rows")
+    conditions = [step.where] if isinstance(step, Join) and step.where else []
+    if any(term.is_random for term in (*step.expressions, *conditions)):
+        raise Obstacle(f"the step '{step}' uses random values")
+    for call in list_calls(step):
+        is_ordered = call.has_order or isinstance(step, Window)
+        if call.function in SEQUENCES and not is_ordered:
+            raise Obstacle(f"the aggregate {call.function} has no order by")
+        if call.function not in (*EXACT, *SUMS, *ROUNDING, *SEQUENCES, *POSITIONS):
+            raise Obstacle(f"it uses the aggregate {call.function}")
+
+
+def list_calls(step: SqlStep) -> list[Call]:
+    """Return the calls of aggregates and window functions in a step."""
+    terms = step.expressions if isinstance(step, Aggregate | Window) else ()
+    return [call for term in terms for call in _find_calls(term.text)]
+
+
+@lru_cache(CACHED_MAX)
+def _find_calls(text: str) -> list[Call]:
+    calls = []
+    for tree in walk_tree(parse_tree(text)):
+        function = tree.get("function_name", "").lower()
+        is_window = tree["class"] == "WINDOW"
+        if not (is_window or function in function_names("aggregate")):
+            continue
+        summed = column = ""
+        if function in SUMS and tree["arguments"]:
+            argument = tree["arguments"][0]["expression"]
+            summed = tree_to_sql(argument)
+            column = argument["column_names"][0] if names_a_column(argument) else ""
+        orders = tree["arg_orders"] if is_window else tree["order_bys"]["orders"]
+        calls.append(Call(function, summed, column, bool(orders)))
+    return calls
+
+
+def find_summed_types(calls: Sequence[Call], schema: pa.Schema) -> list[pa.DataType]:
+    """Return the argument type of each sum and average among `calls`, which read `schema`."""
+    sums = [call for call in calls if call.function in SUMS]
+    if all(call.column for call in sums):
+        return [find_field(schema, call.column).type for call in sums]
+    statement = f"SELECT {', '.join(call.summed or 'NULL' for call in sums)} FROM {FIRST}"
+    return [field.type for field, _ in output_columns(planning_engine(), statement, schema)]
+
+
+def is_exact_number(data_type: pa.DataType) -> bool:
+    """Return True for a type whose sums have no rounding errors."""
+    kinds = (pa.types.is_integer, pa.types.is_decimal, pa.types.is_boolean)
+    return any(is_kind(data_type) for is_kind in kinds)
+
+
+def find_thread_obstacle(root: Node) -> str:
+    """Return why a statement must use one thread, or "" if threads cannot change its result.
+
+    `root` is the plan that `statements.py` has bound.
+    """
+    reasons = (reason for node in walk(root) for reason in _list_order_dependencies(node))
+    if has_order(root) and isinstance(find_order_origin(root).step, Window):
+        return "its rows keep the order of a window"
+    return next(reasons, "")
+
+
+def _list_order_dependencies(node: Node) -> Iterator[str]:
+    step = node.step
+    if _counts_rows(node):
+        yield f"the step '{step}' depends on the order of its input"
+    calls = list_calls(step) if isinstance(step, SqlStep) else []
+    for call in calls:
+        if call.has_order or call.function not in (*EXACT, *SUMS, *POSITIONS):
+            yield f"the result of {call.function} depends on the order of the rows"
+    if calls and not all(map(is_exact_number, find_summed_types(calls, node.inputs[0].schema))):
+        yield "a sum or an average of floats depends on the order of the rows"
+
+
+def _counts_rows(node: Node) -> bool:
+    """Return True if a step uses the positions of its input rows, and no sort has fixed them."""
+    step = node.step
+    if isinstance(step, Limit):
+        return not isinstance(find_order_origin(node.inputs[0]).step, Sort | Limit)
+    if isinstance(step, Sort):
+        return BY_PLACE in step.order
+    if isinstance(step, Distinct):
+        has_only_keys = step.keys == EVERY or node.inputs[0].names <= lowercase_names(step.keys)
+        return not (has_only_keys or step.ties is Ties.BY_VALUES)
+    return isinstance(step, Window) and step.ties is Ties.BY_PLACE
