@@ -23,12 +23,21 @@ part with its figures. "A / B" is the cost of A divided by the cost of B.
     sql_equal  tpch_sql_equal           The number of TPC-H queries in SQL that match DuckDB at
                                         scale 1.
                tpcds_sql_equal          The same count for the 99 queries of TPC-DS.
-    all22      tpch22_x_sail            peerdisco / Sail for all 22 queries, from the same SQL.
-               tpch22_x_sail_wall       The same ratio in wall time.
-    tpcds      tpcds_x_sail             peerdisco / Sail for the TPC-DS queries that Sail can run.
-               tpcds_x_sail_wall        The same ratio in wall time.
-               tpcds_worst_x_sail       The largest CPU ratio among those queries.
+    all22      tpch22_x_duckdb          One daemon with two slots / DuckDB with two threads, for all
+                                        22 queries, from the same SQL. Each ratio of this part also
+                                        has a key with the suffix _wall, for the wall time.
+               tpch22_statements        How many of the queries ran as one statement.
+               tpch22_x_sail_local      One daemon / Sail in its faster mode for one machine.
+               tpch22_three_x_duckdb    Three daemons with one slot each / DuckDB.
+               tpch22_three_statements  How many of their queries ran as one statement.
+               tpch22_stages_x_duckdb   Three daemons with single_task=False / DuckDB.
+               tpch22_x_sail            Three daemons / Sail in its mode for clusters.
+    tpcds      tpcds_x_duckdb, ...      The same figures for the 99 queries of TPC-DS.
+               tpcds_worst_x_sail       The largest CPU ratio among the queries that Sail can run.
                tpcds_compared           The number of those queries.
+    scale1     tpch22_scale1_x_duckdb   One daemon / DuckDB at scale 1.
+               tpcds_scale1_x_duckdb    The same ratio for TPC-DS.
+    floats     tpch22_floats_x_duckdb   One daemon / DuckDB, with floats in place of decimals.
     growth     tpch_growth              Scale 50 / scale 5, per row, for queries 3, 9 and 18 with
                                         memory="2G". This part needs 40 GB of disk.
     small      small_files_x_few        A group-by over a million rows in a tag of 1,000 parts /
@@ -71,7 +80,7 @@ from typing import Any
 
 from common_parts import peers
 from common_parts.comparison import OURS, Runs, compare, compute_ratio, run_and_check
-from common_parts.options import among, build_comparison_parser
+from common_parts.options import add_list_option, among, build_comparison_parser
 from common_parts.reference import print_machine, reference_s
 from common_parts.releases import check_out
 from common_parts.session import summary
@@ -94,9 +103,12 @@ from datasets_parts.small_files import (
 from datasets_parts.statements import STATEMENTS
 from datasets_parts.suites import QUERY_COUNTS
 from datasets_parts.whole_queries import (
+    SETUPS,
     count_sql_equal,
     measure_all_tpch,
+    measure_floats,
     measure_growth,
+    measure_small_scale,
     measure_tpcds,
 )
 from jobs_parts.data import files, make_once, make_words
@@ -119,6 +131,7 @@ KEYS += ("tpch_sql_equal", "tpcds_sql_equal", "tpcds_x_sail", "tpcds_worst_x_sai
 KEYS += ("tpcds_compared", "tpch_growth", "cold_query_x_before")
 KEYS += ("small_files_x_few", "small_files_x_few_wall")
 KEYS += ("slow_rows_x_map", "tpch22_x_sail_wall", "tpcds_x_sail_wall")
+KEYS += ("tpch22_x_duckdb", "tpch22_x_duckdb_wall", "tpcds_x_duckdb", "tpcds_x_duckdb_wall")
 RELEASE_BEFORE = "c203593d"
 Figures = dict[str, Any]
 
@@ -385,6 +398,8 @@ def main() -> None:
         "sql_equal": count_sql_equal,
         "all22": measure_all_tpch,
         "tpcds": measure_tpcds,
+        "scale1": measure_small_scale,
+        "floats": measure_floats,
         "growth": measure_growth,
         "worst": measure_worst_order,
         "tiny": measure_tiny_query,
@@ -407,11 +422,16 @@ def main() -> None:
     )
     parser.add_argument("--rounds", type=int, default=3, help="repetitions of each workload")
     parser.add_argument("--inputs", type=Path, help="a folder that caches the generated inputs")
+    add_list_option(parser, "--setups", [setup.name for setup in SETUPS], "where the suites run")
+    parser.add_argument("--commit", help="run the suites with this commit of peerdisco")
     options = parser.parse_args()
     before = print_machine()
     figures: Figures = dict.fromkeys(KEYS)
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         options.inputs = options.inputs or Path(directory)
+        options.paths = check_out(options.commit, Path(directory)) if options.commit else []
+        if options.commit and not options.paths:
+            parser.error(f"cannot check out {options.commit}")
         for part in options.only:
             figures |= parts[part](options)
     print(json.dumps(figures | {"reference_s": [before, reference_s()]}))

@@ -28,13 +28,13 @@ PROCESSORS = 2
 
 
 @contextmanager
-def peerdisco_cluster(*options: str) -> Iterator[list[DaemonProcess]]:
-    """Start three peerdisco daemons with the given command-line options, and yield them."""
+def peerdisco_cluster(*options: str, count: int = 3) -> Iterator[list[DaemonProcess]]:
+    """Start `count` peerdisco daemons with the given command-line options, and yield them."""
     from peerdisco.demo.nodes import daemons
 
     with (
         TemporaryDirectory(prefix="peerdisco-bench-") as directory,
-        daemons(Path(directory), usually(3, trial=1), options) as nodes,
+        daemons(Path(directory), usually(count, trial=1), options) as nodes,
     ):
         yield nodes
 

@@ -20,6 +20,7 @@ PACKAGES = {
     "dask": "distributed",
     "spark": "pyspark",
     "sail": "pysail",
+    "sail_local": "pysail",
     "polars": "polars",
     "joblib": "joblib",
 }
@@ -33,6 +34,7 @@ def python(system: str) -> Path:
 
     Packages that cannot be installed, for this Python version or without a network, are skipped.
     """
+    system = system.removesuffix("_local")
     suffix = f"-{system}" if system in ISOLATED else ""
     folder = FOLDER.with_name(FOLDER.name + suffix)
     program = folder / "bin" / "python"

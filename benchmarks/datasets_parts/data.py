@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from datetime import date
 from decimal import Decimal
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from common_parts import peers
@@ -21,6 +22,21 @@ TIMED = ("q1", "q3", "q5", "q6", "q10", "q18")
 def generate(folder: Path, scale: float) -> None:
     """Write all TPC-H tables. Scale 1 has six million line items."""
     subprocess.run([GENERATOR, "parquet", "-q", "-s", str(scale), "-o", folder], check=True)
+
+
+def generate_with_floats(folder: Path, scale: float) -> None:
+    """Write the TPC-H tables with floats in place of their decimals."""
+    import duckdb  # The environments of other systems import this module too.
+
+    with TemporaryDirectory(dir=folder) as decimals:
+        generate(Path(decimals), scale)
+        for name in TABLES:
+            table = duckdb.read_parquet(f"{decimals}/{name}.parquet")
+            terms = (
+                f"{column}::DOUBLE AS {column}" if kind.id == "decimal" else column
+                for column, kind in zip(table.columns, table.types, strict=True)
+            )
+            table.select(", ".join(terms)).write_parquet(str(folder / f"{name}.parquet"))
 
 
 def generate_tpcds(folder: Path, scale: float) -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from contextlib import closing
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from statistics import geometric_mean, median
 from typing import Any, NamedTuple
@@ -12,7 +13,7 @@ from typing import Any, NamedTuple
 from common_parts import peers
 from common_parts.comparison import OURS, are_equal, run_and_check
 from common_parts.system import System, SystemFailed
-from datasets_parts.data import generate, generate_tpcds
+from datasets_parts.data import generate, generate_tpcds, generate_with_floats
 from datasets_parts.suites import QUERY_COUNTS, copy_queries
 from jobs_parts.data import make_once
 
@@ -25,6 +26,32 @@ WARM_UP = {"tpch": ("tpch6", "tpch12"), "tpcds": ("tpcds3", "tpcds7")}
 """Each system first runs these queries unmeasured, so that all its processes have started."""
 
 Figures = dict[str, Any]
+
+
+class Setup(NamedTuple):
+    """A way to run the queries: its system, and the suffix of the names of its workloads."""
+
+    name: str
+    system: str
+    variant: str = ""
+
+
+ONE_DAEMON = Setup("one", "one_daemon")
+SETUPS = (
+    ONE_DAEMON,
+    Setup("three", OURS),
+    Setup("stages", OURS, "_stages"),
+    Setup("sail", "sail"),
+    Setup("sail_local", "sail_local"),
+)
+RATIOS = {
+    "x_duckdb": ("one", "duckdb"),
+    "x_sail_local": ("one", "sail_local"),
+    "three_x_duckdb": ("three", "duckdb"),
+    "stages_x_duckdb": ("stages", "duckdb"),
+    "x_sail": ("three", "sail"),
+}
+STATEMENT_KEYS = {"one": "", "three": "_three"}
 
 
 class Times(NamedTuple):
@@ -62,21 +89,24 @@ def count_sql_equal(options: Any) -> Figures:
 
 
 def measure_all_tpch(options: Any) -> Figures:
-    """Time all 22 TPC-H queries in SQL, against Sail."""
-    ratios = list(_compare_with_sail(options, "tpch"))
-    return _average_ratios("tpch22_x_sail", ratios) if ratios else {}
+    """Time all 22 TPC-H queries in SQL."""
+    return _measure_suite(options, "tpch22", "tpch", SCALE, SETUPS)
 
 
 def measure_tpcds(options: Any) -> Figures:
-    """Time the TPC-DS queries against Sail, leaving out those that Sail cannot run."""
-    ratios = list(_compare_with_sail(options, "tpcds"))
-    if not ratios:
-        return {}
-    return {
-        **_average_ratios("tpcds_x_sail", ratios),
-        "tpcds_worst_x_sail": round(max(ratio.cpu for ratio in ratios), 2),
-        "tpcds_compared": len(ratios),
-    }
+    """Time the 99 TPC-DS queries. The ratios to Sail leave out the queries that it cannot run."""
+    return _measure_suite(options, "tpcds", "tpcds", SCALE, SETUPS)
+
+
+def measure_small_scale(options: Any) -> Figures:
+    """Time both suites at scale 1 on one daemon, where the fixed cost of a query matters more."""
+    figures = _measure_suite(options, "tpch22_scale1", "tpch", EQUAL_SCALE, [ONE_DAEMON])
+    return figures | _measure_suite(options, "tpcds_scale1", "tpcds", EQUAL_SCALE, [ONE_DAEMON])
+
+
+def measure_floats(options: Any) -> Figures:
+    """Time TPC-H with floats in place of decimals, whose sums rule out several threads."""
+    return _measure_suite(options, "tpch22_floats", "tpch", SCALE, [ONE_DAEMON], has_floats=True)
 
 
 def measure_growth(options: Any) -> Figures:
@@ -96,11 +126,33 @@ def measure_growth(options: Any) -> Figures:
     return {"tpch_growth": round(costs[1] / costs[0], 2)}
 
 
-def _average_ratios(name: str, ratios: Sequence[Times]) -> Figures:
-    return {
-        name: round(geometric_mean(ratio.cpu for ratio in ratios), 2),
-        f"{name}_wall": round(geometric_mean(ratio.wall for ratio in ratios), 2),
-    }
+def _measure_suite(
+    options: Any,
+    prefix: str,
+    suite: str,
+    scale: float,
+    setups: Sequence[Setup],
+    *,
+    has_floats: bool = False,
+) -> Figures:
+    """Time a suite on DuckDB and in some setups, and return the geometric means of their ratios."""
+    if not _has_sail(options):  # The queries are read from Sail's package.
+        return {}
+    folder = prepare_suite(options, suite, scale, has_floats=has_floats)
+    setups = [setup for setup in setups if setup.name in options.setups]
+    times, statements = _time_queries(options, suite, folder, setups, is_exact=not has_floats)
+    figures: Figures = {f"{prefix}{infix}_statements": count for infix, count in statements.items()}
+    for key, (first, second) in RATIOS.items():
+        pairs = [(row[first], row[second]) for row in times if first in row and second in row]
+        cpu_ratios = [ours.cpu / theirs.cpu for ours, theirs in pairs]
+        wall_ratios = [ours.wall / theirs.wall for ours, theirs in pairs]
+        if pairs:
+            figures[f"{prefix}_{key}"] = round(geometric_mean(cpu_ratios), 2)
+            figures[f"{prefix}_{key}_wall"] = round(geometric_mean(wall_ratios), 2)
+        if pairs and (suite, key) == ("tpcds", "x_sail"):
+            figures[f"{prefix}_worst_x_sail"] = round(max(cpu_ratios), 2)
+            figures[f"{prefix}_compared"] = len(pairs)
+    return figures
 
 
 def _compute_medians(answers: Sequence[Figures]) -> Times:
@@ -110,43 +162,53 @@ def _compute_medians(answers: Sequence[Figures]) -> Times:
     )
 
 
-def _compare_with_sail(options: Any, suite: str) -> Iterator[Times]:
-    """Yield the ratios of peerdisco's times to Sail's, for each selected query.
+def _time_queries(
+    options: Any, suite: str, folder: Path, setups: Sequence[Setup], *, is_exact: bool
+) -> tuple[list[dict[str, Times]], Counter[str]]:
+    """Return the times of each query by setup, and how many queries ran as one statement.
 
-    Queries that Sail cannot run are skipped.
+    The setups take turns for each query. A query that Sail cannot run has no time for Sail.
     """
-    if not _has_sail(options):
-        return
-    folder = prepare_suite(options, suite, SCALE)
-    with (
-        _start("duckdb", folder, options) as reference,
-        _start(OURS, folder, options) as ours,
-        _start("sail", folder, options) as sail,
-    ):
-        _warm_up([ours, sail], suite)
+    times = []
+    statements = Counter[str]()
+    with ExitStack() as ending:
+        names = dict.fromkeys(["duckdb", *(setup.system for setup in setups)])
+        systems = {name: ending.enter_context(_start(name, folder, options)) for name in names}
+        reference = systems["duckdb"]
+        _warm_up(list(systems.values()), suite)
         for query in _list_chosen_queries(options, suite):
-            answer = reference.do(query)
-            rounds = range(options.rounds)
-            our_answers = [_check(ours, reference, query, answer["summary"]) for _ in rounds]
-            our_s = _compute_medians(our_answers)
-            line = f"{query:12}CPU s (wall s): duckdb {_compute_medians([answer])}, {OURS} {our_s}"
-            try:
-                # Sail's values are not compared: it rounds decimals and orders nulls differently.
-                sail_s = _compute_medians([sail.do(query) for _ in rounds])
-            except SystemFailed as error:
-                print(f"{line}, skipping sail: {str(error).splitlines()[-1]}", flush=True)
-                _warm_up([sail], suite)
-                continue
-            print(f"{line}, sail {sail_s}", flush=True)
-            yield Times(our_s.cpu / sail_s.cpu, our_s.wall / sail_s.wall)
+            answers = [reference.do(query) for _ in range(options.rounds)]
+            row = {"duckdb": _compute_medians(answers)}
+            # With floats, DuckDB's own threads can make query 15 lose its row.
+            expected = answers[0]["summary"] if is_exact or answers[0]["summary"][0] else None
+            for setup in setups:
+                system = systems[setup.system]
+                run = partial(_check, system, reference, query + setup.variant, expected)
+                try:
+                    row[setup.name] = _compute_medians([run() for _ in range(options.rounds)])
+                except SystemFailed as error:
+                    if not setup.system.startswith("sail"):
+                        raise
+                    print(f"{query:12}skipping {setup.name}: {str(error).splitlines()[-1]}")
+                    _warm_up([system], suite)
+                if setup.name in STATEMENT_KEYS:
+                    (was_statement,) = system.do("was_statement")["summary"]
+                    statements[STATEMENT_KEYS[setup.name]] += was_statement
+            costs = ", ".join(f"{name} {cost}" for name, cost in row.items())
+            print(f"{query:12}CPU s (wall s): {costs}", flush=True)
+            times.append(row)
+    return times, statements
 
 
-def _check(ours: System, reference: System, work: str, expected: Sequence[Any]) -> Figures:
-    """Run a query on peerdisco, check its result, and return the answer with its times.
+def _check(ours: System, reference: System, work: str, expected: Sequence[Any] | None) -> Figures:
+    """Run a query on a system, check its result, and return the answer with its times.
 
     Raises SystemFailed if the result differs from that of the reference system.
     """
     answer = ours.do(work)
+    # Sail's values are not compared: it rounds decimals and orders nulls differently.
+    if expected is None or ours.name.startswith("sail"):
+        return answer
     if not are_equal(expected, answer["summary"]):
         # SQL leaves the order of tied rows open, so both systems repeat the query without ties.
         query = work.removesuffix("_stages")
@@ -178,14 +240,19 @@ def _list_chosen_queries(options: Any, suite: str) -> list[str]:
     return [f"{suite}{number}" for number in numbers if f"q{number}" in options.queries]
 
 
-def prepare_suite(options: Any, suite: str, scale: float) -> Path:
+def prepare_suite(options: Any, suite: str, scale: float, *, has_floats: bool = False) -> Path:
     """Return the folder with a suite's tables and queries, generating them if necessary."""
     scale *= options.size
     folder: Path = options.inputs / (f"{scale:g}" if suite == "tpch" else f"{suite}-{scale:g}")
-    make_once(folder, generate if suite == "tpch" else generate_tpcds, scale)
+    if has_floats:
+        folder = folder.with_name(f"floats-{scale:g}")
+        make_once(folder, generate_with_floats, scale)
+    else:
+        make_once(folder, generate if suite == "tpch" else generate_tpcds, scale)
     copy_queries(suite, folder)
     return folder
 
 
 def _start(name: str, folder: Path, options: Any) -> closing[System]:
-    return closing(System(PACKAGE, name, folder, options.limit))
+    paths = options.paths if name in (OURS, ONE_DAEMON.system) else ()
+    return closing(System(PACKAGE, name, folder, options.limit, paths))

@@ -16,17 +16,16 @@ from common_parts.clusters import peerdisco_cluster
 from common_parts.readme_program import map, reduce  # noqa: A004
 from common_parts.session import Work
 from datasets_parts.daily import build_daily_works
-from datasets_parts.data import cells, count_and_flatten
+from datasets_parts.data import cells
 from datasets_parts.events import CHECKS, WINDOWS
 from datasets_parts.one_month import build_calendar_works
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.queries import QUERIES, WORST_ORDER, Database
 from datasets_parts.round_trips import count_round_trips
 from datasets_parts.small_files import build_small_file_works
-from datasets_parts.suites import break_ties, find_tables, read_saved_queries
+from datasets_parts.sql_works import build_sql_works
 from jobs_parts.data import files
 
-import peerdisco
 from peerdisco import DDFS, Job, read
 from peerdisco.functions import sum_combiner
 
@@ -77,7 +76,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         if (data / "words").exists():
             DDFS(peers).chunk(WORDS, files(data, "words"))
         yield {
-            **_build_sql_works(data, peers),
+            **build_sql_works(data, peers),
             **build_small_file_works(peers),
             **{name: partial(query, name, True) for name in QUERIES},
             **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},
@@ -92,34 +91,3 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             "words": words,
             "words_job": words_job,
         }
-
-
-def _build_sql_works(data: Path, peers: str) -> dict[str, Work]:
-    """Return three workloads for each saved SQL query.
-
-    The first runs the query normally. The second forbids running it as a single task. The third
-    also sorts by all columns, so that no rows tie.
-    """
-    texts = read_saved_queries(data)
-    paths = find_tables(data) if texts else []
-    tables = {path.stem: read(path.as_uri(), peer=peers) for path in paths}
-
-    def whole_query(text: str, memory: str | None = None) -> list[Any]:
-        return count_and_flatten(peerdisco.query(text, **tables).collect(memory=memory).rows())
-
-    def distributed_query(text: str) -> list[Any]:
-        return count_and_flatten(peerdisco.query(text, **tables).collect(single_task=False).rows())
-
-    def untied_query(text: str) -> list[Any]:
-        return distributed_query(break_ties(text, len(peerdisco.query(text, **tables).columns)))
-
-    variants: dict[str, Work] = {
-        "": whole_query,
-        "_stages": distributed_query,
-        "_untied": untied_query,
-    }
-    return {
-        name + suffix: partial(work, text)
-        for name, text in texts.items()
-        for suffix, work in variants.items()
-    }

@@ -24,13 +24,13 @@ HINT = re.compile(r"/\*\+.*?\*/")
 
 
 @contextmanager
-def session(data: Path) -> Iterator[Mapping[str, Work]]:
+def session(data: Path, mode: str = "local-cluster") -> Iterator[Mapping[str, Work]]:
     """Start this system, and yield its workloads by name for `common_parts.session`."""
 
     def answer(statement: str) -> list[Any]:
         return cells(spark.sql(HINT.sub("", statement)).collect())
 
-    os.environ["SAIL_MODE"] = "local-cluster"
+    os.environ["SAIL_MODE"] = mode
     os.environ.setdefault("RUST_LOG", "error")
     with ExitStack() as stack:
         server = SparkConnectServer(ip="127.0.0.1")

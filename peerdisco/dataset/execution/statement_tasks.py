@@ -61,8 +61,9 @@ class StatementProcess:
     def peerdisco_trait(self, _described: set[int]) -> object:
         """Return what must be unchanged for `resume` to reuse the task."""
         statement = self.statement
-        steps = [node.step for table in statement.tables for node in walk(table.rows)]
-        return statement.text, statement.shared, steps
+        buffered = (table.rows for table in statement.tables if not table.is_scanned)
+        schemas = [table.rows.schema.serialize().to_pybytes() for table in statement.tables]
+        return statement.text, statement.shared, schemas, [node.step for node in walk(*buffered)]
 
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes, interface.grown_bytes)

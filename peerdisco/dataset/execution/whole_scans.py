@@ -28,7 +28,7 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.files import File
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sql.engine import Engine, literal, quoted
-from peerdisco.dataset.tables.schemas import FILLER, conformed
+from peerdisco.dataset.tables.schemas import FILLER, conformed, lowercase_names
 from peerdisco.errors import BadQuery, PeerdiscoError
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.spec.batch_limits import BATCH_BYTES_MAX
@@ -83,7 +83,7 @@ def find_scan_obstacle(source: Source, files: Sequence[File], schema: pa.Schema)
         if field.name in source.uneven_columns:
             return f"its files differ in the column {field.name}"
     assert source.statistics is not None
-    row_bytes = source.statistics.size(map(str.lower, schema.names)) / max(
+    row_bytes = source.statistics.size(lowercase_names(schema.names)) / max(
         1, source.statistics.rows
     )
     if direct_scans.VECTOR_ROWS * row_bytes > BATCH_BYTES_MAX:

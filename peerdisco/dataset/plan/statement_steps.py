@@ -6,6 +6,7 @@ an order that changes from run to run, so a step must be known not to depend on 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import NamedTuple
@@ -34,7 +35,7 @@ from peerdisco.dataset.plan.sql_steps import (
     output_columns,
 )
 from peerdisco.dataset.plan.windows import Numbering
-from peerdisco.dataset.sql.engine import planning_engine
+from peerdisco.dataset.sql.engine import planning_engine, quoted
 from peerdisco.dataset.sql.expressions import (
     CACHED_MAX,
     function_names,
@@ -72,6 +73,7 @@ POSITIONS = (
     *("lag", "lead", "first_value", "last_value", "nth_value"),
 )
 """The window functions that are exact, because a window step breaks all ties that they can see."""
+_GROUPING_SETS = re.compile(r"unnest\(list_value\(\d+(, \d+){0,15}\)\)")
 
 
 class Obstacle(Exception):
@@ -125,7 +127,7 @@ def _check_sql(node: Node, step: SqlStep) -> None:
     if isinstance(step, Unnest):
         may_multiply = not pa.types.is_struct(find_field(node.inputs[0].schema, step.name).type)
     else:
-        may_multiply = any(term.unnests for term in step.expressions)
+        may_multiply = any(term.unnests for term in step.expressions) and not _is_rollup(node)
     if may_multiply:
         raise Obstacle(f"the step '{step}' may multiply its rows")
     conditions = [step.where] if isinstance(step, Join) and step.where else []
@@ -137,6 +139,14 @@ def _check_sql(node: Node, step: SqlStep) -> None:
             raise Obstacle(f"the aggregate {call.function} has no order by")
         if call.function not in (*EXACT, *SUMS, *ROUNDING, *SEQUENCES, *POSITIONS):
             raise Obstacle(f"it uses the aggregate {call.function}")
+
+
+def _is_rollup(node: Node) -> bool:
+    """Return True for the step that repeats an aggregate's groups for a few grouping sets."""
+    assert isinstance(node.step, SqlStep)
+    lists = [term.text for term in node.step.expressions if term.unnests]
+    is_short = all(map(_GROUPING_SETS.fullmatch, lists))
+    return is_short and isinstance(node.inputs[0].step, Aggregate)
 
 
 def list_calls(step: SqlStep) -> list[Call]:
@@ -156,8 +166,8 @@ def _find_calls(text: str) -> list[Call]:
         summed = column = ""
         if function in SUMS and tree["arguments"]:
             argument = tree["arguments"][0]["expression"]
-            summed = tree_to_sql(argument)
             column = argument["column_names"][0] if names_a_column(argument) else ""
+            summed = quoted(column) if column else tree_to_sql(argument)
         orders = tree["arg_orders"] if is_window else tree["order_bys"]["orders"]
         calls.append(Call(function, summed, column, bool(orders)))
     return calls

@@ -6,7 +6,7 @@ import errno
 import math
 import os
 import threading
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Generator, Hashable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -306,7 +306,7 @@ class Engine:
                 ending.callback(cursor.unregister, name)
             yield cursor
 
-    def run(self, query: Query, whole: WholeQuery | None = None) -> Iterator[pa.Table]:
+    def run(self, query: Query, whole: WholeQuery | None = None) -> Generator[pa.Table]:
         """Run a query and yield its result tables. Input stream errors propagate unchanged."""
         failures: list[BaseException] = []
         readers = {}
