@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -36,6 +37,8 @@ _KEY_ORDER = b"\t" + bytes(range(9))
 _TO_SORTABLE = bytes.maketrans(_KEY_ORDER, _BYTE_ORDER)
 """Makes the tab the lowest byte, so that lines sort by their keys first."""
 _FROM_SORTABLE = bytes.maketrans(_BYTE_ORDER, _KEY_ORDER)
+_mapped_file = ContextVar("mapped_file", default="")
+"""The file that a map command reads. It is no argument, because subclasses override `output`."""
 
 Record = tuple[str, str | None]
 """A line; without a tab it has no value. Invalid UTF-8 is kept by `surrogateescape`."""
@@ -57,16 +60,13 @@ class Command:
     line: str
     ok_exit: tuple[int, ...] = (0,)
 
-    def output(
-        self, blocks: Iterator[bytes], *, raw: bool = False, file: str = ""
-    ) -> Iterator[Record]:
+    def output(self, blocks: Iterator[bytes], *, raw: bool = False) -> Iterator[Record]:
         """Pipe `blocks` through the command, and yield the records that the command prints.
 
         With `raw=True`, the command runs in the C locale, so that it accepts bytes in any encoding.
-        `file` names the input that the blocks come from, if they come from only one.
         """
         variables = {"LC_ALL": "C"} if raw else {}  # else grep drops the lines that do not decode
-        if file:
+        if file := _mapped_file.get():
             variables[INPUT_VARIABLE] = file
         return records(RUNNING.pipe(self.line, blocks, self.ok_exit, variables))
 
@@ -80,8 +80,11 @@ class MapCommand:
 
     def __call__(self, file: BinaryIO, size: int, url: str) -> Iterator[Record]:
         del size
-        name = origin_of(without_range(url))[0]
-        return self._command.output(_text(file, url, raw=self._raw), raw=self._raw, file=name)
+        _mapped_file.set(origin_of(without_range(url))[0])
+        try:
+            yield from self._command.output(_text(file, url, raw=self._raw), raw=self._raw)
+        finally:
+            _mapped_file.set("")
 
 
 class ReduceCommand:

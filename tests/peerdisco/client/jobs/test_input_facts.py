@@ -101,6 +101,16 @@ def test_a_command_of_a_group_sees_only_its_own_file(cluster, twins):
     assert count_maps(job) < len(twins)
 
 
+def test_a_subclass_of_a_command_also_learns_each_file_of_a_group(cluster, twins):
+    class Shouting(Command):
+        def output(self, blocks, *, raw=False):
+            yield from super().output((block.upper() for block in blocks), raw=raw)
+
+    command = Shouting('echo "$PEERDISCO_INPUT" $(cat)')
+    job = Job(peer=cluster).run(input=twins, map=command, group_files=True)
+    assert list(job.result()) == [f"{name} A B\n" for name in twins]
+
+
 def read_named(file, size, url, params):
     for line in file:
         yield url, size, line
