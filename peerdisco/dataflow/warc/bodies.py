@@ -28,6 +28,10 @@ _CHUNK_END = re.compile(rb"\r?\n")
 _TRAILERS = re.compile(rb"(?:[\w-]+:.*\n)*(?:\r?\n)*")
 _NO_CHUNKS = re.compile(rb"0+[ \t]*(?:;.*)?\r\n(?:[\w-]+:.*\r\n)*(?:\r\n)+")
 """The whole chunked encoding of an empty body."""
+_STILL_ENCODED = (
+    "a web archive has only a part of an HTTP body, and that part is too short to be decoded. "
+    "The payload of such a record is still encoded"
+)
 
 
 def decode_body(
@@ -46,11 +50,16 @@ def decode_body(
     if len(names) > ENCODINGS_MAX:
         raise BadRow(f"the HTTP body has more than {ENCODINGS_MAX} encodings")
     for name in reversed([*names, "chunked"] if is_chunked else names):
-        body = _decode(body, name, bytes_max, is_partial=is_partial) if body else body
+        decoded = _decode(body, name, bytes_max, is_partial=is_partial) if body else body
+        if decoded is None:
+            warn(_STILL_ENCODED)
+            break
+        body = decoded
     return body
 
 
-def _decode(body: bytes, name: str, bytes_max: int, *, is_partial: bool) -> bytes:
+def _decode(body: bytes, name: str, bytes_max: int, *, is_partial: bool) -> bytes | None:
+    """Undo one encoding. Return None if a partial body ends before any of it can be decoded."""
     decoder, has_magic = _DECODERS.get(name, (_refuse, None))
     if has_magic and not has_magic(body):
         return body
@@ -66,6 +75,7 @@ def _decode(body: bytes, name: str, bytes_max: int, *, is_partial: bool) -> byte
         if not (is_partial and isinstance(error, EOFError)):
             problem = "it is truncated" if isinstance(error, EOFError) else error
             raise BadRow(f"cannot decode the HTTP body as {shown(name)}: {problem}") from None
+        return decoded.getvalue() or None
     # Even a single digit can be the Brotli encoding of nothing.
     return decoded.getvalue() or (body if body.isalnum() else b"")
 

@@ -6,6 +6,7 @@ import io
 import lzma
 import struct
 import tracemalloc
+import warnings
 import zipfile
 import zlib
 from datetime import UTC, datetime
@@ -133,9 +134,27 @@ def test_encodings_are_undone_unless_the_crawler_has_done_so(header):
     cut = body[: len(body) // 2]
     with pytest.raises(BadRow, match=r"a\.warc, offset 0: cannot decode .* truncated"):
         rows_of(response(cut, header))
-    if b"br\r\nContent" not in header:
+    with warnings.catch_warnings(record=True, action="always") as caught:
         [part] = payloads_of(response(cut, header, extra=b"WARC-Truncated: length\r\n"))
-        assert PAGE.startswith(part)
+    assert part
+    assert caught or PAGE.startswith(part)
+
+
+@pytest.mark.parametrize(
+    ("header", "body"),
+    [
+        (b"Transfer-Encoding: chunked", b"17\r\n"),
+        (b"Content-Encoding: gzip", gzip.compress(PAGE, mtime=0)[:11]),
+        (b"Content-Encoding: br, gzip", gzip.compress(brotli.compress(PAGE), mtime=0)[:11]),
+        (b"Content-Encoding: zstd", zstandard.compress(PAGE)[:-1]),
+    ],
+    ids=["chunked", "gzip", "two codings", "zstd"],
+)
+def test_a_part_that_is_too_short_to_decode_is_kept_with_one_warning(header, body):
+    record = response(body, header + b"\r\n", extra=b"WARC-Truncated: length\r\n")
+    with pytest.warns(UserWarning, match="still encoded") as caught:
+        assert payloads_of(record * 2) == [body, body]
+    assert len(caught) == 1
 
 
 @pytest.mark.parametrize(
