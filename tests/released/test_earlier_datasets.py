@@ -162,6 +162,51 @@ def test_sorts_work_on_an_older_node_and_in_a_run_that_an_upgrade_restarts(sourc
         node.stop()
 
 
+PARQUET_RUN = """
+import os, sys, time
+from peerdisco import read
+
+for total in ("sum(n)", "max(n)"):
+    rows = read(sys.argv[2]).group_by().agg(total=total).collect()
+    print(*rows.rows(), "one statement" in rows.jobs[0].status().stages[0].description, flush=True)
+    open(sys.argv[1] + ".queried", "w").close()
+    while not os.path.exists(sys.argv[1]):
+        time.sleep(0.1)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_an_older_node_and_its_restarted_run_receive_no_statement(source_of, tmp_path):
+    pa, parquet = map(pytest.importorskip, ("pyarrow", "pyarrow.parquet"))
+    parquet.write_table(pa.table({"n": [1, 2]}), table := tmp_path / "t.parquet")
+    (tmp_path / "program.py").write_text(PARQUET_RUN)
+    node = Node(tmp_path, "node", ("--slots", "2"))
+    upgraded = tmp_path / "upgraded"
+
+    def call(*arguments):
+        variables = os.environ | {"PEERDISCO": node.http}
+        command = [sys.executable, *arguments]
+        return subprocess.check_output(command, env=variables, cwd=tmp_path, text=True)
+
+    by_stages = "(3,) False\n(2,) False\n"
+    try:
+        node.run(source_of("0.9.0"))
+        node.wait_ready()
+        assert call("program.py", "program.py", table.as_uri()) == by_stages
+        detach = "-m", "peerdisco", "run", "--detach", "program.py", "--"
+        run = call(*detach, upgraded, table.as_uri()).strip()
+        while not upgraded.with_suffix(".queried").exists():
+            time.sleep(0.1)
+        node.run(ROOT)
+        node.wait_ready()
+        upgraded.touch()
+        assert call("-m", "peerdisco", "run", "--attach", run).endswith(by_stages)
+        assert call("program.py", "program.py", table.as_uri()) == "(3,) True\n(2,) True\n"
+    finally:
+        node.stop()
+
+
 LOCAL_FILES = """
 import sys
 from pathlib import Path

@@ -46,7 +46,11 @@ from peerdisco.dataset.execution.planning import (
     optimize_query,
     plan_stages,
 )
-from peerdisco.dataset.execution.statement_failures import giving_way_to_stages, is_failed_statement
+from peerdisco.dataset.execution.statement_failures import (
+    giving_way_to_stages,
+    has_given_up,
+    is_failed_statement,
+)
 from peerdisco.dataset.execution.statement_planning import Room, StatementPlanner, find_room
 from peerdisco.dataset.execution.text_inputs import (
     RERUN_WARNING,
@@ -183,6 +187,8 @@ class Run:
             failure = error if isinstance(error, JobError) else error.__cause__
             if not (isinstance(failure, JobError) and is_failed_statement(failure)):
                 raise
+        if has_given_up(failure):  # A single task of any kind would lack the same resources.
+            choices = replace(choices, may_use_one_task=False)
         with giving_way_to_stages(job, failure):
             return self._compute_by_stages(action, choices)
 

@@ -29,6 +29,11 @@ def is_failed_statement(failure: JobError) -> bool:
     return failure.error is not None and failure.error.stage == FIRST_STAGE
 
 
+def has_given_up(failure: JobError) -> bool:
+    """Return True if a statement has failed because it lacked resources."""
+    return GIVES_UP in failure.message
+
+
 @contextmanager
 def giving_way_to_stages(job: Job, failure: JobError) -> Iterator[None]:
     """Purge a statement's failed job, and tell the user why the `with` block runs the stages.
@@ -37,9 +42,9 @@ def giving_way_to_stages(job: Job, failure: JobError) -> Iterator[None]:
     """
     with suppress(PeerdiscoError):  # A job that is left over only takes space.
         job.purge()
-    _, has_given_up, reason = failure.message.partition(GIVES_UP)
-    if has_given_up:
+    if has_given_up(failure):
+        reason = failure.message.partition(GIVES_UP)[2]
         write_warnings([WARNING.format(reason=escape_line(reason))])
     yield
-    if not has_given_up:  # If the stages fail too, their error says everything.
+    if not has_given_up(failure):  # If the stages fail too, their error says everything.
         write_warnings([WARNING.format(reason=f"it has failed: {escape_line(failure.message)}")])

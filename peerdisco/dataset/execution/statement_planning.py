@@ -65,7 +65,7 @@ FEW_NODES_FACTOR = 4
 """Stages gain little from so few nodes, so each thread may read this many times as much."""
 OVERLOAD_FACTOR = 2
 """A task gives up if its threads would have to read this many times their limit."""
-THREAD_WORK_BYTES = 4 << 20
+THREAD_WORK_BYTES = 1 << 20
 """A statement asks for one thread for each this many decoded bytes."""
 THREAD_MEMORY_BYTES = 64 << 20
 """Under a memory limit, each thread needs this much of DuckDB's memory."""

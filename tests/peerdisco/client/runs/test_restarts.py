@@ -232,3 +232,24 @@ def test_ready_made_packs_are_reattached(start, finish, cluster):
     assert (run.status, run.attempts) == (0, 2), run.stderr
     assert tuple(run.stdout.split()) == run.jobs
     assert len(list(cluster.all_jobs())) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("thread_bytes", [1 << 30, 0], ids=["statement", "has given up"])
+def test_a_restarted_program_keeps_the_plan_of_its_query(start, finish, cluster, thread_bytes):
+    pytest.importorskip("duckdb")
+    run = finish(
+        start(f"""
+        import pyarrow.parquet
+        from peerdisco.dataset.execution import statement_planning
+
+        statement_planning.OVERLOAD_FACTOR = {thread_bytes}
+        if not is_restarted:
+            pyarrow.parquet.write_table(pyarrow.table({{"n": [1, 2]}}), folder / "t.parquet")
+        table = peerdisco.read((folder / "t.parquet").as_uri())
+        rows = table.group_by().agg(total="sum(n)").collect()
+        crash_once()
+        print(list(rows), "one statement" in rows.jobs[0].status().stages[0].description)
+        """)
+    )
+    assert (run.stdout, run.attempts) == (f"[{{'total': 3}}] {bool(thread_bytes)}\n", 2), run.stderr
