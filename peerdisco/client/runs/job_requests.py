@@ -18,7 +18,7 @@ from pathlib import Path, PurePath
 from typing import Any
 from zipfile import BadZipFile, ZipFile
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, fields, replace
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
@@ -37,12 +37,14 @@ from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.value_hash import encoded
 from peerdisco.spec.job_options import DISCO_PACK
+from peerdisco.spec.messages.stage_messages import StageSpec
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import blob_id
 
 PREVIEW_ITEMS_MAX = 8
 PREVIEW_DEPTH_MAX = 3
 FIELDS_MAX = 50
+STAGE_FIELDS_IN_0_9 = 20
 _COMPARED_SEPARATELY = frozenset({"input", "inputs", "pipeline", "sql_inputs", "text_inputs"})
 _SCALARS = (type(None), int, float, str, dt.date, dt.time, dt.timedelta)
 
@@ -61,11 +63,7 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
         values["surroundings"] = modules, {**environment, "PYTHONPATH": ""}
     if change := values.get("output_change"):  # These counts serve only the table's history.
         values["output_change"] = replace(change, new_rows=None, replaced_rows=None)
-    # The texts of a stage may mention temporary files.
-    values["pipeline"] = [
-        repr(replace(stage, description="", subject="", decisions=(), plan=()))
-        for stage in plan.stages
-    ]
+    values["pipeline"] = list(map(_describe_stage, plan.stages))
     parts = describe_values(values, find_spare_attributes(plan))
     for name, input_plan in (plan.by_input or {"": plan}).items():
         given: Any = input_plan.values.get("input")
@@ -74,6 +72,18 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
         found = find_inputs(cluster, given, input_plan.values.get("schemes", ()))
         parts[f"input {name}".strip()] = summarize(", ".join(map(_identify_input, found)))
     return PartsWithConstants(parts, _without_env(values))
+
+
+def _describe_stage(stage: StageSpec) -> str:
+    """Return a text for a stage that stays the same if a run restarts on a later release."""
+    # The texts of a stage may mention temporary files.
+    stage = replace(stage, description="", subject="", decisions=(), plan=())
+    shown = (
+        f"{field.name}={value!r}"
+        for position, (field, value) in enumerate(zip(fields(stage), astuple(stage), strict=True))
+        if position < STAGE_FIELDS_IN_0_9 or value != field.default
+    )
+    return f"StageSpec({', '.join(shown)})"
 
 
 def describe_map(

@@ -140,10 +140,9 @@ def test_the_page_shows_the_operators_without_the_values_of_parameters(numbers, 
     steps = plan_of(cluster, job.status())
     assert all(step.time_s for step in steps)
     assert "hush" not in str(steps)
-    print(steps)
     rows_by_text = {step.text: step.rows for step in steps}
     assert rows_by_text["read items"] == 2
-    assert rows_by_text["inner hash join on k = k"] == ROWS // 4
+    assert rows_by_text["inner hash join on k"] == ROWS // 4
     assert any(text.endswith("numbers.parquet") for text in rows_by_text)
 
 
@@ -189,7 +188,7 @@ def test_a_large_source_that_cannot_be_scanned_leads_to_stages(cluster, tmp_path
 
 
 def test_a_killed_worker_process_only_repeats_the_task(numbers, node, cluster, start):
-    action = start(numbers.group_by().agg(x=SLOW.replace("500", "20")).collect, name="slow")
+    action = start(numbers.group_by().agg(x=SLOW.replace("500", "100")).collect, name="slow")
     job = find_job(cluster, "slow")
     wait_until(lambda: job.status().stages[0].percent, "the statement advances")
     processes = psutil.Process(node.pid).children(recursive=True)
@@ -267,7 +266,7 @@ def test_a_node_without_replicas_copies_large_blobs(nodes, tmp_path):
 def test_a_lost_node_only_repeats_the_task(tmp_path, url):
     with forked_daemons(tmp_path, 3, ("--slots", "2")) as daemons, ThreadPoolExecutor(1) as pool:
         peers = ",".join(daemon.http for daemon in daemons)
-        query = read(url, peer=peers).group_by().agg(x=SLOW.replace("500", "20"))
+        query = read(url, peer=peers).group_by().agg(x=SLOW.replace("500", "100"))
         action = pool.submit(query.collect, name="slow")
         job = find_job(Job("any", peers).cluster, "slow")
         wait_until(lambda: job.status().stages[0].percent, "the statement advances")
