@@ -1,10 +1,17 @@
 """Compares the names, types and values of a SQL query's dataset with DuckDB's result."""
 
 import math
+from pathlib import Path
 
 import pyarrow as pa
 
 from peerdisco.dataset.sql.engine import quoted
+
+
+def read_topics(name):
+    """Return the queries of a file in this folder by topic."""
+    _, *sections = Path(__file__).with_name(name).read_text().split("-- topic: ")
+    return {lines[0]: lines[1:] for lines in (text.strip().splitlines() for text in sections)}
 
 
 def expected_table(database, text):

@@ -2,7 +2,6 @@
 
 from contextlib import nullcontext
 from datetime import timedelta
-from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -19,16 +18,9 @@ from peerdisco.dataset.plan import joins  # noqa: E402
 from peerdisco.dataset.query.api import query  # noqa: E402
 from peerdisco.errors import BadQuery  # noqa: E402
 from tests.differential.sql_generator import Generator, make_tables  # noqa: E402
-from tests.differential.sql_judge import assert_same_table, expected_table  # noqa: E402
+from tests.differential.sql_judge import assert_same_table, expected_table, read_topics  # noqa: E402
 
-
-def read_corners():
-    """Return the queries of `sql_corners.sql` by topic."""
-    _, *sections = Path(__file__).with_name("sql_corners.sql").read_text().split("-- topic: ")
-    return {lines[0]: lines[1:] for lines in (text.strip().splitlines() for text in sections)}
-
-
-CORNERS = read_corners()
+CORNERS = read_topics("sql_corners.sql")
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*each action that computes it draws anew"),

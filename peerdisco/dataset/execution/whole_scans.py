@@ -11,6 +11,7 @@ import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from decimal import Decimal
 from functools import lru_cache
 from pathlib import Path
 from shutil import rmtree
@@ -239,5 +240,7 @@ def _spell(field: pa.Field, value: Any) -> str:
     text = typed.cast(pa.string())[0].as_py()
     if text is None:
         return NULL
+    if pa.types.is_decimal(field.type):  # DuckDB refuses some exponents, such as that of 1E-10.
+        text = format(Decimal(text), "f")
     # Escaping the first character keeps DuckDB from reading a string such as "null" as a null.
     return "".join(f"%{byte:02X}" for byte in text[:1].encode()) + quote(text[1:], safe="")

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
+from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import find_order_origin, has_order
@@ -51,12 +52,13 @@ STEPS = (
     *(Read, Filter, Project, Rename, Drop, Arrange, Unnest, Union, Join),
     *(Aggregate, Distinct, Window, Numbering, Sort, Partition, Limit),
 )
+CHOICES = ("min", "max", "median", "quantile", "quantile_cont", "quantile_disc")
+"""These aggregates choose a value. Of equal values, such as 0.0 and -0.0, they take any."""
 EXACT = (
-    *("count", "count_star", "count_if", "countif", "min", "max"),
+    *("count", "count_star", "count_if", "countif", *CHOICES),
     *("bool_and", "bool_or", "bit_and", "bit_or", "bit_xor"),
-    *("median", "quantile", "quantile_cont", "quantile_disc"),
 )
-"""The aggregates that return the same value in any order of the rows."""
+"""The aggregates that return an equal value in any order of the rows."""
 AVERAGES = ("avg", "mean")
 SUMS = ("sum", *AVERAGES)
 """These aggregates are exact for integers and decimals, but not for floats."""
@@ -84,13 +86,13 @@ class Call(NamedTuple):
     """A call of an aggregate or a window function.
 
     Attributes:
-        summed: For a sum or an average, the SQL of the argument.
+        argument: For one of the `SUMS` or `CHOICES`, the SQL of the first argument.
         column: The name of that argument, if it is a plain column.
         has_order: Whether the arguments end with an `order by`.
     """
 
     function: str
-    summed: str
+    argument: str
     column: str
     has_order: bool
 
@@ -163,29 +165,57 @@ def _find_calls(text: str) -> list[Call]:
         is_window = tree["class"] == "WINDOW"
         if not (is_window or function in function_names("aggregate")):
             continue
-        summed = column = ""
-        if function in SUMS and tree["arguments"]:
+        if tree["schema"]:  # The argument of a call such as `x.max()` is not among its arguments.
+            function = f"{tree['schema']}.{function}"
+        sql = column = ""
+        if function in (*SUMS, *CHOICES) and tree["arguments"]:
             argument = tree["arguments"][0]["expression"]
             column = argument["column_names"][0] if names_a_column(argument) else ""
-            summed = quoted(column) if column else tree_to_sql(argument)
+            sql = quoted(column) if column else tree_to_sql(argument)
         orders = tree["arg_orders"] if is_window else tree["order_bys"]["orders"]
-        calls.append(Call(function, summed, column, bool(orders)))
+        calls.append(Call(function, sql, column, bool(orders)))
     return calls
 
 
-def find_summed_types(calls: Sequence[Call], schema: pa.Schema) -> list[pa.DataType]:
-    """Return the argument type of each sum and average among `calls`, which read `schema`."""
-    sums = [call for call in calls if call.function in SUMS]
-    if all(call.column for call in sums):
-        return [find_field(schema, call.column).type for call in sums]
-    statement = f"SELECT {', '.join(call.summed or 'NULL' for call in sums)} FROM {FIRST}"
-    return [field.type for field, _ in output_columns(planning_engine(), statement, schema)]
+def find_argument_types(step: SqlStep, functions: Sequence[str], rows: Node) -> list[pa.DataType]:
+    """Return the argument type of each call of `functions` in a step, whose input is `rows`."""
+    calls = [call for call in list_calls(step) if call.function in functions]
+    if all(call.column for call in calls):
+        return [find_field(rows.schema, call.column).type for call in calls]
+    statement = f"SELECT {', '.join(call.argument or 'NULL' for call in calls)} FROM {FIRST}"
+    return [
+        pa.float64() if sql_type.id == "uhugeint" else field.type  # DuckDB adds these as floats.
+        for field, sql_type in output_columns(planning_engine(), statement, rows.schema)
+    ]
 
 
 def is_exact_number(data_type: pa.DataType) -> bool:
     """Return True for a type whose sums have no rounding errors."""
     kinds = (pa.types.is_integer, pa.types.is_decimal, pa.types.is_boolean)
     return any(is_kind(data_type) for is_kind in kinds)
+
+
+def check_types(node: Node) -> None:
+    """Raise Obstacle if a bound step has values that change when stages pass them through Arrow."""
+    step = node.step
+    changed = [kind for kind in (node.schema or pa.schema([])).types if _changes_in_arrow(kind)]
+    if isinstance(step, Aggregate):  # The stages pass on its partial results.
+        kinds = find_argument_types(step, (*SUMS, *CHOICES), node.inputs[0])
+        changed += filter(_has_intervals, kinds)
+    if changed:
+        raise Obstacle(f"the step '{step}' has tuples or intervals, which stages convert")
+
+
+def _changes_in_arrow(data_type: pa.DataType) -> bool:
+    """Return True for tuples, which gain field names, and for intervals within other types."""
+    structs = filter(pa.types.is_struct, types_within(data_type))
+    has_tuples = any(struct.get_field_index("element1") == 0 for struct in structs)
+    return has_tuples or (pa.types.is_nested(data_type) and _has_intervals(data_type))
+
+
+def _has_intervals(data_type: pa.DataType) -> bool:
+    kinds = (pa.types.is_duration, pa.types.is_interval)
+    return any(is_kind(inner) for inner in types_within(data_type) for is_kind in kinds)
 
 
 def find_thread_obstacle(root: Node) -> str:
@@ -203,12 +233,36 @@ def _list_order_dependencies(node: Node) -> Iterator[str]:
     step = node.step
     if _counts_rows(node):
         yield f"the step '{step}' depends on the order of its input"
-    calls = list_calls(step) if isinstance(step, SqlStep) else []
-    for call in calls:
+    if not isinstance(step, SqlStep):
+        return
+    for call in list_calls(step):
         if call.has_order or call.function not in (*EXACT, *SUMS, *POSITIONS):
             yield f"the result of {call.function} depends on the order of the rows"
-    if calls and not all(map(is_exact_number, find_summed_types(calls, node.inputs[0].schema))):
+    if not all(map(is_exact_number, find_argument_types(step, SUMS, node.inputs[0]))):
         yield "a sum or an average of floats depends on the order of the rows"
+    if any(map(_has_equal_variants, _list_chosen_types(node, step))):
+        yield f"the step '{step}' chooses among equal floats or intervals, such as 0.0 and -0.0"
+
+
+def _list_chosen_types(node: Node, step: SqlStep) -> Iterator[pa.DataType]:
+    """Yield the types of the values of which a step takes any one, if several are equal."""
+    rows = node.inputs[-1]
+    assert rows.schema is not None
+    origin = find_order_origin(rows).step
+    if isinstance(origin, Aggregate) and not origin.keys and isinstance(step, Aggregate):
+        return  # A scalar subquery aggregates this single row.
+    yield from find_argument_types(step, CHOICES, rows)
+    if isinstance(step, Aggregate):
+        yield from (find_field(rows.schema, key).type for key in step.keys)
+    elif isinstance(step, Sort):  # `WholeSort` orders the signs of flat floats.
+        yield from filter(pa.types.is_nested, rows.schema.types)
+    elif isinstance(step, Distinct) or getattr(step, "ties", None) or getattr(step, "asof", None):
+        yield from rows.schema.types
+
+
+def _has_equal_variants(data_type: pa.DataType) -> bool:
+    """Return True if equal values of a type can differ, as one day and 24 hours do."""
+    return _has_intervals(data_type) or any(map(pa.types.is_floating, types_within(data_type)))
 
 
 def _counts_rows(node: Node) -> bool:

@@ -37,10 +37,10 @@ from peerdisco.dataset.plan.staged_aggregates import plan_staged_aggregate
 from peerdisco.dataset.plan.statement_steps import (
     AVERAGES,
     Obstacle,
-    find_summed_types,
+    check_types,
+    find_argument_types,
     is_exact_number,
     is_table,
-    list_calls,
 )
 from peerdisco.dataset.sql.engine import Engine, Query, quoted
 from peerdisco.dataset.sql.expressions import (
@@ -101,12 +101,13 @@ class WholeSort(Sort):
         return str(Sort(self.order[:-1], self.count))
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
-        terms = list(self.order)
-        if terms[-1] == BY_VALUES:  # DuckDB sorts columns faster than a struct of them.
-            terms[-1:] = (replace(column(name), order=ASCENDING) for name in schemas[0].names)
-        order = ", ".join(f"{term.text} {term.order}" for term in terms)
+        terms = [f"{term.text} {term.order}" for term in self.order]
+        if self.order[-1] == BY_VALUES:  # DuckDB sorts columns faster than a struct of them.
+            terms[-1:] = (f"{quoted(name)} {ASCENDING}" for name in schemas[0].names)
+            floats = (field.name for field in schemas[0] if pa.types.is_floating(field.type))
+            terms += (f"signbit({quoted(name)})" for name in floats)  # 0.0 ties with -0.0.
         limit = "" if self.count is None else f" LIMIT {self.count}"
-        return f"SELECT * FROM {FIRST} ORDER BY {order}{limit}"
+        return f"SELECT * FROM {FIRST} ORDER BY {', '.join(terms)}{limit}"
 
 
 def bind_statement(root: Node) -> tuple[Operator, dict[str, Node]]:
@@ -136,7 +137,9 @@ def _bind(operator: Operator) -> Operator:
     is_exact = all(schema.equals(child.schema) for child, schema in inputs)
     if binding is None or not (binding.is_fusible and is_exact):
         raise Obstacle(f"the step '{operator.step}' receives a type that DuckDB would change")
-    return replace(operator, binding=binding, schema=binding.schema)
+    bound = replace(operator, binding=binding, schema=binding.schema)
+    check_types(bound)
+    return bound
 
 
 def _list_whole_steps(
@@ -157,7 +160,7 @@ def _list_whole_steps(
         else:
             yield replace(step, is_final=True)
     elif isinstance(step, Aggregate):
-        yield _divide_averages(step, inputs[0].schema)
+        yield _divide_averages(step, inputs[0])
     else:
         yield step
 
@@ -168,12 +171,11 @@ def _break_ties(sort: Sort, rows: Node) -> WholeSort:
     return WholeSort([*sort.order, BY_PLACE if has_order(rows) else BY_VALUES], sort.count)
 
 
-def _divide_averages(step: Aggregate, schema: pa.Schema) -> Aggregate:
+def _divide_averages(step: Aggregate, rows: Node) -> Aggregate:
     """Compute averages as the stages do. DuckDB's own `avg` can differ in its last digit."""
-    calls = [call for call in list_calls(step) if call.function in AVERAGES]
-    if not calls or plan_staged_aggregate(step) == [step]:
+    kinds = find_argument_types(step, AVERAGES, rows)
+    if not kinds or plan_staged_aggregate(step) == [step]:
         return step
-    kinds = find_summed_types(calls, schema)
     if not all(is_exact_number(kind) or pa.types.is_floating(kind) for kind in kinds):
         return step
 

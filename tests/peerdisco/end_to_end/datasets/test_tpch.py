@@ -6,7 +6,10 @@ from pathlib import Path
 import pytest
 
 pytest.importorskip("duckdb")
-pytest.importorskip("pyarrow")
+parquet = pytest.importorskip("pyarrow.parquet")
+
+from tests.differential.two_plans import THREADS, granting  # noqa: E402 - after the skips
+
 pytestmark = pytest.mark.slow
 
 SCALE = 0.02
@@ -22,6 +25,8 @@ def check(tmp_path_factory):
     if not data.GENERATOR.exists():
         pytest.skip("needs tpchgen-cli")
     data.generate(folder := tmp_path_factory.mktemp("tpch"), SCALE)
+    for path in folder.glob("*.parquet"):  # DuckDB gives each thread whole row groups.
+        parquet.write_table(parquet.read_table(path), path, row_group_size=4096)
 
     def compare(number, written="QUERIES", **options):
         expected = answers[f"q{number}"]()
@@ -39,6 +44,14 @@ def check(tmp_path_factory):
 def test_a_query_equals_duckdb(check, monkeypatch, number, limit):
     monkeypatch.setattr("peerdisco.dataset.plan.joins.BROADCAST_BYTES", limit)
     check(number, hints=False, runner="inline", partitions=3)
+
+
+@pytest.mark.parametrize("threads", [1, THREADS])
+@pytest.mark.parametrize("number", range(1, 23))
+def test_a_query_as_one_statement_equals_duckdb(check, number, threads):
+    with granting(threads) as seen:
+        check(number, hints=False, runner="inline", single_task=True)
+    assert set(seen.threads) == {threads}, seen.obstacle
 
 
 @pytest.mark.parametrize("number", [5, 9])
