@@ -113,6 +113,28 @@ select count(*) from (select id from big left join kinds k on true where not (g 
 select k input0, g step3, s filename, max(id) file_row_number from big input1 where k < 9 group by all
 select count(*), sum(id) from big where id < 0
 
+-- topic: conditions that DuckDB may rewrite
+select count(*) from parts where p > 'a' or p is null
+select count(*) from parts where p not in ('a', '') and length(p) > 1
+select count(*) from parts where coalesce(p, 'x') = 'x'
+select count(*) from parts where p is distinct from 'null'
+select count(*) from parts a join parts b using (id, p)
+select p, count(*) from parts a join frame using (p) where name like '%null%' group by p
+select z::varchar, hour(z), t - z::timestamp from big where id < 3
+select count(*) from big where z >= '2026-03-29 03:00+02' and z::date = '2026-03-29'
+select count(*) from big where d = 1.005 or d::int = 5 or d > 999.985
+select count(*) from big where k::varchar = '007' or k + 1 > 999.5 or k::float = 3.5
+select count(*) from big where date_trunc('day', t) = '2026-03-29 01:00'
+select count(*) from big join (select k + 0.5 k from small) using (k)
+select count(*) from big join (select k::bigint + 2147483000 k from small) using (k)
+select count(*) from big a join (select t::date t from big where id < 2) b using (t)
+select count(*) from big a join small b on a.n <> b.k and b.k < 2
+select count(*), count(n) from big a semi join small b on a.k < b.k and a.g > b.k and coalesce(a.n, 1) + b.k > 1
+select count(*), count(n) from big a anti join (from small where k < 9) b on a.k < b.k and a.n > b.k
+select g, count(distinct n), count(distinct s) filter (n > 2), sum(distinct k) from big group by g
+select name, sum(d), count(*), min(s) from big join small using (k) group by name
+select count(*), sum(n), min(s) from big join (from small where k < 0) using (k)
+
 -- topic: guards
 select sum(text::int) from big where kind = 'number'
 select count(*) from (from big where kind = 'number') where text::int > 5

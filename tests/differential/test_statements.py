@@ -200,6 +200,17 @@ def test_a_partition_column_is_the_same_in_all_plans(tmp_path, kind, writer):
         assert count_threads(text, {"t": read(folder)}) == THREADS, text
 
 
+@pytest.mark.ci
+def test_a_filter_may_exclude_all_files_of_a_table(large):
+    nothing = "(from parts where p = 'other')"
+    for text in (
+        f"from {nothing}",
+        f"select count(*), max(p), avg(id) from {nothing}",
+        f"select count(*), count(p) from small left join {nothing} using (k)",
+    ):
+        assert count_threads(text, large) > 0
+
+
 def test_files_may_differ_in_unused_columns_and_use_our_names(tmp_path):
     names = ["input0", "step3", "filename", "file_index", "rowid", "left side"]
     common = {name: [number, None, 7] for number, name in enumerate(names)}

@@ -114,6 +114,8 @@ class WholeScans:
         if not direct_scans.DESCRIPTORS.is_dir() or "=" in str(self._root):
             return None
         opened = files.entries.open_local(files.name, self._ending)
+        if not opened:  # If filters have excluded all files, there is no reader either.
+            return None
         reader: Any = files.entries.reader_of(files.name)
         try:
             named = [
