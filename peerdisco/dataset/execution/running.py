@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import cached_property, partial
@@ -169,7 +169,7 @@ class Run:
             prepared = self._with_limits(self._prepare(query), output.get("output", ""))
             action = _Action(query, prepared, layout, output, is_stored)
             choices = replace(self._choices(), keeps_parts=is_stored)
-            optimized, plan = self._plan(prepared, choices, is_written="output" in output)
+            optimized, plan = self._plan(prepared, choices, output)
             job = Job(self._name, self._peer)
             try:
                 result, arguments = self._submit(job, action, optimized, plan)
@@ -211,13 +211,21 @@ class Run:
         return not (is_stored or self._show) and may_run_here(self._peer, self._options)
 
     def _plan(
-        self, query: Node, choices: Choices, *, is_written: bool = False
+        self, query: Node, choices: Choices, output: Container[str] = ()
     ) -> tuple[Node, PhysicalPlan]:
         """Return the optimized plan, and its job: one statement if possible, or else stages."""
         # An embedded node that has not started yet would allow a single task.
         is_idle = self._is_inline or self._may_stay_here(is_stored=choices.keeps_parts)
         room = Room if self._is_inline else partial(find_room, self.cluster, self._options)
-        planner = StatementPlanner(self.cluster, choices, self._options, room, is_idle, is_written)
+        planner = StatementPlanner(
+            self.cluster,
+            choices,
+            self._options,
+            room,
+            is_idle=is_idle,
+            is_stored=choices.keeps_parts or "output_change" in output,  # as for an upsert's rows
+            is_written="output" in output,
+        )
         try:
             return planner.plan(query)
         except Obstacle as error:

@@ -125,6 +125,7 @@ class StatementPlanner:
         options: The job options that the user has passed.
         find_room: Asks the cluster what it offers.
         is_idle: Whether asking would start the embedded node, which a small query does not need.
+        is_stored: Whether later jobs read the result, whose parts decide their parallelism.
         is_written: Whether the job writes a tag or a folder, and so continues without the client.
     """
 
@@ -133,6 +134,7 @@ class StatementPlanner:
     options: Mapping[str, Any]
     find_room: Callable[[], Room]
     is_idle: bool = False
+    is_stored: bool = False
     is_written: bool = False
 
     def plan(self, query: Node) -> tuple[Node, PhysicalPlan]:
@@ -218,10 +220,10 @@ class StatementPlanner:
                 larger_input = max(estimates.of(child).rows for child in node.inputs)
                 if estimates.of(node).rows > max(JOINED_ROWS_MAX, JOIN_GROWTH_MAX * larger_input):
                     raise Obstacle(f"the step '{step}' may multiply its rows")
-        if self.choices.keeps_parts and streams_from_source(query):
+        if self.is_stored and streams_from_source(query):
             raise Obstacle("it stores one part for each input")
         # One thread writes the result, and a stored result becomes a single part.
-        bytes_max = SINGLE_TASK_COLUMN_BYTES if self.choices.keeps_parts else THREAD_BYTES
+        bytes_max = SINGLE_TASK_COLUMN_BYTES if self.is_stored else THREAD_BYTES
         if estimates.of(query).size(query.names) > bytes_max and not self.choices.resumes_statement:
             raise Obstacle(f"its result may exceed {format_size(bytes_max)}")
 
