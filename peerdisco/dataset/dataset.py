@@ -140,7 +140,7 @@ class Dataset(DatasetActions):
     Actions such as `write`, `write_sql`, `collect`, `show`, `to_pandas`, `count` and `persist` run
     the query and wait for it. They accept `name`, `peer`, `show`, and the execution options of
     `Job.run`, such as `cache`, `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and
-    `runner`. A query over little data runs as one task, unless you pass `single_task=False`.
+    `runner`. A query that fits one machine runs as one task, unless you pass `single_task=False`.
 
     A dataset also exports an Arrow stream, so PyArrow, Polars, DuckDB and Narwhals accept it. The
     first request runs the query. Later requests reuse its rows until a file or a function changes.
