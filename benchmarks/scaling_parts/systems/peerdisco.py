@@ -27,6 +27,8 @@ from peerdisco.demo.nodes import daemons
 
 OPTIONS = {"backups": False}
 """Tasks that wait for a shared core would look slow, and would be run a second time."""
+QUERY_OPTIONS = {**OPTIONS, "timeout": 24 * 3600}
+"""A query with a timeout keeps its stages. `single_task=False` would also end their shortcuts."""
 SESSION_PRIORITY = Path("/proc/self/autogroup")
 DAEMONS_NICE = "-15"
 
@@ -87,7 +89,8 @@ class _Works:
         path = self._data / file
         tables = _read_tables(path.parent, form)
         with self._recorder.record() as jobs:
-            rows = peerdisco.query(path.read_text(), **tables).collect(peer=self._peers, **OPTIONS)
+            query = peerdisco.query(path.read_text(), **tables)
+            rows = query.collect(peer=self._peers, **QUERY_OPTIONS)
             jobs += rows.jobs
         return rows
 
