@@ -50,7 +50,7 @@ def plan_of(cluster: Cluster, view: JobView) -> tuple[PlanStepView, ...]:
 
 
 def show_steps(plan: Sequence[PlanStepView]) -> None:
-    """Print the time of each step of a query, and mark the steps that have failed."""
+    """Print the time and the rows of each step of a query, and mark the steps that have failed."""
     if not any(step.time_s or step.has_failed for step in plan):
         return
     timed_with: dict[int, int] = {}
@@ -62,9 +62,9 @@ def show_steps(plan: Sequence[PlanStepView]) -> None:
         spent = brief_span(step.time_s) if step.time_s else ""
         if step.is_fused:
             spent = f"in step {timed_with[index] + 1}"
-        print_remark(
-            f"{index + 1:4} {spent:>11}  {'FAILED: ' if step.has_failed else ''}{step.text}"
-        )
+        failure = "FAILED: " if step.has_failed else ""
+        rows = "" if step.rows is None else f" (rows: {step.rows:,})"
+        print_remark(f"{index + 1:4} {spent:>11}  {failure}{step.text}{rows}")
 
 
 def insight_keys(view: JobView, timeline: JobTimeline) -> dict[str, object]:

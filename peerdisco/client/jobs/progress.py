@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 ITEM_LINES_PAUSE_S = 5.0
 """The minimum time between two status lines about items, whose counts change constantly."""
+BARS_POLL_S = 2.0
+"""Bars show the progress within a task, which nodes report this often without waking a poll."""
 
 DIFFERENCES_REMEMBERED_MAX = 1000
 _shown_differences: BoundedDict[tuple[str, ...], None] = BoundedDict(DIFFERENCES_REMEMBERED_MAX)
@@ -205,6 +207,8 @@ class Lines(Display):
 class Bars(Display):
     """A terminal display with one progress bar per stage."""
 
+    poll_s = BARS_POLL_S
+
     def __init__(self) -> None:
         self._progress: Any = None
         self._bars: dict[str, TaskID] = {}
@@ -249,6 +253,8 @@ class Bars(Display):
 
 class Notebook(Display):
     """A notebook display with one progress bar per stage. `host` is the job's `JobHost`."""
+
+    poll_s = BARS_POLL_S
 
     def __init__(self, host: object) -> None:
         from IPython.display import display  # every notebook has it

@@ -44,7 +44,8 @@ def test_the_parts_of_a_tag_are_grouped_in_a_later_stage(cluster):
     days = pa.table({"day": range(100), "k": [day % 3 for day in range(100)]})
     from_items(days, peer=cluster).write("tag://small:days", partition_by="day")
     joined = read("tag://small:days", peer=cluster).join(from_items([{"k": 1}, {"k": 2}]), "k")
-    rows = joined.group_by("k").agg(n="count(*)", last="max(day)").sort("k").collect()
+    totals = joined.group_by("k").agg(n="count(*)", last="max(day)").sort("k")
+    rows = totals.collect(timeout=600)  # A timeout rules out one statement, but no hand-over.
     assert list(rows.rows()) == [(1, 33, 97), (2, 33, 98)]
     stages = rows.jobs[0].status().stages
     assert sum(stage.done for stage in stages) < 50

@@ -10,10 +10,12 @@ pytest.importorskip("duckdb")
 
 import numpy as np
 import pyarrow as pa
+from click.testing import CliRunner
 from pyarrow import parquet
 
 import peerdisco
 from peerdisco import BadQuery, Job, JobError, from_items, read
+from peerdisco.cli.job import show
 from peerdisco.cli.job_insight import plan_of
 from peerdisco.dataset.execution import statement_planning
 from peerdisco.demo.nodes import join_token_of
@@ -131,7 +133,7 @@ def test_another_job_waits_for_the_granted_slots_and_then_receives_all(numbers, 
 
 
 @pytest.mark.ci
-def test_the_page_shows_the_operators_without_the_values_of_parameters(numbers, cluster):
+def test_the_page_shows_the_operators_without_the_values_of_parameters(numbers, cluster, node):
     names = from_items(pa.table({"k": [1, 2], "name": ["ada", "hush-hush"]}), peer=cluster)
     joined = numbers.join(names.filter(peerdisco.sql("name <> $x", x="hush-hush")), "k")
     rows = counts(joined)
@@ -144,6 +146,8 @@ def test_the_page_shows_the_operators_without_the_values_of_parameters(numbers, 
     assert rows_by_text["read items"] == 2
     assert rows_by_text["inner hash join on k"] == ROWS // 4
     assert any(text.endswith("numbers.parquet") for text in rows_by_text)
+    shown = CliRunner().invoke(show, [job.name], env={"PEERDISCO": node.http}).output
+    assert f"inner hash join on k (rows: {ROWS // 4:,})" in shown
 
 
 @pytest.mark.ci
