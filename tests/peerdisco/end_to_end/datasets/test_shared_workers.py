@@ -191,7 +191,7 @@ def test_a_replaced_file_with_the_same_footer_and_time_is_read_again(node):
 def test_a_memory_limit_or_time_zone_does_not_reach_the_shared_process(node):
     worker = node.warm_up()
     assert [7] == node.find_row(memory="1G") == node.find_row(env={"TZ": "Asia/Tokyo"})
-    assert {worker} == node.idle_workers()
+    wait_until(lambda: {worker} == node.idle_workers())  # The isolated process may still be ending.
     limits = read_proc(worker, "limits").splitlines()
     assert any(line.startswith(b"Max data size") and line.count(b"unlimited") for line in limits)
     assert ([7], {worker}) == (node.find_row(), node.idle_workers())
