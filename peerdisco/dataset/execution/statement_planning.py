@@ -268,11 +268,13 @@ class StatementPlanner:
     def _check_size(
         self, size: float, thread_bytes: int, threads: int, room: Room, thread_obstacle: str
     ) -> None:
-        """Raise Obstacle if the decoded columns are too large for one task."""
+        """Raise Obstacle if one task may lack the threads or the memory for the columns."""
         limits = {f"with {plural(threads, 'thread')}": threads * thread_bytes}
         if self.is_written:  # No client may be left to run the stages, so one slot must suffice.
             limits["for a write"] = OVERLOAD_FACTOR * thread_bytes
         if memory_bytes := self._find_memory_limit(room):  # Each task of the stages gets as much.
+            if self.is_written:
+                raise Obstacle("a write with a memory limit could not retry with more memory")
             limits[f"with a memory limit of {format_size(memory_bytes)}"] = sql_bytes(memory_bytes)
         case = min(limits, key=limits.__getitem__)
         if size > limits[case]:

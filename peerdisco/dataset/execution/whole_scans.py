@@ -84,9 +84,8 @@ def find_scan_obstacle(source: Source, files: Sequence[File], schema: pa.Schema)
         if field.name in source.uneven_columns:
             return f"its files differ in the column {field.name}"
     assert source.statistics is not None
-    row_bytes = source.statistics.size(lowercase_names(schema.names)) / max(
-        1, source.statistics.rows
-    )
+    size = source.statistics.size(lowercase_names(schema.names))
+    row_bytes = size / max(1, source.statistics.rows)
     if direct_scans.VECTOR_ROWS * row_bytes > BATCH_BYTES_MAX:
         return "its rows are too wide"
     for footer in source.statistics.footers[:1]:
@@ -137,9 +136,8 @@ class WholeScans:
         for name, file in files:
             footer = footer_of(file)
             digest = direct_scans.hash_footer(footer)
-            checked = _check_once(
-                (digest, columns, RUNNING.batch_limits.bytes_max), file, footer, schema
-            )
+            key = digest, columns, RUNNING.batch_limits.bytes_max
+            checked = _check_once(key, file, footer, schema)
             if checked is None:
                 return None
             absent = [field for field in fields if field.name not in checked.stored.names]

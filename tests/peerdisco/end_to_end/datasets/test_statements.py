@@ -225,6 +225,13 @@ def test_a_small_write_is_a_statement_that_never_gives_up(numbers, cluster, monk
     assert not is_statement(totals.write("tag://totals", partition_by="k"))
 
 
+def test_a_write_with_a_memory_limit_keeps_its_stages(numbers):
+    """The write must succeed without its client, which alone could start the stages later."""
+    totals = numbers.group_by("k").agg(total="sum(n)")
+    assert is_statement(totals.collect(memory="1G").jobs[0])
+    assert not is_statement(totals.write("tag://limited", memory="1G"))
+
+
 @pytest.mark.parametrize("single_task", [True, False])
 def test_resume_keeps_the_kind_of_plan(numbers, cluster, start, monkeypatch, single_task):
     busy = occupy(cluster, SLOTS)
