@@ -232,6 +232,7 @@ class StatementPlanner:
         consumers = find_consumers(result)
         tables = []
         buffered_bytes = 0.0
+        reasons = []
         for rows in filter(is_table, walk(result)):
             read = rows.inputs[0] if rows.inputs else rows
             if rows is not read and (read.is_typed or len(consumers[read]) > 1):
@@ -244,13 +245,15 @@ class StatementPlanner:
             obstacle = find_scan_obstacle(node.source, files, rows.schema)
             statistics = _get_statistics(node)
             size = statistics.size(node.wanted)
-            buffered_bytes += size if obstacle else 0
+            if obstacle:
+                buffered_bytes += size
+                reasons.append(f"DuckDB cannot scan {node.source.name}: {obstacle}")
             if buffered_bytes > BUFFERED_BYTES_MAX:
-                raise Obstacle(f"DuckDB cannot scan {node.source.name}: {obstacle}")
+                raise Obstacle(reasons[-1])
             row_bytes = size / max(1, statistics.rows)
             tables.append(Table(rows, node.source.name, not obstacle, row_bytes))
         if not any(table.is_scanned for table in tables):
-            raise Obstacle("DuckDB can scan none of its sources")
+            raise Obstacle("; ".join(reasons))
         return tables
 
     def _count_useful_threads(self, size: float, room: Room) -> int:

@@ -191,6 +191,13 @@ def test_a_large_source_that_cannot_be_scanned_leads_to_stages(cluster, tmp_path
     assert f"{GIVES_WAY}DuckDB cannot scan" in capfd.readouterr().err
 
 
+def test_explain_names_the_column_that_prevents_a_small_scan(cluster, tmp_path):
+    parquet.write_table(pa.table({"n": [1]}), tmp_path / "a.parquet")
+    parquet.write_table(pa.table({"n": [2], "coupon": ["x"]}), tmp_path / "b.parquet")
+    coupons = read(f"{tmp_path.as_uri()}/*.parquet", peer=cluster).group_by("coupon").count()
+    assert "its files differ in the column coupon" in coupons.explain()
+
+
 def test_a_killed_worker_process_only_repeats_the_task(numbers, node, cluster, start):
     action = start(numbers.group_by().agg(x=SLOW.replace("500", "100")).collect, name="slow")
     job = find_job(cluster, "slow")
