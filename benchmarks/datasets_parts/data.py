@@ -28,6 +28,7 @@ def generate_with_floats(folder: Path, scale: float) -> None:
     """Write the TPC-H tables with floats in place of their decimals."""
     import duckdb  # The environments of other systems import this module too.
 
+    folder.mkdir()
     with TemporaryDirectory(dir=folder) as decimals:
         generate(Path(decimals), scale)
         for name in TABLES:
