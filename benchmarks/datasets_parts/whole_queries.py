@@ -175,7 +175,9 @@ def _time_queries(
         names = dict.fromkeys(["duckdb", *(setup.system for setup in setups)])
         systems = {name: ending.enter_context(_start(name, folder, options)) for name in names}
         reference = systems["duckdb"]
-        _warm_up(list(systems.values()), suite)
+        _warm_up([reference], suite)
+        for setup in setups:
+            _warm_up([systems[setup.system]], suite, setup.variant)
         for query in _list_chosen_queries(options, suite):
             answers = [reference.do(query) for _ in range(options.rounds)]
             row = {"duckdb": _compute_medians(answers)}
@@ -225,10 +227,10 @@ def _count_rows(count: int, *values: Any) -> Counter[tuple[Any, ...]]:
     return Counter(values[row * width : (row + 1) * width] for row in range(count))
 
 
-def _warm_up(systems: Sequence[System], suite: str) -> None:
+def _warm_up(systems: Sequence[System], suite: str, variant: str = "") -> None:
     for system in systems:
         for query in WARM_UP[suite]:
-            system.do(query)
+            system.do(query + variant)
 
 
 def _has_sail(options: Any) -> bool:
