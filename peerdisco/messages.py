@@ -457,6 +457,8 @@ class JobSpec(Message, frozen=True, array_like=True):
         environment: The environment for the workers, or None for each node's own installation.
         libraries: The libraries that the job's functions import.
         is_plain_sql: True if the job contains no code of the user; see `program/plain_sql.py`.
+        is_small: True if the job is a query that reads little data, by its planner's estimate.
+        is_small_sql: True if that query also runs no code of the user, and may use extra slots.
     Results:
         save_results: True if the results are also tagged as `disco:results:<name>`.
         temporary: True if the results stay on the nodes that made them, until the job is purged.
@@ -513,6 +515,8 @@ class JobSpec(Message, frozen=True, array_like=True):
     surplus_splits: int = 0
     is_plain_sql: bool = False
     slices: SliceTable | None = None
+    is_small: bool = False
+    is_small_sql: bool = False
 
     @property
     def nodes_wire(self) -> int:

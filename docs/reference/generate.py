@@ -48,7 +48,8 @@ DISCO_OPTIONS = (
 )  # fmt: skip
 MAIN_SETTINGS = (
     "coordination.job.retries", "coordination.job.timeout_s", "coordination.job.memory_bytes",
-    "coordination.job.max_failed_inputs", "layout.join_after_s", "layout.dead_after_s",
+    "coordination.job.max_failed_inputs",
+    "coordination.extra_slots_level", "layout.join_after_s", "layout.dead_after_s",
     "storage.repair_bytes_per_s", "storage.repair_busy_bytes_per_s", "storage.scrub_period_s",
     "storage.scrub_bytes_per_s", "storage.low_share", "storage.low_bytes", "storage.quarantine_s",
     "storage.collection_interval_s", "execution.memory_bytes_max", "execution.fetch_buffer_bytes",

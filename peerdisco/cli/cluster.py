@@ -37,7 +37,10 @@ def status(check: bool, cluster: Cluster, output: Printer) -> None:
     view = cluster.status()
     verdict = view.verdict
     lines = [line for line in (verdict.headline, verdict.detail, verdict.caution) if line]
-    lines.append(f"{view.slots_busy} of {view.slots} slots busy; reported by {view.facts.name}")
+    extra = f" ({view.slots_busy - view.slots} extra)" if view.slots_busy > view.slots else ""
+    lines.append(
+        f"{view.slots_busy} of {view.slots} slots busy{extra}; reported by {view.facts.name}"
+    )
     if not view.facts.ready:
         lines.append(f"That node is not ready: {view.facts.reason}")
     lines += view.facts.notices

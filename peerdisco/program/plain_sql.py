@@ -4,6 +4,8 @@ A job qualifies only if every class and function in its pickle is listed here. T
 user's functions, items and subclasses, and all sources that keep connections or credentials. Before
 you list anything, check that it leaves no state behind, or that `worker/process/sharing.py` resets
 that state.
+
+The same list decides which small queries may use the extra slots of a full node.
 """
 
 from __future__ import annotations
@@ -52,9 +54,13 @@ SAFE = frozenset(
     }
 )
 """The safe definitions, as `module:name`, or as a module if all its definitions are safe."""
+SAFE_WITH_ITEMS = SAFE | {"peerdisco.dataset.sources.decoding:items"}
+"""Also allows `from_items`, which runs no code of the user if its items have only safe classes."""
 
 
-def is_plain_sql(spec: JobSpec, functions: Mapping[str, Any], contents: Contents) -> bool:
+def is_plain_sql(
+    spec: JobSpec, functions: Mapping[str, Any], contents: Contents, safe: frozenset[str] = SAFE
+) -> bool:
     """Return True if a job is a query that has only safe steps, sources and options.
 
     `functions` are the job's options for workers, and `contents` describes their pickle.
@@ -62,7 +68,7 @@ def is_plain_sql(spec: JobSpec, functions: Mapping[str, Any], contents: Contents
     names = [_name_of(definition) for definition in contents.definitions.values()]
     if set(_PROCESSES).isdisjoint(names) or functions.keys() - OPTIONS:
         return False
-    if not all(name in SAFE or name.partition(":")[0] in SAFE for name in names):
+    if not all(name in safe or name.partition(":")[0] in safe for name in names):
         return False
     if spec.output and not is_tag(spec.output):
         return False

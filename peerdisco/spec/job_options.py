@@ -493,6 +493,13 @@ _TABLE = (
         internal=True,
     ),
     Option(
+        "is_small",
+        "Whether a dataset reads so little data that its tasks may use the extra slots of a node.",
+        Destination.SPEC,
+        default=False,
+        internal=True,
+    ),
+    Option(
         "in_place",
         "Whether the tasks of a dataset run on this machine, and read its files without a copy.",
         Destination.CLIENT,

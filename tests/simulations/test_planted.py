@@ -53,6 +53,9 @@ ASKED_FOR = (
     "moments-given-twice",
     "spent-calls-forgotten",
     "results-stored-at-the-end",
+    "unlimited-extra-slots",
+    "hidden-extra-tasks",
+    "extra-tasks-repay-each-other",
 )
 
 
@@ -110,3 +113,9 @@ def test_a_bug_is_found_within_a_few_seeds():
     assert found["max_seeds_to_find"] <= 12
     assert ["early-acknowledgement"] == list(found["rules"])
     assert [] == found["missed"]
+
+
+def test_small_queries_neither_overload_a_node_nor_starve_its_batch_job():
+    outcome = execute(BUGS["extra-tasks-repay-each-other"].schedule(1))
+    assert not outcome.failures
+    assert outcome.marks["job.extra"]

@@ -64,6 +64,7 @@ NOT_IN_KEY = frozenset(
         "output_change",  # only the commit reads it
         *("retries", "retry_on", "timeout", "max_failed_inputs", "max_bad_records", "backups"),
         *("cpus", "gpus", "labels", "memory", "max_cores", "priority", "runner", "wheels"),
+        "is_small",  # only the nodes' scheduling reads it
         *("owner", "save", "save_results", "status_interval", "warnings"),
         *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
     }

@@ -46,6 +46,7 @@ PREVIEW_DEPTH_MAX = 3
 FIELDS_MAX = 50
 STAGE_FIELDS_IN_0_9 = 20
 _COMPARED_SEPARATELY = frozenset({"input", "inputs", "pipeline", "sql_inputs", "text_inputs"})
+_NOT_COMPARED = _COMPARED_SEPARATELY | {"is_small"}
 _SCALARS = (type(None), int, float, str, dt.date, dt.time, dt.timedelta)
 
 
@@ -55,7 +56,7 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
     The job may be a MapReduce job, a pipeline or a query. Raises BadJob and BadInput.
     """
     values = plan.values | plan.functions
-    values = {name: value for name, value in values.items() if name not in _COMPARED_SEPARATELY}
+    values = {name: value for name, value in values.items() if name not in _NOT_COMPARED}
     if DISCO_PACK in values:
         values[DISCO_PACK] = _unzip_worker(values[DISCO_PACK])
     if "surroundings" in values:  # A Disco job sends the module search path of its machine.

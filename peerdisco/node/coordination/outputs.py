@@ -42,6 +42,7 @@ from peerdisco.node.coordination.state.side_results import select_urls
 from peerdisco.node.runner.shuffle.client import OutputsMissing
 from peerdisco.spec.messages.bundle_messages import BundleContents, Member
 from peerdisco.spec.messages.task_messages import (
+    EVICTED,
     RECOMPUTING,
     Assignment,
     ErrorKind,
@@ -114,7 +115,7 @@ class OutputReader:
         ]
         located = msgspec.structs.replace(assignment, inputs=tuple(inputs))
         outcome = await self._execution.run(located, devices)
-        if not isinstance(outcome, InputsLost):
+        if not isinstance(outcome, InputsLost) or outcome == EVICTED:
             return outcome
         for number in outcome.producers:
             await self.report(*known[number], is_gone=number not in outcome.unreached)

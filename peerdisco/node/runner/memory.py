@@ -2,9 +2,10 @@
 
 There are two thresholds. While memory is *short*, the node ends the processes that it keeps for
 later queries, and then asks for fewer tasks (see `Intake`). When memory and swap are *spent*, the
-node ends its idle processes, and then kills its largest task that has no `memory=` option.
-Otherwise, in a container, the kernel would kill the node together with the task. The task's error
-reports how much to reserve for the next attempt (see `coordination/state/parts/reservations.py`).
+node ends its idle processes, then the tasks in extra slots, and then its largest task that has no
+`memory=` option. Otherwise, in a container, the kernel would kill the node together with the task.
+The largest task's error reports how much to reserve for the next attempt (see
+`coordination/state/parts/reservations.py`).
 
 A node kills processes only if they hold more than half of the memory in use. Its tasks are
 therefore not killed for what other programs use, and of several nodes on one machine, at most one
@@ -181,6 +182,11 @@ class MemoryWatch:
             return False
         if idle_bytes >= self._spare_bytes(level):
             pool.end_all_idle()
+            return True
+        if extra := [worker for worker in sizes if worker.is_extra]:
+            largest = max(extra, key=sizes.__getitem__)
+            logger.info("event=extra_task_evicted job=%s", largest.allocation.job)
+            pool.evict(largest, "the node needed the memory", max(1, sizes[largest]))
             return True
         evictable = {worker: size for worker, size in sizes.items() if not worker.has_own_memory}
         over_reservation = {

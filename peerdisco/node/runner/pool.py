@@ -85,6 +85,11 @@ class WorkerLost(Exception):
         self.peak_bytes = peak_bytes
         self.out_of_memory = out_of_memory
 
+    @property
+    def is_for_memory(self) -> bool:
+        """Whether the node or the kernel has killed the process to free memory."""
+        return self.out_of_memory or self.peak_bytes > 0
+
 
 class NoSlot(Exception):
     """Raised when no task slot became free in time. The task was not started."""
@@ -99,6 +104,7 @@ class PooledWorker:
         origin: The pack for which the process was started. Forgetting that pack in `Processes`
             would kill the process.
         allocation: The resources and environment variables of the process's latest task.
+        is_extra: True if that task has started beyond the node's slots.
         spans_stages: True if the process may run tasks of other stages. A persistent process is
             normally limited to one stage.
     """
@@ -111,6 +117,7 @@ class PooledWorker:
     tasks: int = 0
     idle_since: float = 0.0
     has_own_memory: bool = False
+    is_extra: bool = False
     eviction: WorkerLost | None = None
     attempt: int = 0
     spans_stages: bool = False
@@ -210,7 +217,7 @@ class WorkerPool:
 
         Raises WorkerLost, NoSlot, and OSError when no process could be started.
         """
-        has_slot = not request.assignment.resources.is_run
+        has_slot = not (request.assignment.resources.is_run or request.assignment.is_extra)
         if has_slot:
             await self._take_slot()
 
@@ -397,6 +404,7 @@ class WorkerPool:
                 worker.attempt = request.assignment.attempt
                 worker.closing_output = None
                 worker.has_own_memory = request.assignment.has_own_memory
+                worker.is_extra = request.assignment.is_extra
                 self._note_task(worker)
                 completed = await self._exchange_frames(worker, request, output, respond)
             except BaseException as error:

@@ -67,6 +67,7 @@ from peerdisco.spec.calls.call_limits import CallRequest, CallResponse
 from peerdisco.spec.calls.call_marks import MarkedCall
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.messages.task_messages import (
+    EVICTED,
     YIELDED,
     Assignment,
     ErrorKind,
@@ -643,6 +644,8 @@ class Runner:
                 running.variables.inherited,
             )
         except WorkerLost as lost:
+            if assignment.is_extra and lost.is_for_memory:
+                return EVICTED
             return await self._explain_loss(running, request, lost)
         running.record_timing(completed.outcome.timing)
         running.stopwatch.enter(Phase.FETCHING if running.check else Phase.STORING)

@@ -57,6 +57,7 @@ class Assignment(Message, frozen=True, array_like=True):
         stage, task: The stage's index in the pipeline, and the task's index in the stage.
         attempt: A number that is unique within the job, so that a repeated message is harmless.
         is_retry: True if an earlier attempt of the task has failed.
+        is_extra: True if the attempt has started beyond its node's slots. The node sets this.
         label: The label that a grouped task works on, or else 0.
     Input, which is one of `inputs`, `bundled` (after a large stage) and `batch` (of items):
         missing: The unfinished tasks of the previous stage. Their outputs follow in `MoreInputs`.
@@ -139,6 +140,7 @@ class Assignment(Message, frozen=True, array_like=True):
     shares_workers: bool = False
     statement: StatementSpec | None = None
     threads: int = 1
+    is_extra: bool = False
 
     @property
     def reads_job_inputs(self) -> bool:
@@ -355,5 +357,9 @@ YIELDED = InputsLost((), (-2,))
 """The attempt waited for inputs, and something else needed its slot."""
 RETURNED = InputsLost((), (-3,))
 """The attempt never began, since its node was busy for too long."""
+EVICTED = InputsLost((), (-4,))
+"""The attempt ran in an extra slot, and was killed to free memory for its node's other tasks."""
+HANDED_BACK = (RETURNED, EVICTED)
+"""The outcomes after which a task is queued again as if it had never been assigned."""
 Outcome = Finished | Failed | InputsLost
 """How an attempt ended."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import gc
 import warnings
+from contextlib import suppress
 from typing import Any
 
 from peerdisco.functions.task import forget_values
@@ -18,8 +19,10 @@ from peerdisco.spec.input_versions import find_file_system
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.process.usage import reset_peak
 
-IDLE_BYTES = 192 << 20
-"""A process with more resident memory after a job spends about 40 ms on releasing free memory."""
+WARM_S = 10.0
+"""How long a process keeps its free memory for the next query. Releasing it takes about 40 ms."""
+WARM_BYTES_MAX = 192 << 20
+"""A process with more resident memory after a job releases its free memory at once."""
 KEPT_BYTES_MAX = 384 << 20
 """A process that still has more resident memory after a job exits. This also bounds any leak."""
 
@@ -40,18 +43,17 @@ def reset_process() -> bool:
     with warnings.catch_warnings():  # This makes Python forget which warnings it has shown.
         pass
     gc.collect()
-    if sessions and reset_peak() > IDLE_BYTES:
-        _release_free_memory()
+    if sessions and reset_peak() > WARM_BYTES_MAX:
+        release_free_memory()
     return reset_peak() <= KEPT_BYTES_MAX
 
 
-def _release_free_memory() -> None:
+def release_free_memory() -> None:
     """Return the pages that the three allocators of a query have kept to the system."""
     import duckdb  # Only a process that has run a query has loaded these libraries.
     import pyarrow as pa
 
     duckdb.connect(config={"threads": 1}).close()  # DuckDB does this whenever a database closes.
     pa.default_memory_pool().release_unused()
-    libc = ctypes.CDLL(None)
-    if hasattr(libc, "malloc_trim"):  # Only glibc has this function.
-        libc.malloc_trim(0)
+    with suppress(AttributeError, OSError):  # Only glibc has this function.
+        ctypes.CDLL(None).malloc_trim(0)

@@ -16,6 +16,7 @@ import multiprocessing.process
 import os
 import random
 import resource
+import select
 import shutil
 import socket
 import struct
@@ -71,7 +72,7 @@ from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.program import is_in_environment
 from peerdisco.worker.process.search_path import SearchPath
 from peerdisco.worker.process.settings import process_settings
-from peerdisco.worker.process.sharing import reset_process
+from peerdisco.worker.process.sharing import WARM_S, release_free_memory, reset_process
 from peerdisco.worker.process.stacks import serve_stacks
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.process.usage import time_imports, usage
@@ -97,6 +98,8 @@ CLUSTER_VARIABLE = "PEERDISCO"
 
 OOM_SCORE = b"500"
 """Makes the kernel's OOM killer add half of the machine's memory to a task's usage."""
+EXTRA_OOM_SCORE = b"1000"
+"""The highest score, with which the kernel kills a task in an extra slot before other tasks."""
 
 _LENGTH = struct.Struct(">I")
 _uncounted_bytes: list[int] = []
@@ -110,7 +113,7 @@ def run_tasks(
     Every task reports the given `warnings`.
     """
     adopt_orphans()
-    _raise_oom_score()
+    _set_oom_score(OOM_SCORE)
     if native.loops is not None:
         native.loops.use_huge_pages()
     redirect_output(output)
@@ -132,10 +135,10 @@ def run_tasks(
     os._exit(0)
 
 
-def _raise_oom_score() -> None:
-    """Make the kernel's OOM killer prefer this task's process to the node."""
+def _set_oom_score(score: bytes) -> None:
+    """Set how strongly the kernel's OOM killer prefers this process to the node."""
     with suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as file:  # Linux
-        file.write(OOM_SCORE)
+        file.write(score)
 
 
 def redirect_output(output: int) -> None:
@@ -208,6 +211,7 @@ class _TaskProcess:
         """The working directory of the last task, if it may become that of the next one."""
         self._functions = functions
         self._is_between_jobs = False
+        self._is_extra = False
         self._connection = connection
         self._source = connection.makefile("rb")
         self._service = Service(
@@ -247,6 +251,7 @@ class _TaskProcess:
             )
             RUNNING.building = CallMarks.current.building
             _limit_memory(request.assignment.memory_bytes)
+            self._follow_slot(is_extra=request.assignment.is_extra)
             settings = process_settings() if self._service.persistent is None else None
             WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))
             responses = self._service.run(request)
@@ -278,6 +283,11 @@ class _TaskProcess:
                     response = responses.send(decode(frame, InputsArrived))
             is_fresh = False
 
+    def _follow_slot(self, *, is_extra: bool) -> None:
+        if is_extra != self._is_extra:
+            self._is_extra = is_extra
+            _set_oom_score(EXTRA_OOM_SCORE if is_extra else OOM_SCORE)
+
     def _await_task(self) -> bytes | None:
         """Return the frame of the next task, or None if the process must exit."""
         while (frame := _read_frame(self._source)) == END_OF_JOB:
@@ -288,10 +298,21 @@ class _TaskProcess:
             if not reset_process():
                 return None
             self._is_between_jobs = True
+            if not self._has_frame_within(WARM_S):
+                release_free_memory()
         with self._talking:
             self._exit_if_outdated()
             self._is_between_jobs = False
         return frame
+
+    def _has_frame_within(self, seconds: float) -> bool:
+        """Return True as soon as the node sends a frame or closes the socket."""
+        self._connection.setblocking(False)
+        is_buffered = bool(self._source.peek(1))
+        self._connection.setblocking(True)
+        poll = select.poll()
+        poll.register(self._connection, select.POLLIN)
+        return is_buffered or bool(poll.poll(1000 * seconds))
 
     def _exit_if_outdated(self) -> None:
         """Exit between two jobs if the installation has changed. The node starts a new process."""

@@ -78,13 +78,15 @@ SCHEDULES_SHARE = 0.12
 """The probability that `schedules` replaces all workloads, if no earlier substitute was chosen."""
 SCHEDULER_HIT_EVERY_S = 6.0
 """The mean seconds between the extra clock jumps, partitions and power cuts of `schedules` runs."""
+SHARING_SHARE = 0.06
+"""The probability that `sharing` replaces the first workload, if no earlier substitute did."""
 DOWNGRADED_SHARE = 0.5
 """The fraction of `versions` runs in which a node is downgraded to release 0.5.0."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
-    *("holds", "notifications", "repeats"),
+    *("holds", "notifications", "repeats", "sharing"),
 )
 """Workloads that the generator never picks directly, and only substitutes for other workloads."""
 EPHEMERAL_SHARE = 0.15
@@ -397,7 +399,10 @@ def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> S
     if upgrades and "upgrade" in workloads:
         return _with_upgrade(schedule)
     is_scheduled = stream(seed, "swarm", "schedules").random() < SCHEDULES_SHARE
-    return with_schedules(schedule) if is_scheduled and "schedules" in workloads else schedule
+    if is_scheduled and "schedules" in workloads:
+        return with_schedules(schedule)
+    is_shared = stream(seed, "swarm", "sharing").random() < SHARING_SHARE
+    return _with_first(schedule, ("sharing",)) if is_shared and "sharing" in workloads else schedule
 
 
 def with_schedules(schedule: Schedule) -> Schedule:

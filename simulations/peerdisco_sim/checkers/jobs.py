@@ -329,8 +329,11 @@ class JobChecker:
         job = assignment.job
         attempt = assignment.attempt
         key = (assignment.stage, assignment.task)
-        working = sum(running.uses_slots for running in node.runner._running.values())
-        busy = 0 if assignment.resources.is_run else working + 1
+        # `checkers/resources.py` checks the tasks in extra slots.
+        ordinary = (one for one in node.runner._running.values() if not one.assignment.is_extra)
+        working = sum(running.uses_slots for running in ordinary)
+        busy = 0 if assignment.resources.is_run or assignment.is_extra else working + 1
+        self.marks["job.extra"] += assignment.is_extra
         slots = node.runner.slots
         self.rules.runs(job, attempt, key, me, self._arena.world.now, busy=busy, slots=slots)
         self.rules.runs_on(job, attempt, node._wire)

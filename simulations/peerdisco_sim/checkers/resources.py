@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import functools
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from peerdisco.messages import GPU
 from peerdisco.node.node import Node
@@ -20,6 +20,9 @@ from peerdisco.worker.messages import Completed, RunTask, decode_request, decode
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.world.processes import SimProcess, SimProcesses
+
+EXTRA_TASKS_MAX = 2
+"""By how many tasks of small queries the manual allows a node to exceed its slots."""
 
 
 class ResourceChecker:
@@ -37,12 +40,12 @@ class ResourceChecker:
     def at_rest(self) -> None:
         """Do nothing, because resources are checked whenever a task starts."""
 
-    def _observe(self, name: str, _node: Node) -> None:
+    def _observe(self, name: str, node: Node) -> None:
         processes = self._arena.cluster.node(name).devices["processes"]
         assert isinstance(processes, SimProcesses)
-        processes.on_task = functools.partial(self._check_new_task, name, processes)
+        processes.on_task = functools.partial(self._check_new_task, name, node, processes)
 
-    def _check_new_task(self, name: str, processes: SimProcesses, frame: bytes) -> None:
+    def _check_new_task(self, name: str, node: Node, processes: SimProcesses, frame: bytes) -> None:
         place = self._arena.place(name)
         new = decode_request(frame)
         slots = int(self._arena.schedule.knobs.get("execution.slots", place.slots))
@@ -51,10 +54,24 @@ class ResourceChecker:
             self._arena.fail(
                 "J10 more than the node has", f"{excess}: {_describe_tasks(tasks)}", name
             )
+        self._check_count(name, node, tasks)
         has = (*place.labels, *(label.split("=")[0] for label in place.labels))
         for label in new.assignment.resources.labels:
             if label not in has:
                 self._arena.fail("J11 label missing", f"{label}: {_describe_tasks([new])}", name)
+
+    def _check_count(self, name: str, node: Node, tasks: Sequence[RunTask]) -> None:
+        """Check that the busy slots that a node reports include its tasks in extra slots."""
+        reported = node.runner.taken().slots
+        if any(task.assignment.is_extra for task in tasks) and reported < _count_slots(tasks):
+            self._arena.fail(
+                "J10 busy slots missing", f"{reported}: {_describe_tasks(tasks)}", name
+            )
+
+
+def _count_slots(tasks: Iterable[RunTask]) -> int:
+    needs = (task.assignment.resources for task in tasks)
+    return sum(need.cpus or 1 for need in needs if not need.is_run)
 
 
 def _task_of(process: SimProcess) -> RunTask | None:
@@ -74,8 +91,10 @@ def _task_of(process: SimProcess) -> RunTask | None:
 def _describe_excesses(tasks: Sequence[RunTask], place: Place, slots: int) -> Iterator[str]:
     """Describe each way in which the tasks together exceed the machine's resources."""
     needs = [task.assignment.resources for task in tasks]
-    if (cpus := sum(need.cpus or 1 for need in needs if not need.is_run)) > slots:
+    if (cpus := _count_slots(task for task in tasks if not task.assignment.is_extra)) > slots:
         yield f"{cpus} of {slots} slots"
+    elif (cpus := _count_slots(tasks)) > slots + EXTRA_TASKS_MAX:
+        yield f"{cpus} of {slots} slots and {EXTRA_TASKS_MAX} extra slots"
     memory_bytes = sum(need.memory_bytes for need in needs)
     # A task that is too large may run alone.
     sharing = sum(bool(need.memory_bytes) or not need.is_run for need in needs)

@@ -20,6 +20,7 @@ from peerdisco_sim.planted import (
     registers,
     reuse,
     schedules,
+    sharing,
     versions,
     writes,
 )
@@ -27,7 +28,7 @@ from peerdisco_sim.planted.bug import Bug
 
 _MODULES = (
     *(blobs, registers, raft, jobs, items, calls, reuse, writes, versions),
-    *(schedules, notifications),
+    *(schedules, notifications, sharing),
 )
 
 BUGS: Mapping[str, Bug] = {

@@ -112,7 +112,11 @@ GUARANTEES = (
 )
 """Settings that change the guarantees; a schedule may set them with workloads that expect it."""
 
-EXPLICIT_ONLY = ("coordination.job.retries", "notifications.check_interval_s")
+EXPLICIT_ONLY = (
+    "coordination.job.retries",
+    "coordination.extra_slots_level",
+    "notifications.check_interval_s",
+)
 """Settings that only hand-written schedules set. Changing the retries may make jobs fail."""
 
 

@@ -61,6 +61,7 @@ from peerdisco_sim.workloads.reuse import ReuseWork
 from peerdisco_sim.workloads.scans import ScansWork
 from peerdisco_sim.workloads.scattering import scattered
 from peerdisco_sim.workloads.schedules import SchedulesWork
+from peerdisco_sim.workloads.sharing import SharingWork
 from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.tombstones import TombstonesWork
 from peerdisco_sim.workloads.total_order import total_order
@@ -87,6 +88,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "holds": HoldsWork,
     "notifications": NotificationsWork,
     "resources": ResourcesWork,
+    "sharing": SharingWork,
     "reuse": ReuseWork,
     "dirty": DirtyWork,
     "scans": ScansWork,

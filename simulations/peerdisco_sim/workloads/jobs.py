@@ -18,8 +18,10 @@ from itertools import chain
 from typing import Any
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
 from peerdisco.dataflow import read_records
-from peerdisco.jobpack import PYTHON, build
+from peerdisco.jobpack import PYTHON, build, parse, replace_spec
 from peerdisco.messages import WIRE, JobSpec
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_common.rest.jobs import JobState, JobView, OutputView, Submitted
@@ -389,4 +391,8 @@ def _build_pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...]
         output_format=str(program.functions.get("output_format", "")),
         output_change=program.output_change,
     )
-    return build(spec, program.functions)
+    data = build(spec, program.functions)
+    if not program.is_small_sql:
+        return data
+    pack = parse(data)
+    return replace_spec(data, pack, replace(pack.spec, is_small_sql=True))

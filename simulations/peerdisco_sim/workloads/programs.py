@@ -54,6 +54,7 @@ class SampleProgram:
         reuse: Goes into the JobSpec, as do `resumable_s`, `libraries`, `environment` and
             `output_change`.
         unable: The node that cannot get the libraries or the environment, or `all`.
+        is_small_sql: Whether the job is marked as a small query, although it runs functions.
     """
 
     functions: Functions
@@ -77,6 +78,7 @@ class SampleProgram:
     unable: str = ""
     input_names: tuple[str, ...] = ()
     file_groups: tuple[messages.FileGroups, ...] = ()
+    is_small_sql: bool = False
 
 
 # -- word count -----------------------------------------------------------------------------

@@ -18,6 +18,7 @@ Slots are bound late. No slot is allocated to a job in advance; the node's polic
 may request a task for each free slot (`slots.py`). While a job's attempts are short, the agent
 requests several per slot and runs them in sequence, so that they share a heartbeat and a commit.
 The number per slot is called the *width*. Attempts that stay queued for too long are handed back.
+A short job may start one task even on a full node (`extra_slots.py`).
 
 Each heartbeat requests tasks of a single *need*, which is a set of resource requirements
 (`scheduling/placement.py`). A job that requires libraries or an environment receives no slot until
@@ -32,7 +33,10 @@ import random
 from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 
+from msgspec.structs import replace
+
 from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.agent.extra_slots import OTHER_NODES_FIRST_S, ExtraSlots
 from peerdisco.node.coordination.agent.grants import grant_threads
 from peerdisco.node.coordination.agent.leftovers import Leftovers
 from peerdisco.node.coordination.agent.preparation import Preparation
@@ -62,6 +66,7 @@ from peerdisco.node.runner.memory import Intake
 from peerdisco.spec.calls.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.messages.task_messages import (
+    EVICTED,
     RETURNED,
     Assignment,
     ErrorKind,
@@ -110,6 +115,7 @@ class Agent:
         self._turns = Turns(config)
         self._throttled = ThrottledTasks()
         self._jobs: dict[str, TrackedJob] = {}
+        self._extra = ExtraSlots(config, self._shares, self._slot_queue, self._jobs.values())
         self._slow_jobs: dict[str, TrackedJob] = {}
         """The jobs whose latest attempt on this node took longer than `stage_gap_s`."""
         self._ended_jobs: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
@@ -270,6 +276,8 @@ class Agent:
             task.cancel()
         for claim in job.claims.values():
             self._shares.remove(claim)
+        self._extra.exclude(job)
+        self._extra.give_back(job)
         self._slow_jobs.pop(job.name, None)
 
     async def _serve_stack(self, _node: str, request: StackRequest) -> Stack:
@@ -300,8 +308,14 @@ class Agent:
                 turn=self._turns.join(),
             )
             job = self._jobs[offer.job] = TrackedJob(
-                name=offer.job, route=route, heard_at=now, claims={ONE_SLOT: claim}, claim=claim
+                name=offer.job,
+                route=route,
+                heard_at=now,
+                claims={ONE_SLOT: claim},
+                claim=claim,
+                is_small_query=offer.is_small_query,
             )
+            self._extra.admit(job)
             job.heartbeats = self._spawn(self._send_heartbeats(job))
         elif job.route.leader != offer.leader:
             # The old leader will answer the heartbeat in flight too late or never, so cancel it.
@@ -359,6 +373,8 @@ class Agent:
         for claim in self._shares.next():
             self._jobs[claim.name].wake.set()
         self._wake_borrowers()
+        if self._may_add_slots and (job := next(self._extra.list_waiting(), None)) is not None:
+            job.wake.set()
 
     def _wake_borrowers(self) -> None:
         for name in self._slot_queue.loans.awaited():
@@ -445,6 +461,20 @@ class Agent:
                 return more
         return 0
 
+    @property
+    def _may_add_slots(self) -> bool:
+        return self._ports.execution.memory.intake is Intake.FULL and not self._ports.pauses.own
+
+    def _find_extra_claim(self, job: TrackedJob, slots: int) -> SlotClaim | None:
+        """Return the claim for which the job should request an extra task, if there is any.
+
+        The job could request `slots` ordinary attempts, which a full node would only queue. A node
+        also counts as full if it is saving up its free slots for a large task.
+        """
+        is_saving = self._shares.is_holding_any or not self._slot_queue.is_empty
+        is_full = self._slot_queue.is_full or (is_saving and not slots)
+        return self._extra.find_claim(job) if is_full and self._may_add_slots else None
+
     # Heartbeats.
 
     async def _send_heartbeats(self, job: TrackedJob) -> None:
@@ -455,8 +485,15 @@ class Agent:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._config.gather_s):
                     await job.preparation.has_news.wait()
+        if self._find_extra_claim(job, self._count_from_free_slots(job)):
+            await asyncio.sleep(OTHER_NODES_FIRST_S)
         while True:
             slots = await self._wait_until_heartbeat_due(job)
+            if claim := self._find_extra_claim(job, slots):
+                job.claim = claim
+                job.asks_for_extra = True
+                slots = claim.width = 1
+                self._extra.take(job)
             job.claim.asking = slots
             job.is_due = False
             if slots:
@@ -469,10 +506,18 @@ class Agent:
                 call.cancel()
                 job.claim.asking = 0
                 job.call = None
+                self._end_extra_request(job)
                 self._update_claims(job)
             if loop.time() - job.heard_at > self._config.give_up_s:
                 self._forget(job.name)
                 return
+
+    def _end_extra_request(self, job: TrackedJob) -> None:
+        """Give back the extra slot of a heartbeat that has brought no task, if there is one."""
+        if job.asks_for_extra:
+            job.asks_for_extra = False
+            self._extra.give_back(job)
+            self._wake_next(job)
 
     async def _wait_until_heartbeat_due(self, job: TrackedJob) -> int:
         """Wait until a heartbeat is due, and return how many attempts it should request."""
@@ -481,7 +526,7 @@ class Agent:
             job.wake.clear()
             slots = self._count_attempts_to_request(job)
             has_printed = self._collect_printed(job)
-            wants_tasks = job.has_work and slots > 0
+            wants_tasks = job.has_work and (slots or self._find_extra_claim(job, slots))
             if has_printed or job.has_due_reports or job.is_due or wants_tasks:
                 return slots
             interval = self._compute_interval_s(job)
@@ -544,6 +589,7 @@ class Agent:
             logger.info("event=coordinator_unreachable job=%s error=%s", job.name, error)
             job.is_unreachable = True
             job.claim.asking = 0
+            self._end_extra_request(job)
             self._wake_next(job)
             await asyncio.sleep(self._config.pause_max_s)
             job.is_due = True
@@ -681,17 +727,26 @@ class Agent:
         elif slots:
             claim.has_work = len(response.assignments) == slots or job.is_due
         claim.asking = 0
-        assert self._spawn is not None
         for assignment in response.assignments:
-            # The new stage's tasks may be long, so go back to one attempt per slot.
-            if assignment.stage > job.stage:
-                job.stage = assignment.stage
-                claim.width = 1
-            if assignment.attempt not in job.running:
-                job.kept_until = None
-                claim.running[assignment.attempt] = ()
-                job.running[assignment.attempt] = self._spawn(self._run(job, claim, assignment))
+            self._start(job, claim, assignment)
+        self._end_extra_request(job)
         self._wake_next(job)
+
+    def _start(self, job: TrackedJob, claim: SlotClaim, assignment: Assignment) -> None:
+        """Run an assigned attempt in the background, unless it is running already."""
+        assert self._spawn is not None
+        # The new stage's tasks may be long, so go back to one attempt per slot.
+        if assignment.stage > job.stage:
+            job.stage = assignment.stage
+            claim.width = 1
+        if assignment.attempt in job.running:
+            return
+        if job.asks_for_extra:
+            job.asks_for_extra = False
+            assignment = replace(assignment, is_extra=True)
+        job.kept_until = None
+        claim.running[assignment.attempt] = ()
+        job.running[assignment.attempt] = self._spawn(self._run(job, claim, assignment))
 
     async def _run(self, job: TrackedJob, claim: SlotClaim, assignment: Assignment) -> None:
         """Wait for a slot, run one attempt, and queue its report."""
@@ -701,7 +756,8 @@ class Agent:
         began = loop.time()
         try:
             wait_s = self._compute_queue_limit_s(claim, assignment)
-            async with self._slot_queue.slot(claim, number, wait_s) as devices:
+            slot = self._slot_queue.slot(claim, number, wait_s, is_extra=assignment.is_extra)
+            async with slot as devices:
                 began = loop.time()
                 if devices is None:
                     outcome = RETURNED
@@ -729,6 +785,8 @@ class Agent:
             if outcome is not None:
                 job.reports[number] = EndedAttempt(outcome, began, loop.time())
                 self._back_off(job, outcome)
+            if outcome == EVICTED:  # Another extra task would probably be evicted too.
+                self._extra.exclude(job)
             if isinstance(outcome, Finished) and self._should_keep_slot(job, assignment):
                 job.kept_until = loop.time() + self._config.stage_gap_s
             job.wake.set()
@@ -737,7 +795,7 @@ class Agent:
     @contextmanager
     def _grant(self, job: TrackedJob, task: Assignment) -> Iterator[Assignment]:
         """Give a statement's task the free slots for the `with` block; see `grants.py`."""
-        if task.statement is None:
+        if task.statement is None or task.is_extra:
             yield task
             return
         free = self._slot_queue.free
@@ -763,7 +821,8 @@ class Agent:
     def _count_turn(self, job: TrackedJob, task: Assignment) -> Iterator[None]:
         """Count the duration of the `with` block against the job's time slice.
 
-        Jobs take turns on a node in round-robin order; see `turns.py`.
+        Jobs take turns on a node in round-robin order; see `turns.py`. The end of the block also
+        removes an extra slot, before another attempt can take the freed slot.
         """
         if task.resources.is_run:
             yield
@@ -776,6 +835,7 @@ class Agent:
         finally:
             now = loop.time()
             self._turns.note_end(job.claim.turn, task.attempt, task.resources, now - began, now)
+            self._extra.note_end(job, task)
             self._end_throttling(job, task)
             self._slow_jobs.pop(job.name, None)
             if now - began > self._config.stage_gap_s and self._jobs.get(job.name) is job:
@@ -786,7 +846,7 @@ class Agent:
 
         Otherwise the next stage could get stuck behind another job's long task.
         """
-        if job.running or job.claim.turn.is_over or finished.batch is not None:
+        if job.running or job.claim.turn.is_over or finished.batch is not None or finished.is_extra:
             return False
         return any(other.has_work for other in self._slow_jobs.values() if other is not job)
 

@@ -2,7 +2,8 @@
 
 There are two steps. `Shares` decides which job may request tasks, and tries to request no more than
 will fit. `SlotQueue` then admits the attempts that arrive: it guarantees that running attempts
-never reserve more than the node has, and chooses their GPUs.
+never reserve more than the node has, and chooses their GPUs. A full node may add a few slots for
+short jobs (`extra_slots.py`).
 
 In both steps, a task that is next in line but does not fit yet *holds* the resource that it is
 waiting for, so that smaller tasks cannot starve it (`Headroom.hold`). A task acquires all its
@@ -207,6 +208,8 @@ class Shares:
         """The slots that throttled attempts have given up to other jobs."""
         self.granted_slots = 0
         """The slots that the tasks of statements have received in addition to their own."""
+        self.extra_slots = 0
+        """The slots that the node has added for short jobs; see `extra_slots.py`."""
         self._capacity = capacity
         self._policy = policy
         self._loans = loans or Loans()
@@ -223,7 +226,7 @@ class Shares:
     def update(self, claim: SlotClaim) -> None:
         """Update the totals and queues after a job's usage or demand (`claim`) has changed."""
         self._count(claim, max(claim.tasks, int(claim.keeps_slot)))
-        self._update_line(claim, claim.has_work and not claim.asking and self._may_request(claim))
+        self._update_line(claim, claim.has_work and not claim.asking and self.may_request(claim))
 
     def remove(self, claim: SlotClaim) -> None:
         self._count(claim, 0)
@@ -245,7 +248,7 @@ class Shares:
         """Return how many more tasks a job may request now, leaving other jobs their share."""
         self.update(claim)
         lacks_slots = self._free_slots <= 0 and not claim.need.is_run
-        if lacks_slots or self._is_saturated(claim) or not self._may_request(claim):
+        if lacks_slots or self._is_saturated(claim) or not self.may_request(claim):
             return 0
         was_waiting = claim.rank is not None
         # A claim may request slots without knowing of any work, so put it in its line temporarily.
@@ -288,6 +291,10 @@ class Shares:
         The result is updated by `next` and `free_for`.
         """
         return claim in self._holding
+
+    @property
+    def is_holding_any(self) -> bool:
+        return bool(self._holding)
 
     def next(self) -> list[SlotClaim]:
         """Return the `SlotClaim` of each job that is next in line for resources.
@@ -351,7 +358,7 @@ class Shares:
     @property
     def _free_slots(self) -> int:
         taken = self._slots_taken + self.granted_slots - self._loans.borrowed - self.throttled_slots
-        return self._capacity.slots * (2 if self._crowding else 1) - taken
+        return self._capacity.slots * (2 if self._crowding else 1) + self.extra_slots - taken
 
     def _compute_headroom(self) -> Headroom:
         """Return the resources that will be free once all pending attempts have started.
@@ -371,7 +378,7 @@ class Shares:
             free.take_gpus(claim.need.gpus, free.pick(claim.need.gpus, claim.recent))
         return free
 
-    def _may_request(self, claim: SlotClaim) -> bool:
+    def may_request(self, claim: SlotClaim) -> bool:
         """Return True if the job may request tasks, and this node is large enough to run them.
 
         The size is checked here because the coordinator may not know that the node has shrunk.
@@ -444,10 +451,16 @@ class SlotQueue:
         self.loans = Loans()
         self._policy = policy
         self._waiting: dict[_Key, deque[asyncio.Future[Seat | None]]] = {}
+        self._with_extra_slot: set[str] = set()
+        """The jobs whose attempts have added a slot that has not been repaid."""
 
     @property
     def is_empty(self) -> bool:
         return not self._waiting
+
+    @property
+    def is_full(self) -> bool:
+        return self._free.slots <= 0
 
     @property
     def free(self) -> Headroom:
@@ -480,6 +493,15 @@ class SlotQueue:
         self._free.slots += slots
         self._admit()
 
+    def has_extra_slot(self, job: str) -> bool:
+        return job in self._with_extra_slot
+
+    def repay(self, job: str) -> None:
+        """Remove the extra slot that a job's attempt has added, if there is one."""
+        if job in self._with_extra_slot:
+            self._with_extra_slot.remove(job)
+            self._free.slots -= 1
+
     def lend(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
         """Let the jobs that an attempt is waiting for (`awaited`) borrow the attempt's slots."""
         self.loans.waits(job, attempt, awaited)
@@ -500,15 +522,19 @@ class SlotQueue:
 
     @asynccontextmanager
     async def slot(
-        self, claim: SlotClaim, attempt: int, wait_s: float = 0.0
+        self, claim: SlotClaim, attempt: int, wait_s: float = 0.0, *, is_extra: bool = False
     ) -> AsyncIterator[Devices | None]:
         """Wait until an attempt fits, and reserve its resources for the duration of the block.
 
         Yields the attempt's GPUs. If `wait_s` is not zero and expires first, this yields None and
-        reserves nothing.
+        reserves nothing. An attempt that `is_extra` adds its own slot, which stays until `repay`.
         """
         seat: Seat | None
-        if claim.need is ONE_SLOT and self._free.slots > 0 and not self._waiting:
+        if is_extra:
+            self._with_extra_slot.add(claim.name)
+            self._free.slots += 1
+            seat = self._take(claim)
+        elif claim.need is ONE_SLOT and self._free.slots > 0 and not self._waiting:
             seat = self._take(claim)
         else:
             seat = await self._wait(claim, wait_s)

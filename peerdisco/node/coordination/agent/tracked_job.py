@@ -28,7 +28,7 @@ class EndedAttempt(NamedTuple):
     ended_at: float
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True, eq=False)
 class TrackedJob:
     """What this node knows about one job whose tasks it runs or may run.
 
@@ -37,6 +37,8 @@ class TrackedJob:
         claims: The job's use of slots and demand for slots, with one entry for each distinct
             resource need.
         claim: The claim that most recently requested slots.
+        is_small_query: Copied from the job's first `Offer`.
+        asks_for_extra: Whether the heartbeat in flight requests a task for an extra slot.
         running: The asyncio tasks of the job's attempts on this node, by attempt number.
         is_unreachable: Whether the last heartbeat failed to reach a coordinator.
         is_paused: Whether the job temporarily requests no slots, for example after a failure.
@@ -65,6 +67,8 @@ class TrackedJob:
     heard_at: float
     claims: dict[Resources, SlotClaim]
     claim: SlotClaim
+    is_small_query: bool = False
+    asks_for_extra: bool = False
     running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
     is_unreachable: bool = False
     is_paused: bool = False

@@ -34,6 +34,7 @@ class JobTurn:
         first_task_s: The duration of that attempt, or None while it runs.
         running: How many of the job's attempts are running.
         last_ended_at: When the job's latest attempt ended.
+        used_s: The total duration of the job's ended attempts, in all its turns.
     """
 
     position: int = 0
@@ -43,6 +44,7 @@ class JobTurn:
     first_task_s: float | None = None
     running: int = 0
     last_ended_at: float = 0.0
+    used_s: float = 0.0
 
 
 class Turns:
@@ -80,6 +82,7 @@ class Turns:
         """
         self._last_ended = turn
         turn.running -= 1
+        turn.used_s += took_s
         turn.last_ended_at = now
         if attempt == turn.first_attempt:
             turn.first_task_s = took_s

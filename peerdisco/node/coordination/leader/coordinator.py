@@ -613,6 +613,7 @@ class Coordinator:
             wire=core.draft.wire,
             is_nested=spec is not None and spec.options.is_nested,
             requirements=core.readiness.requirements_for(node),
+            is_small_query=spec is not None and spec.is_small_sql,
         )
         await calls.notify(self._ports.rpc, node, calls.OFFER, offer, self._config.call_timeout_s)
 

@@ -32,6 +32,14 @@ class Policy(enum.StrEnum):
         return submitted if self is Policy.FIRST_COME else 0.0
 
 
+class ExtraSlotsLevel(enum.IntEnum):
+    """Which jobs may start a task on a node whose slots are all taken."""
+
+    NONE = 0
+    SMALL_QUERIES = 1
+    SHORT_JOBS = 2
+
+
 @dataclass(frozen=True, slots=True)
 class JobDefaults:
     """Defaults for options that a job does not set; see `RunOptions`. 0 means no limit.
@@ -117,6 +125,8 @@ class CoordinationConfig:
     Attributes:
         scheduler: Settings of each job's scheduler.
         policy: Which job gets a free slot of this node.
+        extra_slots_level: Which jobs may start a task in one of two extra slots while this node is
+            full: 0 for none, 1 for small queries that run only SQL, and 2 for all short jobs.
         runs_max: How many runs, which are whole programs, this node executes at a time. Runs take
             no task slot. Further runs start on other nodes, or wait.
         job_turn_s: How long a job goes first among jobs that have the same priority and the same
@@ -206,6 +216,7 @@ class CoordinationConfig:
 
     scheduler: SchedulerConfig = field(default_factory=SchedulerConfig)
     policy: Policy = Policy.PRIORITY
+    extra_slots_level: int = ExtraSlotsLevel.SMALL_QUERIES.value
     runs_max: int = RUNS_MAX
     job_turn_s: float = 10.0
     job_turn_max_s: float = 600.0
@@ -258,6 +269,10 @@ class CoordinationConfig:
     summaries_cached_max: int = 20_000
     listen_s: float = 1.0
     wire: int = WIRE
+
+    def __post_init__(self) -> None:
+        if self.extra_slots_level > max(ExtraSlotsLevel):
+            raise ValueError("coordination.extra_slots_level must be 0, 1 or 2")
 
     def backoff(self) -> Backoff:
         """Return a new backoff sequence for the retries of one operation."""

@@ -29,7 +29,7 @@ from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.node.coordination.state.tasks import Attempt
 from peerdisco.node.coordination.state.transitions.attempts import has_unrecorded_lines
 from peerdisco.spec.messages.task_messages import (
-    RETURNED,
+    HANDED_BACK,
     YIELDED,
     Failed,
     Finished,
@@ -216,7 +216,7 @@ class ReportProcessor:
             return outcome
         if self._draft.reads_bundles(attempt.stage):
             outcome = self._expand_bundles(attempt, outcome)
-        if not outcome.unreached or outcome in (YIELDED, RETURNED):
+        if not outcome.unreached or outcome in (YIELDED, *HANDED_BACK):
             return outcome
         return self._drop_unconfirmed(attempt, outcome)
 

@@ -13,7 +13,7 @@ import msgspec
 
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.tasks import JobTask
-from peerdisco.spec.messages.task_messages import RETURNED, ErrorKind, Failed, Outcome, TaskError
+from peerdisco.spec.messages.task_messages import HANDED_BACK, ErrorKind, Failed, Outcome, TaskError
 from peerdisco.spec.resources import MORE_MEMORY
 from peerdisco.spec.wire_versions import Feature, supports
 
@@ -55,9 +55,9 @@ class NodeFaults:
     def on_attempt_ended(self, node: str, outcome: Outcome, now: float, stage: int = 0) -> None:
         """Count an attempt that failed because of its node.
 
-        An attempt that never started changes nothing. Any other outcome resets the count.
+        An attempt that was handed back changes nothing. Any other outcome resets the count.
         """
-        if outcome == RETURNED:
+        if outcome in HANDED_BACK:
             return
         self.stage = stage
         if not isinstance(outcome, Failed) or not is_fault_of_node(outcome.error):

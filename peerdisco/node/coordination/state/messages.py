@@ -207,6 +207,7 @@ class Offer(Message, frozen=True, array_like=True):
         wire: The job's protocol version. Coordinators before version 3 of the protocol omit it.
         is_nested: True if the job was submitted by a task of another job.
         requirements: The job's requirements. They are sent until the node reports its readiness.
+        is_small_query: True if the job is plain SQL over little data.
     """
 
     job: str
@@ -217,6 +218,7 @@ class Offer(Message, frozen=True, array_like=True):
     wire: int = 1
     is_nested: bool = False
     requirements: Requirements | None = None
+    is_small_query: bool = False
 
 
 class InputsRequest(JobRequest, frozen=True, array_like=True):

@@ -19,6 +19,7 @@ from peerdisco.spec.inputs.findings import Findings
 from peerdisco.spec.messages.bundle_messages import Sums
 from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.spec.messages.task_messages import (
+    EVICTED,
     RETURNED,
     WHOLE,
     YIELDED,
@@ -468,6 +469,8 @@ def describe_outcome(outcome: Outcome) -> tuple[AttemptState, str]:
         return AttemptState.STOPPED, "it waited for inputs, and others needed its slot"
     if outcome == RETURNED:
         return AttemptState.STOPPED, "it never began, since its node was busy"
+    if outcome == EVICTED:
+        return AttemptState.STOPPED, "it ran in an extra slot, and its node needed the memory"
     match outcome:
         case Finished():
             return AttemptState.DONE, ""

@@ -14,31 +14,17 @@ import pytest
 from pyarrow import parquet
 
 import peerdisco
-from peerdisco import jobpack
-from peerdisco.client import Cluster
 from peerdisco.dataset.sources import decoding
 from peerdisco.errors import BadQuery
 from peerdisco.program.plain_sql import _name_of
 from peerdisco.worker.process.task import OOM_SCORE
 from tests.peerdisco.end_to_end.conftest import WAIT_S, Nodes
+from tests.peerdisco.end_to_end.datasets.observing import capture_spec, list_descendants, read_proc
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
 ROWS = 60_000
 """Enough for DuckDB to read a file itself, and to cache its footer."""
-
-
-def read_proc(pid, name):
-    try:
-        return Path(f"/proc/{pid}/{name}").read_bytes().strip()
-    except OSError:
-        return b""
-
-
-def list_descendants(pid):
-    threads = (thread.name for thread in Path(f"/proc/{pid}/task").glob("*"))
-    children = [int(one) for t in threads for one in read_proc(pid, f"task/{t}/children").split()]
-    return children + [one for child in children for one in list_descendants(child)]
 
 
 def wait_until(condition):
@@ -105,25 +91,8 @@ def node(shared_node):
     return shared_node
 
 
-class SubmittedError(BaseException):
-    """Stops an action when its job pack is complete."""
-
-
-@pytest.fixture
-def shares(monkeypatch):
-    """Tells whether the job of an action may share workers, without running the job."""
-
-    def submit(_, pack):
-        raise SubmittedError(jobpack.parse(pack).spec)
-
-    def shares(action, *arguments, **options):
-        with monkeypatch.context() as patch:
-            patch.setattr(Cluster, "submit", submit)
-            with pytest.raises(SubmittedError) as submitted:
-                action(*arguments, **options)
-        return submitted.value.args[0].shares_workers
-
-    return shares
+def shares(action, *arguments, **options):
+    return capture_spec(action, *arguments, **options).shares_workers
 
 
 @pytest.mark.ci
@@ -142,7 +111,7 @@ def test_ordinary_queries_run_in_the_same_process(node, tmp_path):
 
 
 @pytest.mark.ci
-def test_anything_of_the_user_keeps_a_job_isolated(node, shares, tmp_path):
+def test_anything_of_the_user_keeps_a_job_isolated(node, tmp_path):
     numbers = node.read().filter("n > 1")
     (tmp_path / "a.txt").write_text("a\n")
     assert shares(numbers.collect)
@@ -252,3 +221,19 @@ def test_an_idle_worker_returns_the_memory_of_a_large_query(node, tmp_path):
     (job,) = distinct.agg(n="sum(count)").collect().jobs
     assert max(stage.timing.peak_bytes for stage in job.status().stages) > limit
     wait_until(lambda: measure() < limit)
+
+
+@pytest.mark.slow
+def test_an_idle_worker_returns_the_memory_of_a_smaller_query_later(node, tmp_path):
+    parquet.write_table(pa.table({"key": range(200_000)}), tmp_path / "keys.parquet")
+    distinct = node.read((tmp_path / "keys.parquet").as_uri()).group_by("key").count()
+    distinct.agg(n="sum(count)").collect(single_task=False)
+    (worker,) = node.idle_workers()
+
+    def measure():
+        return int(read_proc(worker, "statm").split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+    time.sleep(1)  # The process finishes its reset.
+    limit = measure() - (8 << 20)
+    wait_until(lambda: measure() < limit)
+    assert ([7], {worker}) == (node.find_row(), node.idle_workers())

@@ -22,6 +22,11 @@ def take(text, params):
     yield text, 1
 
 
+def take_slowly(text, params):
+    computing().spend(20.0)
+    return take(text, params)
+
+
 @per_process
 def model():
     computing().held_bytes = 3000 * MIB
@@ -194,3 +199,27 @@ def test_an_idle_persistent_process_is_ended_before_any_task(node):
     assert ("ready", 2) == (state, len(node.began))
     assert "ended the task" not in events
     assert 1 == events.count("short of memory")
+
+
+@pytest.mark.ci("node-650")
+@pytest.mark.parametrize(("killer", "mib"), [("node", "650"), ("kernel", "1")])
+def test_a_task_in_an_extra_slot_is_evicted_first_and_has_not_failed(node, killer, mib):
+    node.submit(*[850] * 4, map=take_slowly)
+    node.scene.until(lambda: len(node.began) == 4)
+    functions = {"map": take, "reduce": add_up}
+    options = RunOptions(retries=0, backups=False)
+    node.scene.submit(
+        "a", "query", functions=functions, texts=(mib,), options=options, is_small_sql=True
+    )
+    node.scene.until(lambda: len(node.began) == 5)
+    if killer == "kernel":
+        (extra,) = (one for one in node.runner._pool.busy if one.is_extra)
+        extra.process._leaked = 1.0
+        extra.process.kill()
+    for job in ("job", "query"):
+        state, events = node.end(job)
+        assert state == "ready"
+        assert "memory and ended" not in events
+        assert "WARNING: [" not in events
+    assert [reserved for reserved, _ in node.began] == [0] * 6
+    assert node.began[4] == (0, 5)

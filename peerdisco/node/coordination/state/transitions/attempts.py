@@ -42,8 +42,8 @@ from peerdisco.node.coordination.state.transitions.stages import on_stage_comple
 from peerdisco.spec.inputs.stage_inputs import HAND_OVER
 from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.spec.messages.task_messages import (
+    HANDED_BACK,
     RECOMPUTING,
-    RETURNED,
     YIELDED,
     ErrorKind,
     Failed,
@@ -165,7 +165,7 @@ def on_ended(state: JobState, event: AttemptEnded) -> None:
         case Failed(error):
             _on_failure(state, attempt, error, event.at)
         case InputsLost():
-            if outcome != RETURNED:  # A returned attempt never started, so it is not counted.
+            if outcome not in HANDED_BACK:
                 _on_inputs_lost(state, attempt, outcome, event.at)
         case _:
             assert_never(outcome)
