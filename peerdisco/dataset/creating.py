@@ -196,7 +196,8 @@ def from_items(
         schema: Column names and types. By default, they are inferred from the items, which is not
             possible for an empty list.
         tasks: The maximum number of tasks among which the items are divided. By default there are
-            up to eight. A step with `parallel=True` divides them further.
+            up to eight, and a small append has one. A step with `parallel=True` divides them
+            further.
         peer: The cluster to use. See `connect`.
 
     Returns:
@@ -212,4 +213,5 @@ def from_items(
         <Dataset: shop string, amount int64>
     """
     count = ITEM_TASKS if tasks is None else check_integer("tasks", tasks, 1)
-    return dataset_from_source(items_source(items, schema, count), peer, schema)
+    source = replace(items_source(items, schema, count), has_chosen_tasks=tasks is not None)
+    return dataset_from_source(source, peer, schema)

@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from peerdisco import Job
 from tests.released.nodes import ROOT, Node, environment
 
 pytest.importorskip("duckdb")
@@ -229,3 +230,82 @@ def test_local_files_reach_a_node_that_cannot_pin_blobs_for_a_client(source_of, 
     finally:
         node.stop()
     assert counts.split() == ["30000", "30000", "1"]
+
+
+APPENDING_RUN = """
+import os, sys, time
+from peerdisco import from_items, read
+
+rows = from_items([{"n": n, "day": n % 2} for n in range(10)])
+rows.write("tag://log", mode="append")
+rows.write("tag://days", mode="append", partition_by="day")
+rows.write(sys.argv[2], mode="append")
+read(sys.argv[2]).filter("n > 4").write("tag://log", mode="append")
+open(sys.argv[1] + ".appended", "w").close()
+while not os.path.exists(sys.argv[1]):
+    time.sleep(0.1)
+rows.write("tag://log", mode="append")
+print(read("tag://log").count(), read("tag://days").count())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_a_run_that_an_upgrade_restarts_keeps_the_plans_of_its_appends(source_of, tmp_path):
+    (tmp_path / "program.py").write_text(APPENDING_RUN)
+    node = Node(tmp_path, "node", ("--slots", "2"))
+    upgraded = tmp_path / "upgraded"
+
+    def call(*arguments):
+        command = [sys.executable, "-m", "peerdisco", "run", *arguments]
+        variables = os.environ | {"PEERDISCO": node.http}
+        return subprocess.check_output(command, env=variables, cwd=tmp_path, text=True)
+
+    try:
+        node.run(source_of("0.9.0"))
+        node.wait_ready()
+        run = call("--detach", "program.py", "--", upgraded, (tmp_path / "out").as_uri()).strip()
+        while not upgraded.with_suffix(".appended").exists():
+            time.sleep(0.1)
+        node.run(ROOT)
+        node.wait_ready()
+        upgraded.touch()
+        assert call("--attach", run).endswith("25 10\n")
+    finally:
+        node.stop()
+
+
+RESUMED_APPEND = """
+import sys
+from peerdisco import BadQuery, from_items
+
+peer, resume, keys = sys.argv[1], sys.argv[2] or None, sys.argv[3:] or None
+rows = from_items([{"n": n, "day": n % 2} for n in range(8)], peer=peer)
+rows = rows.filter("if(n < 7, true, error('on purpose'))")
+try:
+    rows.write("tag://log", mode="append", partition_by=keys, max_cores=1, resume=resume)
+except BadQuery as error:
+    print(error.__cause__.job)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("keys", "tasks"), [((), 8), (("day",), 1)])
+def test_a_resumed_append_keeps_its_tasks_after_an_upgrade(source_of, tmp_path, capfd, keys, tasks):
+    (program := tmp_path / "program.py").write_text(RESUMED_APPEND)
+    node = Node(tmp_path, "node", ("--slots", "1"))
+
+    def run(source, resume):
+        node.run(source)
+        node.wait_ready()
+        command = [sys.executable, program, node.http, resume, *keys]
+        variables = os.environ | environment(source)
+        return subprocess.check_output(command, env=variables, cwd=tmp_path, text=True).strip()
+
+    try:
+        resumed = run(ROOT, run(source_of("0.9.0"), ""))
+        stage = Job(resumed, peer=node.http).status().stages[0]
+    finally:
+        node.stop()
+    assert (stage.done, stage.reused) == (tasks - 1, tasks - 1)
+    assert "earlier release" not in capfd.readouterr().err

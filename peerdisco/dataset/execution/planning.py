@@ -57,6 +57,8 @@ class Choices:
         may_use_one_task, may_hand_over: Whether to use each shortcut of `plan/shortcuts.py`.
         keeps_parts: Whether the result is stored for later queries, whose parallelism depends on
             its number of files.
+        may_merge_parts: Whether a small append may run as one task; see `small_queries.py`.
+        is_small_append: Whether the query has been found to be such an append.
         allows_one_task: Returns whether the cluster can run a whole query in one task.
         may_prune: False if the job resumes one whose release did not prune scans by joins.
         may_form_teams: Whether small scans may share a task; see `plan/scan_teams.py`.
@@ -79,6 +81,8 @@ class Choices:
     allows_column_sorts: Callable[[], bool] = lambda: True
     statement_obstacle: str = ""
     resumes_statement: bool = False
+    may_merge_parts: bool = False
+    is_small_append: bool = False
 
 
 def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choices:
@@ -104,6 +108,8 @@ def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choice
         may_form_teams &= any(rule.team for rule in resumed.file_groups)
         names = (decision.name for stage in resumed.stages for decision in stage.decisions)
         may_hand_over = any(name.startswith(HAND_OVER) for name in names)
+    # The jobs of releases that did not merge parts are never marked as small.
+    may_merge_parts = resumed is None or (resumed.is_small and not resumes_statement)
     may_prune = resumed is None or not may_be_replanned(resumed)
     return Choices(
         not has_fraction,
@@ -115,6 +121,7 @@ def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choice
         may_sort_by_columns=resumed is None or supports(resumed.wire, Feature.COLUMN_SORTS),
         statement_obstacle=statement_obstacle,
         resumes_statement=resumes_statement,
+        may_merge_parts=may_use_one_task and may_merge_parts,
     )
 
 
@@ -179,6 +186,8 @@ def _fits_one_task(plan: PhysicalPlan, cluster: Cluster, choices: Choices) -> bo
         plan.reads
     ):
         return False
+    if choices.is_small_append:
+        return choices.allows_one_task()
     if choices.keeps_parts and shortcuts.has_part_per_input(plan):
         return False
     return has_small_inputs(plan, cluster, 1) and choices.allows_one_task()
@@ -192,26 +201,36 @@ def has_small_inputs(plan: PhysicalPlan, cluster: Cluster, tasks: int) -> bool:
 
 def _measure(read: Node, cluster: Cluster) -> float:
     """Return the fraction of a single task's limit that a source uses, or infinity if unknown."""
+    assert read.source is not None
+    has_columns = read.source.is_files and read.source.stored is not None
+    limit_bytes = SINGLE_TASK_COLUMN_BYTES if has_columns else SINGLE_TASK_BYTES
+    return measure_read(read, cluster, SINGLE_TASK_FILES) / limit_bytes
+
+
+def measure_read(read: Node, cluster: Cluster, files_max: int) -> float:
+    """Return the size of a source, or of the decoded Parquet columns that a query reads from it.
+
+    Returns infinity if the size is unknown, or if the source has more than `files_max` files.
+    """
     source = read.source
     assert source is not None
     if not source.is_files:
-        return (source.statistics or Statistics()).file_bytes / SINGLE_TASK_BYTES
+        return (source.statistics or Statistics()).file_bytes
     try:
-        files = list_files(cluster, source.inputs, SINGLE_TASK_FILES + 1)
+        files = list_files(cluster, source.inputs, files_max + 1)
     except (BadInput, Refused):  # The job reports this error.
         return math.inf
-    if len(files) > SINGLE_TASK_FILES or not all(map(is_stored, files)):
+    if len(files) > files_max or not all(map(is_stored, files)):
         return math.inf
     # Statistics sample their files, so pass them in batches that are inspected completely.
     batches = [files[start : start + FILES_MAX] for start in range(0, len(files), FILES_MAX)]
     if source.stored is None:
-        sizes = (statistics_from_files(cluster, batch).size(None) for batch in batches)
-        return sum(sizes) / SINGLE_TASK_BYTES
+        return sum(statistics_from_files(cluster, batch).size(None) for batch in batches)
     if source.statistics and len(batches) == 1 and not source.skipped:
         measured = [source.statistics]
     else:
         measured = [statistics_from_footers(cluster, batch, source.schema, ()) for batch in batches]
-    return sum(part.size(read.wanted) for part in measured) / SINGLE_TASK_COLUMN_BYTES
+    return sum(part.size(read.wanted) for part in measured)
 
 
 def is_stored(file: File) -> bool:

@@ -46,6 +46,7 @@ from peerdisco.dataset.execution.planning import (
     optimize_query,
     plan_stages,
 )
+from peerdisco.dataset.execution.small_queries import is_small_query, plan_small_append
 from peerdisco.dataset.execution.statement_failures import (
     giving_way_to_stages,
     has_given_up,
@@ -70,6 +71,7 @@ from peerdisco.dataset.sources.listing import Lister, Listing
 from peerdisco.errors import BadQuery
 from peerdisco.messages import JobSpec
 from peerdisco.spec.calls.call_limits import CallLimits
+from peerdisco.spec.table_changes import APPEND
 from peerdisco_common.rest.jobs import JobView
 
 LIBRARIES = ("duckdb", "numpy", "pyarrow")
@@ -167,8 +169,10 @@ class Run:
         is_stored = is_reused or "output" in output
         with self._planning():
             prepared = self._with_limits(self._prepare(query), output.get("output", ""))
-            action = _Action(query, prepared, layout, output, is_stored)
             choices = replace(self._choices(), keeps_parts=is_stored)
+            if "output" in output and getattr(output.get("output_change"), "mode", "") == APPEND:
+                prepared, choices = plan_small_append(prepared, self.cluster, choices)
+            action = _Action(query, prepared, layout, output, is_stored)
             optimized, plan = self._plan(prepared, choices, output)
             job = Job(self._name, self._peer)
             try:
@@ -250,6 +254,8 @@ class Run:
         builder = JobArguments(self._options, self.cluster, self._limits, label, action.is_stored)
         arguments = builder.build(plan, action.target, action.layout) | action.output
         arguments["query_times"] = find_times(action.prepared) or self._query_times or None
+        if not self._is_inline and is_small_query(optimized, plan, self.cluster):
+            arguments["is_small"] = True
         arguments = collect_arguments(job, arguments)
         may_stay_here = self._may_stay_here(is_stored=action.is_stored)
         if may_stay_here and fits_process(optimized, plan, self.cluster):

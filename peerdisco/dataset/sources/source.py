@@ -78,6 +78,7 @@ class Source:
         anchor: The folder to which the relative paths in `inputs` refer.
         stored_rows: The job that holds the rows, if they are the result of an earlier query.
         may_hide_totals: Whether that query may have aggregated or changed the values that it read.
+        has_chosen_tasks: Whether the user has chosen among how many tasks the items are divided.
         libraries: What the reader imports. A job with `packages` receives these too.
     """
 
@@ -111,6 +112,7 @@ class Source:
     may_hide_totals: bool = False
     libraries: Sequence[str] = ()
     uneven_columns: Collection[str] = ()
+    has_chosen_tasks: bool = False
 
     @property
     def anchored_inputs(self) -> Sequence[Input]:

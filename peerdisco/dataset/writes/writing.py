@@ -47,6 +47,7 @@ from peerdisco.dataset.writes.merging import merge
 from peerdisco.dataset.writes.partition_loads import load_partitions
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.rewriting import is_rewrite, reads_only
+from peerdisco.dataset.writes.small_parts import warn_of_small_parts
 from peerdisco.dataset.writes.table import Table
 from peerdisco.dataset.writes.workbook import check_workbook, save_workbook
 from peerdisco.messages import TableChange
@@ -69,19 +70,23 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
     Raises BadJob or BadQuery for an invalid request, or any exception from `Job.result`.
     """
     check_write(request.target.location)
-    with classified_write(is_rewrite=is_rewrite(rows, request)):
-        return _write(rows, peer, request, options)
-
-
-def _write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) -> Job:
     if request.format == EXCEL and options.keys() & {"sheet", "sheet_name", "worksheet"}:
         raise TypeError(
             "write replaces the whole workbook with one sheet, and takes no sheet name. For "
             "several sheets, call to_pandas(), and use pandas.ExcelWriter"
         )
     run = Run(peer, options)
-    if request.target.is_file:
-        return _write_file(run, rows, request.target.location, request.format)
+    with classified_write(is_rewrite=is_rewrite(rows, request)):
+        if request.target.is_file:
+            return _write_file(run, rows, request.target.location, request.format)
+        job = _write_table(run, rows, peer, request, options)
+        warn_of_small_parts(run.cluster, request.target)
+    return job
+
+
+def _write_table(
+    run: Run, rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]
+) -> Job:
     check_target(run.cluster, request.target)
     notices.warn_if_temporary(request, options.get("peer") or peer)
     if request.mode != REPLACE and is_from_csv(rows):

@@ -1,0 +1,107 @@
+"""Which queries count as small, and how they run on a real node whose slots are all taken."""
+
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from fractions import Fraction
+
+import pyarrow as pa
+import pytest
+from pyarrow import parquet
+
+import peerdisco
+from peerdisco.dataset.execution import small_queries
+from peerdisco.worker.process.task import EXTRA_OOM_SCORE, OOM_SCORE
+from tests.peerdisco.end_to_end.conftest import CommandLine, Nodes, wait_until
+from tests.peerdisco.end_to_end.datasets.observing import (
+    capture_spec,
+    list_descendants,
+    read_proc,
+)
+
+ROWS = 60_000
+SLOW = "sum(length(sha256(repeat(n::varchar, 100_000))))"
+"""Takes far longer than any test waits."""
+
+
+@pytest.fixture(scope="module")
+def daemon(tmp_path_factory):
+    nodes = Nodes(tmp_path_factory.mktemp("full"))
+    try:
+        yield nodes("node", "--slots", "1")
+    finally:
+        nodes.stop()
+
+
+@pytest.fixture
+def numbers(daemon, tmp_path, monkeypatch):
+    monkeypatch.setenv("PEERDISCO", daemon.http)
+    parquet.write_table(pa.table({"n": range(ROWS)}), tmp_path / "numbers.parquet")
+    return peerdisco.read(tmp_path / "numbers.parquet")
+
+
+@pytest.fixture
+def batch(numbers):
+    job = peerdisco.Job("batch").run(input=["raw://1", "raw://2"], map=lambda *_: time.sleep(600))
+    wait_until(lambda: job.status().stages[0].running, "the batch job runs")
+    yield job
+    job.purge()
+
+
+def is_small(action, *arguments, **options):
+    return capture_spec(action, *arguments, **options).is_small_sql
+
+
+def test_only_queries_without_code_of_the_user_are_small(numbers):
+    assert is_small(numbers.collect)
+    assert not is_small(numbers.map(str).collect)
+    assert not is_small(peerdisco.from_items([Fraction(1, 2)]).collect)
+
+
+def test_large_inputs_and_large_joins_are_not_small(numbers, monkeypatch):
+    assert not is_small(numbers.join(numbers.select(m="n"), how="cross").count)
+    monkeypatch.setattr(small_queries, "QUERY_BYTES_MAX", ROWS)
+    assert not is_small(numbers.agg(total="sum(n)").collect)
+    assert not is_small(numbers.agg(total="sum(n)").collect, single_task=False)
+    assert is_small(numbers.take, 5)
+
+
+@pytest.mark.ci
+def test_small_queries_of_every_plan_finish_beside_a_batch_job(numbers, batch, tmp_path):
+    total = numbers.agg(total="sum(n)")
+    for single_task in (True, False):
+        assert list(total.collect(single_task=single_task).rows()) == [(sum(range(ROWS)),)]
+    assert numbers.take(1) == [{"n": 0}]
+    (tmp_path / "a.csv").write_text("n\n1\n2\n")
+    assert peerdisco.read(tmp_path / "a.csv").join(numbers, on="n").count() == 2
+    peerdisco.from_items([{"n": 1}]).write("tag://log", mode="append")
+    assert peerdisco.read("tag://log").count() == 1
+    assert not batch.status().stages[0].done
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_an_extra_task_is_counted_and_is_the_kernels_first_choice(daemon, numbers, batch):
+    def list_scores():
+        return [read_proc(pid, "oom_score_adj") for pid in list_descendants(daemon.pid)]
+
+    cluster = peerdisco.connect()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(numbers.agg(total=SLOW).collect, name="slow")
+        try:
+            wait_until(lambda: cluster.status().slots_busy == 2, "the extra task is counted")
+            wait_until(lambda: EXTRA_OOM_SCORE in list_scores(), "the task has its score")
+            assert OOM_SCORE in list_scores()
+            assert "2 of 1 slots busy (1 extra)" in CommandLine()("status", peer=daemon.http).stdout
+        finally:
+            cluster.kill(next(iter(cluster.all_jobs("slow@"))).name)
+
+
+def test_a_setting_extends_extra_slots_to_a_map(tmp_path):
+    nodes = Nodes(tmp_path)
+    try:
+        peer = nodes("node", "--slots", "1", "--set", "coordination.extra_slots_level=2").http
+        batch = peerdisco.Job(peer=peer).run(input=["raw://1"], map=lambda *_: time.sleep(600))
+        wait_until(lambda: batch.status().stages[0].running, "the batch job runs")
+        assert list(peerdisco.map(abs, [-1, -2], peer=peer)) == [1, 2]
+    finally:
+        nodes.stop()
