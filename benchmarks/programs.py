@@ -3,7 +3,7 @@
     make bench NAME=programs                                 everything, about five minutes
     make bench NAME=programs ARGS="--size 0.2 --rounds 1"    a quick run
 
-The last line of output is a JSON object with these figures. The first two are medians over the
+The last line of output is a JSON object with these figures. The first three are medians over the
 rounds.
 
     restart_s                 The time from killing the node of a program that has finished 50
@@ -11,6 +11,7 @@ rounds.
     shared_query_wait_tasks   How much longer a query with five stages takes on a full cluster than
                               on an idle one, in multiples of the other job's 20-second tasks. The
                               query has the same priority, and arrives just after those tasks start.
+    full_query_extra_s        The same difference in seconds, for a SQL query over a tag.
     idle_schedules_cpu_pct    The most CPU usage that 100 waiting schedules add to any node, in
                               percent of a core.
 """
@@ -40,6 +41,8 @@ SLOTS = 2
 JOBS = 50
 STAGES = 5
 TASK_S = 20.0
+TABLE = "tag://numbers"
+TABLE_ROWS = 1_000_000
 SCHEDULES = 100
 SETTLE_S = 10.0
 IDLE_S = 60.0
@@ -123,24 +126,30 @@ def time_query() -> float:
     return took_s
 
 
+def time_tag_query() -> float:
+    """Run a SQL query over a stored table, and return its wall time."""
+    began = time.monotonic()
+    text = "select key % 10 as digit, sum(n) as n from numbers group by 1 order by 1"
+    rows = peerdisco.query(text, numbers=peerdisco.read(TABLE)).collect(show=False)
+    assert [row["n"] for row in rows] == [TABLE_ROWS // 10] * 10
+    return time.monotonic() - began
+
+
 def sleep(line: str, seconds: float) -> Iterator[tuple[str, int]]:
     time.sleep(seconds)
     yield line, 1
 
 
-def measure_query_wait(task_s: float) -> float:
-    """Measure how long a query is delayed when another job occupies every slot.
-
-    The result is a multiple of `task_s`, the duration of the other job's tasks.
-    """
-    alone_s = time_query()
+def measure_wait_s(time_action: Callable[[], float], task_s: float) -> float:
+    """Measure how long a query is delayed when tasks of `task_s` seconds occupy every slot."""
+    alone_s = time_action()
     inputs = [f"raw://{number}" for number in range(1000)]
     other = peerdisco.Job("long").run(input=inputs, map=sleep, params=task_s)
     wait_until(lambda: other.status().stages[0].running == NODES * SLOTS)
-    shared_s = time_query()
+    shared_s = time_action()
     other.purge()
     print(f"query: {alone_s:.2f} s alone, {shared_s:.2f} s beside tasks of {task_s:g} s")
-    return (shared_s - alone_s) / task_s
+    return shared_s - alone_s
 
 
 def measure_idle_cpu_pct(nodes: Sequence[DaemonProcess], size: float) -> list[float]:
@@ -184,9 +193,14 @@ def main() -> None:
         figures["restart_s"] = round(statistics.median(restarts), 2)
     if "query" in options.only:
         with start_cluster():
+            peerdisco.from_items({"key": range(TABLE_ROWS), "n": [1] * TABLE_ROWS}).write(TABLE)
             time_query()  # The nodes start their first processes.
-            waits = [measure_query_wait(TASK_S * options.size) for _ in rounds]
-        figures["shared_query_wait_tasks"] = round(statistics.median(waits), 2)
+            time_tag_query()
+            task_s = TASK_S * options.size
+            waits = [measure_wait_s(time_query, task_s) for _ in rounds]
+            tag_waits = [measure_wait_s(time_tag_query, task_s) for _ in rounds]
+        figures["shared_query_wait_tasks"] = round(statistics.median(waits) / task_s, 2)
+        figures["full_query_extra_s"] = round(statistics.median(tag_waits), 2)
     if "schedules" in options.only:
         figures["idle_schedules_cpu_pct"] = round(measure_idle_schedules(options.size), 2)
     print(json.dumps({**figures, "reference_s": [before, reference_s()]}))

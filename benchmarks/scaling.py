@@ -26,7 +26,7 @@ The last line of output is a JSON object. Ratios are geometric means, and PART i
     path_x_url             The CPU time of a repeated query on a plain path, over `file://`.
 
 These figures compare the twelve queries with the earlier release. For the jobs, they start with
-`jobs_`. The parts `shuffles` and `texts` describe their figures in `scaling_parts/`.
+`jobs_`. The parts `shuffles`, `texts` and `idle` describe their figures in `scaling_parts/`.
 
     elapsed_48_x_before    The full model's time at 10 Gbit/s.
     cpu_48_x_before        The measured CPU time.
@@ -53,6 +53,7 @@ from common_parts.releases import check_out
 from datasets_parts.whole_queries import prepare_suite
 from jobs_parts.data import make_once
 from scaling_parts import data
+from scaling_parts.idle import measure_idle
 from scaling_parts.model import SLOTS, Trace, compute_critical_path, compute_elapsed
 from scaling_parts.paths import measure_paths
 from scaling_parts.releases import BEFORE, compare_releases
@@ -74,7 +75,7 @@ Figures = dict[str, Any]
 
 def main() -> None:
     """Measure and print the results."""
-    parts = [*WORKS, "shuffles", "texts", "sleep", "paths"]
+    parts = [*WORKS, "shuffles", "texts", "idle", "sleep", "paths"]
     parser = build_comparison_parser(__doc__, parts, ["spark"], WORK_S_MAX)
     add_list_option(parser, "--works", JOBS + TPCH + TPCDS, "the workloads to run")
     parser.add_argument("--form", choices=("url", "path"), default="url", help="of queries' inputs")
@@ -93,6 +94,9 @@ def main() -> None:
             figures |= measure_shuffles(earlier)
         if "texts" in options.only and earlier:
             figures |= measure_texts(options, earlier)
+        if "idle" in options.only and (queries := _prepare("queries", options)).requests:
+            figures |= measure_idle(queries)
+            figures |= {"idle_before": measure_idle(queries, earlier)} if earlier else {}
         if "sleep" in options.only:
             figures["sleep_model_x_real"] = _check_with_sleeping_tasks(options)
         if "paths" in options.only:

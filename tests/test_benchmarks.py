@@ -46,7 +46,7 @@ def has_commit(commit):
         ("calls", "--size 0.002 --rounds 1", ("async_x_loop", "rate_used", "lookup_growth")),
         ("inference", "--only sleep,next_day --size 0.02", ("sleep_x_ideal", "next_day_share")),
         ("search", f"--pages {BENCHMARKS.parent / 'webui'}", ("index_x_loop", "lookup_growth")),
-        ("programs", "--size 0.05 --rounds 1", ("restart_s",)),
+        ("programs", "--size 0.05 --rounds 1", ("restart_s", "full_query_extra_s")),
         pytest.param(
             "databases",
             "--size 0.001 --rounds 1",

@@ -111,10 +111,15 @@ def _divide(pairs: Sequence[Pair], measure: Callable[[Trace], float]) -> float:
 
 
 def _measure_memory(state: str, systems: dict[str, System]) -> dict[str, Any]:
-    """Return the megabytes of each cluster's daemons and workers. Shared pages count once."""
-    sizes = dict.fromkeys(systems, 0)
-    for name, system in systems.items():
-        for pid in set(descendants(system.pid())) - {system.pid()}:
-            with suppress(psutil.Error):
-                sizes[name] += psutil.Process(pid).memory_full_info().pss
-    return {f"{state}_cluster_mb": {name: round(size / 1e6) for name, size in sizes.items()}}
+    """Return the megabytes of each cluster's daemons and workers."""
+    sizes = {name: round(measure_memory(system) / 1e6) for name, system in systems.items()}
+    return {f"{state}_cluster_mb": sizes}
+
+
+def measure_memory(system: System) -> int:
+    """Return the bytes of a cluster's daemons and workers. Shared pages count once."""
+    size = 0
+    for pid in set(descendants(system.pid())) - {system.pid()}:
+        with suppress(psutil.Error):
+            size += psutil.Process(pid).memory_full_info().pss
+    return size

@@ -1,0 +1,36 @@
+"""Measures the memory that a cluster keeps after queries that have run by stages.
+
+idle_gb            The memory of the six daemons and their workers after 70 idle seconds.
+warm_gb            The same right after the last query.
+paused_x_warm      The CPU time of the last query after that pause, over its time without one.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+from common_parts.comparison import OURS
+from common_parts.system import System
+from scaling_parts.releases import PAUSE_S, measure_memory
+from scaling_parts.running import PACKAGE, Workloads
+
+
+def measure_idle(workloads: Workloads, earlier: Sequence[Path] = ()) -> dict[str, float]:
+    """Run each query by stages, wait, and run the last query again."""
+    requests = list(workloads.requests.values())
+    with closing(System(PACKAGE, OURS, workloads.folder, workloads.limit_s, earlier)) as system:
+        for request in requests:
+            system.do(request)
+        warm_s = system.do(requests[-1])["cpu_s"]
+        warm_bytes = measure_memory(system)
+        time.sleep(PAUSE_S)
+        idle_bytes = measure_memory(system)
+        paused_s = system.do(requests[-1])["cpu_s"]
+    return {
+        "idle_gb": round(idle_bytes / 1e9, 2),
+        "warm_gb": round(warm_bytes / 1e9, 2),
+        "paused_x_warm": round(paused_s / warm_s, 2),
+    }
