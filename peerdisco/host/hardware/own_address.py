@@ -115,7 +115,7 @@ async def wait_for_route(others: Sequence[Address]) -> None:
         await asyncio.sleep(ROUTE_INTERVAL_S)
 
 
-def own_host(previous: str, first: str = "") -> str:
+def own_host(previous: str, first: str = "", saved: Iterable[Address] = ()) -> str:
     """Return this machine's current IP address, given the address that it had before.
 
     The previous address is kept as long as the machine still has it, so that a new route, such as a
@@ -123,7 +123,14 @@ def own_host(previous: str, first: str = "") -> str:
 
     The node's `first` address is preferred whenever the machine has it. A VPN that was down for a
     minute would otherwise leave the node at an address that the others cannot reach.
+
+    `saved` has the addresses that the node knew at its start, including its own earlier addresses.
+    Such an address takes precedence, because its interface may have come up after the node.
     """
+    numeric = [address for address in saved if _is_ip_address(address[0])]
+    usual = outward_host(numeric) if numeric else LOOPBACK
+    if not is_loopback(usual) and any(host == usual for host, _ in numeric):
+        return usual
     for host in filter(None, (first, previous)):
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:

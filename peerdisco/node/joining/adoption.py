@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from peerdisco.errors import ConfigurationError, JoinRefused
 from peerdisco.machine import Disk, Machine, MetadataStore
+from peerdisco.node.joining.forgotten import FORGOTTEN_PATH
 from peerdisco.node.joining.identity import GENERATION_PATH, KEY_PATH, load_secret, save_secret
 from peerdisco.node.joining.seed_joiner import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.security.secrets import ClusterSecret
@@ -78,6 +79,7 @@ async def finish_adoption(machine: Machine) -> None:
         finally:
             await store.close()
     await disk.remove(ROSTER_PATH)
+    await disk.remove(FORGOTTEN_PATH)
     await disk.remove(JOINED_PATH)
     # Machines cloned from one image would otherwise all have the same node id.
     await disk.remove(KEY_PATH)

@@ -15,6 +15,7 @@ from collections.abc import Callable
 
 from peerdisco.errors import JoinFailed
 from peerdisco.machine import Disk
+from peerdisco.node.joining.forgotten import ForgottenAddresses
 from peerdisco.node.joining.joining import JOIN_TIMEOUT_S
 from peerdisco.node.joining.names import is_name, resolve_all
 from peerdisco.node.joining.reachability import Reachability
@@ -31,10 +32,9 @@ RETRY_S = 0.5
 RETRY_ALONE_S = 2.0
 """How often a node without any live peer contacts its seeds again."""
 MISSING_INTERVAL_S = 300.0
-"""The longest interval between attempts to contact the seeds at which no live member is known.
-
-After a long partition, the two sides have forgotten each other, and only a seed can reunite them.
-"""
+"""The longest interval between attempts to contact the seeds at which no live member is known."""
+FORGOTTEN_INTERVAL_S = 60.0
+"""How often a node that has live peers contacts the addresses of forgotten members."""
 NO_LAYOUT_INTERVAL_S = 10.0
 """Replaces `MISSING_INTERVAL_S` for a node without a layout, whose peers may all be new too."""
 UDP_TIMEOUT_S = 5.0
@@ -59,12 +59,14 @@ class SeedJoiner:
         self._membership = membership
         self._reachability = reachability
         self._seeds: tuple[Address, ...] = ()
+        self._forgotten = ForgottenAddresses(disk, membership)
         self.knows_others = False
         self._has_logged_failure = False
 
     async def enter(self, seeds: tuple[Address, ...]) -> None:
         """Contact the cluster at startup. Raises JoinFailed if a new node cannot reach any seed."""
         saved = await _read_seeds(self._disk)
+        await self._forgotten.load(await _read_member_addresses(self._disk))
         if await self._restore_members() or saved:
             self.knows_others = True
             await self._try_contact([*seeds, *saved])
@@ -76,22 +78,40 @@ class SeedJoiner:
         self._seeds = tuple(dict.fromkeys([*seeds, *saved]))
 
     async def run(self, has_layout: Callable[[], bool] = lambda: True) -> None:
-        """Contact the seeds again whenever this node may be cut off, until cancelled."""
+        """Contact the seeds and forgotten members if this node may be cut off, until cancelled."""
         loop = asyncio.get_running_loop()
-        started_at = retried_at = loop.time()
+        started_at = retried_at = updated_at = searched_at = loop.time()
         while True:
             await asyncio.sleep(RETRY_ALONE_S)
+            if loop.time() - updated_at >= ROSTER_INTERVAL_S:
+                updated_at = loop.time()
+                await self._forgotten.update()
+            is_alone = len(self._membership.alive()) == 1
+            if is_alone or loop.time() - searched_at >= FORGOTTEN_INTERVAL_S:
+                searched_at = loop.time()
+                await self._contact_forgotten()
             interval_s = MISSING_INTERVAL_S if has_layout() else NO_LAYOUT_INTERVAL_S
             # If all nodes restart, they return one by one, and the saved member lists may lack
             # their addresses. The interval therefore starts short, and grows with the uptime.
             interval_s = min(interval_s, retried_at - started_at)
-            if len(self._membership.alive()) == 1:
+            if is_alone:
                 await self._try_contact(list(self._seeds))
             elif loop.time() - retried_at >= interval_s:
                 retried_at = loop.time()
                 await self._try_contact(
                     [seed for seed in self._seeds if not self._has_living_member(seed)]
                 )
+
+    async def _contact_forgotten(self) -> None:
+        """Contact all forgotten addresses at once, because most of them will never respond."""
+
+        async def contact(address: Address) -> None:
+            with contextlib.suppress(OSError):
+                await self._membership.join([address])
+
+        async with asyncio.TaskGroup() as tasks:
+            for address in self._forgotten.addresses:
+                tasks.create_task(contact(address))
 
     def _has_living_member(self, address: Address) -> bool:
         return any(
@@ -178,11 +198,14 @@ async def _read_seeds(disk: Disk) -> tuple[Address, ...]:
 
 async def known_addresses(disk: Disk) -> list[Address]:
     """Return the saved addresses of the seeds and the other members. A new node has none."""
-    known = [*await _read_seeds(disk)]
+    return [*await _read_seeds(disk), *await _read_member_addresses(disk)]
+
+
+async def _read_member_addresses(disk: Disk) -> list[Address]:
     if await disk.size(ROSTER_PATH) is not None:
         with contextlib.suppress(BadMessage):  # `SeedJoiner` logs the damaged roster
-            known += addresses_in(await disk.read(ROSTER_PATH))
-    return known
+            return addresses_in(await disk.read(ROSTER_PATH))
+    return []
 
 
 def build_udp_error(addresses: tuple[Address, ...]) -> JoinFailed:

@@ -128,6 +128,7 @@ class Calls(Connections[_CallConnection]):
             if stream.opened.done() and stream.received_at < began:
                 self.retire(peer, stream)
                 stream.task.cancel()
+                raise stream.build_timeout_error() from None
             raise
         finally:
             stream.pending.pop(number, None)

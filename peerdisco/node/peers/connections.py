@@ -32,6 +32,13 @@ class NotServed(ConnectionError):
     """Raised when a peer does not know the called method, because it runs an earlier release."""
 
 
+class WentSilent(TimeoutError, ConnectionError):
+    """Raised when a request times out on a connection that has worked, and is now silent.
+
+    A firewall may have forgotten the connection, so a new attempt on a new connection can succeed.
+    """
+
+
 class Connection(abc.ABC):
     """The connection to one peer, which may still be opening, and its pending requests."""
 
@@ -41,6 +48,7 @@ class Connection(abc.ABC):
         loop = asyncio.get_running_loop()
         self.opened: asyncio.Future[aiohttp.ClientWebSocketResponse] = loop.create_future()
         self.received_at = loop.time()
+        self.has_received = False
 
     @property
     @abc.abstractmethod
@@ -62,6 +70,11 @@ class Connection(abc.ABC):
             self.opened.set_exception(error)
             # Mark the exception as retrieved. If the caller is gone, asyncio would log it.
             self.opened.exception()
+
+    def build_timeout_error(self) -> TimeoutError:
+        """Return the error of a request during which nothing has arrived on this connection."""
+        kind = WentSilent if self.has_received else TimeoutError
+        return kind("no response in time")
 
     async def wait_until_open(self) -> aiohttp.ClientWebSocketResponse:
         """Return the socket. Raises OSError if it could not be opened."""
@@ -136,6 +149,7 @@ class Connections(Generic[C]):
             if message.type is not aiohttp.WSMsgType.BINARY:
                 return False
             connection.received_at = asyncio.get_running_loop().time()
+            connection.has_received = True
             connection.deliver(message.data)
         except TimeoutError:
             return connection.is_used or len(self.current) <= KEPT_MAX

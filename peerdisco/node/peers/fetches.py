@@ -253,6 +253,7 @@ class Fetches(Connections[_FetchConnection]):
                 # The connection may be dead. It stays open for the fetches that have more patience.
                 if connection.received_at <= began:
                     self.retire(peer, connection)
+                    raise connection.build_timeout_error()
                 raise TimeoutError("no response in time")
         if fetch.error is not None:
             raise fetch.error

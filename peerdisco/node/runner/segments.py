@@ -266,6 +266,9 @@ class SegmentFetcher:
         Without a digest, the node only checks that the output exists. Raises SegmentMissing if the
         output is missing or damaged, and OSError for other failures.
         """
+        await with_retries(lambda: self._check_once(node, request), self._config)
+
+    async def _check_once(self, node: str, request: SegmentRead) -> None:
         if not request.digest:
             async with aclosing(self.stream(node, request)) as pieces:
                 await anext(pieces)

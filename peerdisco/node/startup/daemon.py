@@ -70,6 +70,7 @@ from peerdisco.host.worker_user import worker_user
 from peerdisco.machine import CorruptStore, Machine, Setting
 from peerdisco.node.access.client_access import local_users
 from peerdisco.node.joining.adoption import finish_adoption
+from peerdisco.node.joining.forgotten import read_forgotten
 from peerdisco.node.joining.seed_joiner import known_addresses
 from peerdisco.node.node import Node, run_node
 from peerdisco.node.recovery.advice import advise_rejoining
@@ -247,7 +248,8 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
         config = replace(_build_config(root, options, invitation, others), local_users=users)
         await accept_invitation(invitation, machine, config)
         if _must_detect_address(options) and not config.local:
-            machine = replace(machine, own_host=partial(own_host, first=config.advertise[0]))
+            find_host = partial(own_host, first=config.advertise[0], saved=others)
+            machine = replace(machine, own_host=find_host)
         with maintain_client_file(root) as write_client_file:
             await _run_node(machine, config, announce)
     except asyncio.CancelledError:
@@ -304,9 +306,11 @@ async def _wait_for_network(
     if not _must_detect_address(options):
         return []
     others = [*invitation.addresses, *await known_addresses(machine.disk)]
-    if not all(is_loopback(host) for host, _ in others):
-        await wait_for_route(others)
-    return others
+    if all(is_loopback(host) for host, _ in others):
+        return others
+    await wait_for_route(others)
+    # This node's own private address is forgotten if the node has run without it for a while.
+    return [*others, *await read_forgotten(machine.disk)]
 
 
 def _must_detect_address(options: Options) -> bool:

@@ -2,6 +2,7 @@
 
 import logging
 import os
+from functools import partial
 
 import pytest
 
@@ -105,4 +106,19 @@ def test_a_node_returns_to_its_first_address_only_when_the_machine_has_it(wire):
 
     assert choose() == wire.address  # The machine has no default route.
     call("ip", "-n", wire.namespace, "addr", "add", "10.8.0.2/24", "dev", "lo")
+    assert choose() == "10.8.0.2"
+
+
+def test_a_node_returns_to_a_saved_address_whose_interface_comes_up_late(wire):
+    saved = [(host, 8990) for host in (wire.address, "10.8.0.2", "10.8.0.3", "127.0.0.1", "seed")]
+
+    def choose():
+        find = partial(own_address.own_host, wire.address, first=wire.address, saved=saved)
+        return run_inside(wire, find)
+
+    assert choose() == wire.address
+    inside = ("ip", "-n", wire.namespace)
+    call(*inside, "link", "add", "private", "type", "veth", "peer", "name", "switch")
+    call(*inside, "addr", "add", "10.8.0.2/24", "dev", "private")
+    call(*inside, "link", "set", "private", "up")
     assert choose() == "10.8.0.2"

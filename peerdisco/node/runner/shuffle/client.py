@@ -177,7 +177,10 @@ class ShuffleClient:
         Raises OutputsMissing if the index is missing or damaged, and OSError for other failures.
         """
         timeout = self._config.fetch_timeout_s
-        index = await self._rpc.call(node, INDEX_METHOD, encode(member), timeout=timeout)
+        body = encode(member)
+        index = await with_retries(
+            lambda: self._rpc.call(node, INDEX_METHOD, body, timeout=timeout), self._config
+        )
         if not index:
             raise OutputsMissing([member.task])
         return index

@@ -185,6 +185,16 @@ async def test_a_timeout_replaces_a_silent_connection_but_spares_more_patient_fe
         await until(pair.relayed[0].is_closing)
 
 
+@pytest.mark.ci
+async def test_only_the_silence_of_a_connection_that_has_worked_is_worth_a_retry():
+    async with Serving() as pair:
+        await pair.check(10)
+        first, second = [await outcome(pair.read("silent", 5, timeout=0.05)) for _ in range(2)]
+        assert isinstance(first, ConnectionError)
+        assert isinstance(second, TimeoutError)
+        assert not isinstance(second, ConnectionError)
+
+
 @pytest.mark.slow
 async def test_pings_find_a_connection_whose_peer_has_vanished_during_a_pause(monkeypatch):
     monkeypatch.setattr(service, "PING_S", 0.4)
