@@ -42,11 +42,21 @@ class LostDirectory(MustRejoin):
 
     Attributes:
         node: The name of the node, which the directory no longer contains.
+        node_id: The ID of the node. Another node may have the same name.
     """
 
-    def __init__(self, message: str, node: str = "") -> None:
+    def __init__(self, message: str, node: str = "", node_id: str = "") -> None:
         super().__init__(message)
         self.node = node
+        self.node_id = node_id
+
+
+class OtherDirectory(LostDirectory):
+    """Another node's directory has replaced the data directory, as after a late mount."""
+
+
+class UnwritableDirectory(ConfigurationError):
+    """A node cannot start, because the disk with its data refuses writes."""
 
 
 class DamagedDirectory(MustRejoin):

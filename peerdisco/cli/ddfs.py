@@ -110,11 +110,17 @@ def ls(
 
 
 def _list_lost(prefixes: tuple[str, ...], files: DDFS, output: Printer) -> None:
-    from peerdisco.client.errors import Unavailable
+    from peerdisco.client.errors import NotFound, Unavailable
 
     pages = []
     for prefix in prefixes:
-        pages.append(files.cluster.lost_files(prefix=prefix))
+        try:
+            pages.append(files.cluster.lost_files(prefix=prefix))
+        except NotFound:
+            raise click.ClickException(
+                "--lost needs a node with peerdisco 0.9.0 or later. Upgrade the node, or choose "
+                "another one with --peer"
+            ) from None
         while after := pages[-1].next:
             pages.append(files.cluster.lost_files(prefix=prefix, after=after))
     losses = [loss for page in pages for loss in page.tags]

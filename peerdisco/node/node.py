@@ -859,6 +859,6 @@ def _find_store_failure(node: str, stores: Iterable[MetadataStore]) -> Peerdisco
             return DamagedDirectory(str(failure))
         return StoreFailed(
             f"node {node} stopped because its disk failed a write ({failure}). Acknowledged data "
-            "is safe. Free space or replace the disk, then restart the node."
+            "is safe. Free space or repair the file system, then restart the node."
         )
     return None

@@ -100,10 +100,12 @@ class CheckRequest(Message, frozen=True, array_like=True):
     Attributes:
         report_only: If True, the node sends no copies, and reports only the blobs that it stores as
             replicas rather than as caches.
+        checks_files: If True, the node first compares its index with the sizes of these files.
     """
 
     ids: tuple[str, ...]
     report_only: bool = False
+    checks_files: bool = False
 
 
 class Held(Message, frozen=True, array_like=True):

@@ -35,13 +35,18 @@ class Copies:
 
 
 async def count_copies(
-    context: StorageContext, blobs: Sequence[str], attributes: Mapping[str, str], enough: int = 0
+    context: StorageContext,
+    blobs: Sequence[str],
+    attributes: Mapping[str, str],
+    enough: int = 0,
+    *,
+    checks_files: bool = False,
 ) -> Copies:
     """Ask the live nodes how many copies they have of up to BATCH_MAX distinct blobs.
 
     `attributes` are those of the blobs' tag, and set the wanted number of copies. Nodes outside a
     blob's replica set are searched only if it has fewer than `enough` copies, which
-    defaults to the wanted number.
+    defaults to the wanted number. With `checks_files`, the nodes do not just trust their indexes.
     """
     assert len(blobs) <= BATCH_MAX
     sets = ReplicaSets(context.layouts)
@@ -54,9 +59,10 @@ async def count_copies(
 
     async def ask(task: tuple[NodeId, tuple[str, ...]]) -> None:
         node, some = task
+        request = CheckRequest(some, report_only=True, checks_files=checks_files)
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                response = await context.call(node, CHECK, CheckRequest(some, report_only=True))
+                response = await context.call(node, CHECK, request)
             for blob, has in zip(some, complete(node, response.held, some), strict=True):
                 found[blob] += has
         except (OSError, StaleEpoch, BadMessage):

@@ -13,11 +13,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from peerdisco_common.background import each
 from peerdisco_dht.blobs.blob_store import BlobStore, file_path
-from peerdisco_dht.blobs.messages import BATCH_MAX, Where
+from peerdisco_dht.blobs.messages import BATCH_MAX, BlobRow, Where
 from peerdisco_dht.context import StorageContext
 
 logger = logging.getLogger(__name__)
@@ -65,6 +65,10 @@ class FileCheck:
                 await asyncio.sleep(PAGE_INTERVAL_S)
                 after, differs = await self._check_page(after)
 
+    async def check(self, blobs: Iterable[str]) -> None:
+        """Check the files of up to BATCH_MAX blobs now."""
+        await self._check_rows((blob, row) for blob in blobs if (row := self._blob_store.row(blob)))
+
     def _note_missing(self, blob: str) -> None:
         if not self.count_missing():
             logger.warning(f"event=files_missing first={file_path(blob)}")
@@ -86,6 +90,12 @@ class FileCheck:
         index had to be corrected.
         """
         rows = self._blob_store.scan(after, BATCH_MAX)
+        differs = await self._check_rows(rows)
+        await asyncio.sleep(0)
+        return rows[-1][0] if rows and self._has_more(rows[-1][0]) else "", differs
+
+    async def _check_rows(self, rows: Iterable[tuple[str, BlobRow]]) -> bool:
+        """Compare rows of the index with their files. Return True if any had to be corrected."""
         files = {blob: row for blob, row in rows if row.where is Where.FILE or row.awaits_file}
         differing: list[str] = []
         try:
@@ -98,9 +108,8 @@ class FileCheck:
             await each(differing, self._correct, BATCH_MAX)
         except OSError as error:  # A later pass tries again.
             logger.warning(f"event=files_not_checked {error=}")
-            differing = []
-        await asyncio.sleep(0)
-        return rows[-1][0] if rows and self._has_more(rows[-1][0]) else "", bool(differing)
+            return False
+        return bool(differing)
 
     def _has_more(self, after: str) -> bool:
         return self._blob_store.count(after, 1)[0] > 0

@@ -261,7 +261,7 @@ class LostBlobs:
         lost: list[str] = []
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
-            copies = await count_copies(self._context, some, {}, enough=1)
+            copies = await count_copies(self._context, some, {}, enough=1, checks_files=True)
             lost += [blob for blob, count in zip(some, copies.found, strict=True) if not count]
             if lost and copies.silent:
                 raise ConnectionError(

@@ -223,6 +223,8 @@ class Repair:
         No repair is scheduled if the request sets `report_only`.
         """
         blobs = request.ids[:BATCH_MAX]
+        if request.checks_files:
+            await self._files.check(blobs)
         if request.report_only:
             return Held(tuple(self._blob_store.has_healthy_replica(blob) for blob in blobs))
         for blob in blobs:

@@ -100,6 +100,11 @@ async def name_full_disks(
             message += (
                 f". If you need nothing in {tag}, deleting it also frees its unfinished uploads"
             )
+        if isinstance(error, OSError) and full[storage.me].state is SpaceState.OK:
+            message += (
+                ". If the upload is smaller than the free space, the disk has run out of inodes or "
+                "quota instead: check `df -i`"
+            )
         nodes = len(storage.layout.placement.candidates())
         if is_local:
             cause = "the disk of this node is full; nothing was stored"

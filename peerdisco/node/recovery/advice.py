@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
+import itertools
 import shlex
 from pathlib import Path
 
-from peerdisco.errors import LostDirectory, OutdatedDirectory
+from peerdisco.errors import (
+    LostDirectory,
+    OtherDirectory,
+    OutdatedDirectory,
+    StoreFailed,
+    UnwritableDirectory,
+)
+
+ASIDE = "previous-node"
+"""A data directory counts as empty if it contains only folders whose names start with this."""
 
 
 def advise_rejoining(
@@ -14,30 +24,34 @@ def advise_rejoining(
     """Return the error's message, followed by the steps that replace the node with a new node.
 
     The last steps depend on the options with which the node has joined, because a service always
-    starts with the same options.
+    starts with the same options. `name` is the node's name or ID.
     """
     directory = shlex.quote(str(root))
+    removal = f"peerdisco recover {shlex.quote(name)}"
+    lines = [f"{str(error).rstrip('.')}."]
     steps = []
-    if root.exists():
-        aside = root.with_name(f"{root.name}.old")
-        while aside.exists():
-            aside = aside.with_name(f"{aside.name}.old")
-        steps.append(
-            "Move the data directory aside, and keep it until `peerdisco status` is healthy:\n"
-            f"       mv {directory} {shlex.quote(str(aside))}"
+    if isinstance(error, OtherDirectory):
+        lines.append(
+            "If the node's disk was mounted late, just start the node again, and then remove the "
+            f"node that ran without the disk:\n       {removal}"
         )
-    steps.append(
-        "On another node's machine, remove the old node:\n"
-        f"       peerdisco recover {shlex.quote(name)}"
-    )
-    steps += _list_joining_steps(join_file, has_secret_file=has_secret_file)
-    lines = [f"{error}."]
     if isinstance(error, LostDirectory):
         lines.append(
             f"If you still have the node's current directory, put it back at {root} in place of "
             "anything that is there now, and start the node."
         )
-    lines.append("To rejoin the cluster as a new node:")
+    if isinstance(error, StoreFailed | UnwritableDirectory):
+        lines.append("If you must replace the disk, the node has to rejoin as a new node:")
+        steps.append(
+            f"Mount the new disk so that it holds {root}, and keep the old disk until `peerdisco "
+            "status` is healthy. Do not start the node yet."
+        )
+    else:
+        lines.append("To rejoin the cluster as a new node:")
+        if root.exists():
+            steps.append(_advise_moving_aside(root))
+    steps.append(f"On another node's machine, remove the old node:\n       {removal}")
+    steps += _list_joining_steps(join_file, has_secret_file=has_secret_file)
     lines += (f"  {number}. {step}" for number, step in enumerate(steps, 1))
     lines.append(
         "If the cluster has no other node, start with an empty directory and without --join or "
@@ -49,6 +63,18 @@ def advise_rejoining(
             f"peerdisco recover --accept-outdated {directory}"
         )
     return "\n".join(lines)
+
+
+def _advise_moving_aside(root: Path) -> str:
+    """Return the step that empties a data directory, which cannot be renamed if it is mounted."""
+    names = itertools.chain([ASIDE], (f"{ASIDE}-{number}" for number in itertools.count(2)))
+    aside = shlex.quote(next(str(root / name) for name in names if not (root / name).exists()))
+    return (
+        "Move the old data aside, and delete it once `peerdisco status` is healthy:\n"
+        f"       mkdir {aside}\n"
+        f"       find {shlex.quote(f'{root}/')} -mindepth 1 -maxdepth 1 ! -name '{ASIDE}*' "
+        f"! -name lost+found -exec mv {{}} {aside} ';'"
+    )
 
 
 def _list_joining_steps(join_file: str | None, *, has_secret_file: bool) -> list[str]:

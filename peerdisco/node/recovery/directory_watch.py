@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from peerdisco.errors import LostDirectory
+from peerdisco.errors import LostDirectory, OtherDirectory
 from peerdisco.machine import Disk
 from peerdisco.node.joining.identity import KEY_PATH, Identity
 
@@ -21,6 +21,7 @@ STAMP_PATH = "metadata/stamp"
 DATABASES = ("metadata/log.sqlite", "metadata/index.sqlite")
 INTERVAL_S = 1.0
 STAMP_BYTES_MAX = 4096
+OTHER_NODE = "was replaced by the directory of another node"
 
 
 class DirectoryWatch:
@@ -67,14 +68,14 @@ class DirectoryWatch:
             logger.debug("directory_not_checked error=%s", error)
             return
         if change:
-            raise LostDirectory(
-                f"this node's data directory {change} while the node was running", self._name
-            )
+            kind = OtherDirectory if change == OTHER_NODE else LostDirectory
+            message = f"this node's data directory {change} while the node was running"
+            raise kind(message, self._name, self._identity.node_id)
 
     async def _find_change(self) -> str:
         key = await self._disk.read(KEY_PATH)
         if key.strip().lower() != self._identity.private_key.hex().encode():
-            return "was replaced by the directory of another node"
+            return OTHER_NODE
         for path in DATABASES:
             if await self._disk.size(path) is None:
                 return f"has lost its database {path}"

@@ -42,6 +42,8 @@ from peerdisco.errors import (
     LostDirectory,
     MustRejoin,
     PeerdiscoError,
+    StoreFailed,
+    UnwritableDirectory,
 )
 from peerdisco.host.data_directory import data_directory
 from peerdisco.host.free_ports import free_ports
@@ -208,11 +210,11 @@ def run(options: Options) -> int:
                     machine, log=log, options=options.describe, deployer=deployer
                 )
                 return asyncio.run(_serve(full_machine, root, options, manager))
-    except (MustRejoin, CorruptStore) as error:
+    except (MustRejoin, CorruptStore, StoreFailed, UnwritableDirectory) as error:
         advice = advise_rejoining(
             error,
             root,
-            error.node
+            error.node_id
             if isinstance(error, LostDirectory)
             else predict_node_name(root, options.name),
             join_file=options.join_file,

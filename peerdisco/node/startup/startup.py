@@ -17,8 +17,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from peerdisco.config import LOOPBACK
-from peerdisco.errors import ConfigurationError
+from peerdisco.errors import ConfigurationError, UnwritableDirectory
 from peerdisco.host.storage.disk import sync_descriptor, sync_directory
+from peerdisco.node.recovery.advice import ASIDE
 from peerdisco.node.startup.formats import FORMAT, OLDEST, STEPS
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
 from peerdisco_common.addresses import Address, format_address
@@ -33,6 +34,8 @@ NEW = ".new"
 
 NAMES_BYTES_MAX = 400
 """The maximum total size of a node's names, which must fit into one gossip metadata value."""
+
+DISK_FAULTS = (errno.EROFS, errno.EIO, errno.ENOSPC)
 
 PORT_TRIES = 50
 PORT_STEP = 10
@@ -58,9 +61,11 @@ def claim_directory(root: Path) -> Iterator[None]:
                 _save(root / FORMAT_FILE, f"peerdisco {number + 1}\n")
             _save(root / FORMAT_FILE, f"peerdisco {FORMAT}\n")
         except OSError as error:
-            raise ConfigurationError(
-                f"cannot use the data directory {root}: {error.strerror}. Choose another one "
-                "with --data or PEERDISCO_DATA."
+            kind = UnwritableDirectory if error.errno in DISK_FAULTS else ConfigurationError
+            raise kind(
+                f"cannot use the data directory {root}: {error.strerror}. Correct that, and start "
+                "the node again. Only a new node may choose another directory with --data or "
+                "PEERDISCO_DATA."
             ) from None
         yield
 
@@ -107,7 +112,8 @@ def _check_format(root: Path) -> int:
     if not marker.exists():
         # Every new ext4 file system contains `lost+found`.
         harmless = ("lock", FORMAT_FILE + NEW, "lost+found")
-        others = sorted(entry.name for entry in root.iterdir() if entry.name not in harmless)
+        names = (entry.name for entry in root.iterdir())
+        others = sorted(name for name in names if not (name in harmless or name.startswith(ASIDE)))
         if others:
             raise ConfigurationError(
                 f"{root} is not a peerdisco data directory: it contains {', '.join(others[:3])} "
@@ -125,7 +131,8 @@ def _check_format(root: Path) -> int:
         age = "a newer" if version > FORMAT else "an older"
         raise ConfigurationError(
             f"{root} was written by {age} peerdisco (format {version}; this one reads "
-            f"{FORMAT}). Run that version, or choose another directory with --data."
+            f"{FORMAT}). Run that version. Only a new node may choose another directory with "
+            "--data."
         )
     return version
 

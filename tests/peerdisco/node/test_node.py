@@ -33,7 +33,7 @@ def test_a_node_with_a_full_disk_stops_with_a_message() -> None:
         disk_of(full).faults = DiskFaults(write_error=errno.ENOSPC)
         cluster.start("n2", ((full.ip, PEER_PORT),), ready)  # whom the full one has to elect with
         world.run_for(60.0)
-        assert "Free space or replace the disk, then restart the node" in ended["n1"]
+        assert "Free space or repair the file system, then restart the node" in ended["n1"]
 
 
 @pytest.mark.quick
