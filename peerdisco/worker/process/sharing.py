@@ -21,8 +21,10 @@ from peerdisco.worker.process.usage import reset_peak
 
 WARM_S = 10.0
 """How long a process keeps its free memory for the next query. Releasing it takes about 40 ms."""
-WARM_BYTES_MAX = 192 << 20
-"""A process with more resident memory after a job releases its free memory at once."""
+LARGE_WARM_S = 1.0
+LARGE_BYTES = 192 << 20
+"""A larger process keeps its free memory only for a query that follows at once. Releasing it after
+every query would cost a series of short queries a tenth more CPU time."""
 KEPT_BYTES_MAX = 384 << 20
 """A process that still has more resident memory after a job exits. This also bounds any leak."""
 
@@ -43,9 +45,14 @@ def reset_process() -> bool:
     with warnings.catch_warnings():  # This makes Python forget which warnings it has shown.
         pass
     gc.collect()
-    if sessions and reset_peak() > WARM_BYTES_MAX:
+    if sessions and reset_peak() > KEPT_BYTES_MAX:
         release_free_memory()
     return reset_peak() <= KEPT_BYTES_MAX
+
+
+def choose_warm_s() -> float:
+    """Return how long this process, which has just been reset, keeps its free memory."""
+    return LARGE_WARM_S if reset_peak() > LARGE_BYTES else WARM_S
 
 
 def release_free_memory() -> None:
@@ -57,3 +64,4 @@ def release_free_memory() -> None:
     pa.default_memory_pool().release_unused()
     with suppress(AttributeError, OSError):  # Only glibc has this function.
         ctypes.CDLL(None).malloc_trim(0)
+    reset_peak()  # The next task must not report the released memory as its own.
