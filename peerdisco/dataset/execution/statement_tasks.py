@@ -62,8 +62,9 @@ class StatementProcess:
         """Return what must be unchanged for `resume` to reuse the task."""
         statement = self.statement
         buffered = (table.rows for table in statement.tables if not table.is_scanned)
-        schemas = [table.rows.schema.serialize().to_pybytes() for table in statement.tables]
-        return statement.text, statement.shared, schemas, [node.step for node in walk(*buffered)]
+        schemas = (table.rows.schema for table in statement.tables)
+        encoded = [schema.serialize().to_pybytes() for schema in schemas if schema is not None]
+        return statement.text, statement.shared, encoded, [node.step for node in walk(*buffered)]
 
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes, interface.grown_bytes)
