@@ -17,6 +17,7 @@ import peerdisco
 from peerdisco.dataset.sources import decoding
 from peerdisco.errors import BadQuery
 from peerdisco.program.plain_sql import _name_of
+from peerdisco.worker.process.sharing import release_free_memory
 from peerdisco.worker.process.task import OOM_SCORE
 from tests.peerdisco.end_to_end.conftest import WAIT_S, Nodes
 from tests.peerdisco.end_to_end.datasets.observing import capture_spec, list_descendants, read_proc
@@ -237,3 +238,8 @@ def test_an_idle_worker_returns_the_memory_of_a_smaller_query_later(node, tmp_pa
     limit = measure() - (8 << 20)
     wait_until(lambda: measure() < limit)
     assert ([7], {worker}) == (node.find_row(), node.idle_workers())
+
+
+def test_memory_is_released_without_glibc(monkeypatch):
+    monkeypatch.setattr("ctypes.CDLL", lambda _: SimpleNamespace())
+    release_free_memory()
