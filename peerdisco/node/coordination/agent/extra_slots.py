@@ -73,12 +73,18 @@ class ExtraSlots:
             del self._short_jobs[job.name]
 
     def note_end(self, job: TrackedJob, task: Assignment) -> None:
-        """Record that an attempt is ending. An ordinary attempt repays the oldest extra slot."""
+        """Record that an attempt is ending. An ordinary attempt repays the oldest extra slot.
+
+        An attempt repays nothing if a lender or a borrower still occupies its slot (`loans.py`).
+        """
         if job.claim.turn.used_s >= SHORT_JOB_S:
             self.exclude(job)
-        started = (other for other in self._owing if self._queue.has_extra_slot(other.name))
-        if debtor := job if task.is_extra else next(started, None):
-            self.give_back(debtor)
+        if task.is_extra:
+            self.give_back(job)
+        elif self._owing and self._queue.loans.frees_slot(job.name, task.attempt):
+            started = (other for other in self._owing if self._queue.has_extra_slot(other.name))
+            if debtor := next(started, None):
+                self.give_back(debtor)
 
     def find_claim(self, job: TrackedJob) -> SlotClaim | None:
         """Return the claim for which a job may request one extra task now, if there is any."""

@@ -64,6 +64,11 @@ class Loans:
     def is_lending(self, job: str, attempt: int) -> bool:
         return any((seat.job, seat.attempt) == (job, attempt) for seat in self._awaited)
 
+    def frees_slot(self, job: str, attempt: int) -> bool:
+        """Return True if an attempt has a slot that it shares with no lender and no borrower."""
+        seats = (seat for seat in self._seats if (seat.job, seat.attempt) == (job, attempt))
+        return any(len(stack) == 1 for seat in seats for stack in seat.slots)
+
     def awaited(self) -> list[str]:
         """Return the jobs that attempts on this node are waiting for."""
         return [job for jobs in self._awaited.values() for job in jobs]

@@ -36,9 +36,9 @@ async def fill(site, slots=2, *, nodes=1, tasks=50, priority=0, **settings):
     await asyncio.sleep(2)
 
 
-async def starts(site, job, **options):
+async def starts(site, job, tasks=1, **options):
     """Submit a job, and return True if it starts long before a task of the batch job ends."""
-    await site.submit(job, 1, **options)
+    await site.submit(job, tasks, **options)
     await asyncio.sleep(5)
     return bool(site.of(job))
 
@@ -156,6 +156,16 @@ async def test_the_next_task_that_ends_repays_the_slot(site):
     assert {len(one.beside) for one in site.of("batch")[2:]} == {1}
     await asyncio.sleep(20)
     assert [other.task.job for other in site.of("batch")[-1].beside] == ["batch"]
+
+
+async def test_a_task_in_a_borrowed_slot_repays_nothing(site):
+    await fill(site, slots=1, tasks=1)
+    node = site.world.nodes["n0"]
+    node.machine.loop.call_soon(node.coordination.agent.lend, site.runs[0].task, ("nested",))
+    assert await starts(site, "nested", is_nested=True, tasks=200)
+    names = [f"query{number}" for number in range(6)]
+    site.seconds |= dict.fromkeys(names, LONG_S)
+    assert [await starts(site, name) for name in names] == [True] * 2 + [False] * 4
 
 
 async def test_a_killed_query_leaves_no_slot_behind(site):
