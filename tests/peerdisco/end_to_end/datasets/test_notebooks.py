@@ -79,7 +79,7 @@ def test_a_waiting_action_names_the_other_job_and_an_interrupt_says_how_to_stop(
     try:
         wait_until(lambda: len(hog.status().attempts) == slots, "all slots to be taken")
         with pytest.raises(KeyboardInterrupt) as caught:
-            from_items([1], peer=cluster).count()
+            from_items([1], peer=cluster).map(dict).count()  # SQL alone would get an extra slot.
     finally:
         hog.kill()
     waiting, interrupted = capsys.readouterr().err.splitlines()
