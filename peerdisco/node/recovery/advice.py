@@ -16,6 +16,7 @@ from peerdisco.errors import (
 
 ASIDE = "previous-node"
 """A data directory counts as empty if it contains only folders whose names start with this."""
+MOUNTS = Path("/proc/self/mounts")
 
 
 def advise_rejoining(
@@ -66,7 +67,15 @@ def advise_rejoining(
 
 
 def _advise_moving_aside(root: Path) -> str:
-    """Return the step that empties a data directory, which cannot be renamed if it is mounted."""
+    """Return the step that renames a data directory, or that empties it if it must stay."""
+    if not (root.is_symlink() or _is_mount_point(root)):
+        renamed = root.with_name(f"{root.name}.old")
+        while renamed.exists():
+            renamed = renamed.with_name(f"{renamed.name}.old")
+        return (
+            "Move the data directory aside, and keep it until `peerdisco status` is healthy:\n"
+            f"       mv {shlex.quote(str(root))} {shlex.quote(str(renamed))}"
+        )
     names = itertools.chain([ASIDE], (f"{ASIDE}-{number}" for number in itertools.count(2)))
     aside = shlex.quote(next(str(root / name) for name in names if not (root / name).exists()))
     return (
@@ -75,6 +84,16 @@ def _advise_moving_aside(root: Path) -> str:
         f"       find {shlex.quote(f'{root}/')} -mindepth 1 -maxdepth 1 ! -name '{ASIDE}*' "
         f"! -name lost+found -exec mv {{}} {aside} ';'"
     )
+
+
+def _is_mount_point(folder: Path) -> bool:
+    """Return True for any mount point. `Path.is_mount` misses bind mounts within a file system."""
+    try:
+        mounts = MOUNTS.read_text(errors="surrogateescape").splitlines()
+    except OSError:
+        return folder.is_mount()
+    escaped = str(folder.resolve()).replace(" ", r"\040")
+    return folder.is_mount() or any(line.split(" ")[1] == escaped for line in mounts)
 
 
 def _list_joining_steps(join_file: str | None, *, has_secret_file: bool) -> list[str]:

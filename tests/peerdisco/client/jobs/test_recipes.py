@@ -454,7 +454,8 @@ def test_a_new_option_is_part_of_the_cache_key_by_default(monkeypatch):
 
 @pytest.mark.ci
 def test_options_excluded_from_the_cache_key_all_exist():
-    internal = {"warnings", "output_change", "query_times", "sql_inputs", "text_inputs"}
+    of_datasets = {"query_times", "sql_inputs", "text_inputs", "is_small"}
+    internal = {"warnings", "output_change", *of_datasets}
     assert internal == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
 
 

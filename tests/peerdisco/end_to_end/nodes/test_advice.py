@@ -11,6 +11,8 @@ import pytest
 
 from peerdisco import DDFS
 from peerdisco.demo.nodes import join_token_of
+from peerdisco.errors import MustRejoin
+from peerdisco.node.recovery.advice import advise_rejoining
 from tests.peerdisco.end_to_end.conftest import wait_until
 
 pytestmark = pytest.mark.slow
@@ -117,6 +119,13 @@ def test_a_restart_suffices_after_a_late_mount(three, mount, nodes, peerdisco, c
     follow(commands[:1], peerdisco, first)
     await_safety(peerdisco, first)
     assert connect_to(last).status().facts.node == own_id
+
+
+def test_a_bind_mount_is_not_renamed(mount, tmp_path):
+    (tmp_path / "disk").mkdir()
+    mount("--bind", tmp_path / "disk", root := tmp_path / "my data")
+    advice = advise_rejoining(MustRejoin("lost"), root, "a", join_file=None, has_secret_file=True)
+    assert "previous-node" in advice
 
 
 def test_lost_files_are_listed_as_soon_as_they_are_deleted(nodes, peerdisco, connect_to):

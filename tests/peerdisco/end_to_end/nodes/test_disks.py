@@ -153,7 +153,7 @@ def test_damaged_metadata_is_reported_and_not_replaced(nodes, peerdisco):
     log = node.root / "metadata" / "log.sqlite"
     log.write_bytes(b"scribble " * 1000)
     done = peerdisco("--data", str(node.root), "--http", node.http, code=1)
-    assert f"mkdir {node.root}/previous-node" in done.stderr
+    assert f"mv {node.root} {node.root}.old" in done.stderr
     assert f"cannot open {log}: file is not a database" in done.stderr
     assert log.read_bytes().startswith(b"scribble ")
 

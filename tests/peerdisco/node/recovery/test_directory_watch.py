@@ -91,7 +91,7 @@ def test_the_advice_uses_the_options_with_which_the_node_starts(tmp_path):
     assert "token in --join" not in advise(join_file="/etc/peerdisco/join")
     assert "joining-node.service" in advise()
     assert "token" not in advise(has_secret_file=True)
-    assert f"mkdir {tmp_path}/previous-node\n" in advise()
+    assert f"mv {tmp_path} " in advise()
     assert "mv " not in advise(tmp_path / "deleted")
 
 
