@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      # .ci/run installs Debian packages as root.
+      # .ci/run installs Debian packages as root. The tests use Debian's own Python, 3.11.
       image: python:3.13-bookworm
       # Some tests create network namespaces and mount small disks.
       options: --privileged --init --shm-size 6g
@@ -27,7 +27,7 @@ jobs:
         with:
           fetch-depth: 0 # The tests take earlier releases from the history.
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory '*'
       - run: .ci/run
       - uses: actions/upload-artifact@v6

@@ -28,7 +28,8 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    # These two parts boot emulated machines.
+    timeout-minutes: ${{ contains(fromJSON('["deployments", "cloud"]'), matrix.part) && 180 || 60 }}
     container:
       # See ci.yml for the reasons.
       image: python:3.13-bookworm
@@ -38,11 +39,12 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory '*'
       - run: make release-check
         env:
           PARTS: ${{ matrix.part }}
+          POWER_CUTS: 3 # The default of 20 takes more than an hour.
       - uses: actions/upload-artifact@v6
         if: always()
         with:
