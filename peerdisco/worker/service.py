@@ -129,8 +129,14 @@ class Service:
                     decode(sent, InputsArrived if isinstance(response, InputsWanted) else Extent)
                 )
 
-    def run(self, request: RunTask) -> Generator[Response, Any, None]:
-        """Run a task like `handle`, but take and yield decoded messages."""
+    def run(
+        self, request: RunTask, warnings: tuple[str, ...] = ()
+    ) -> Generator[Response, Any, None]:
+        """Run a task like `handle`, but take and yield decoded messages.
+
+        The task's outcome includes the given `warnings`.
+        """
+        warnings = (*self._warnings, *warnings)
         yield Progress(0, 0)
         timing = self._start_timing(request)
         files = InputStreams(self._files, self._ask)
@@ -169,7 +175,7 @@ class Service:
             raise
         except BaseException as error:  # also SystemExit: a user's function may not end a worker
             damaged = files.damaged[0] if files.damaged else 0
-            failed = replace(attempt.failed(error, self._name, self._warnings), timing=timing())
+            failed = replace(attempt.failed(error, self._name, warnings), timing=timing())
             yield Completed(failed, damaged=damaged, lasts=attempt.persistent is not None)
             return
         finally:
@@ -178,7 +184,7 @@ class Service:
             except Exception as error:  # a reader may still hold a view of its input
                 sys.stderr.write(f"cannot close an input: {type(error).__name__}: {error}\n")
         cpu_s = self._cpu_clock() - cpu_start
-        finished = attempt.finished(outputs, digest, cpu_s, self._warnings)
+        finished = attempt.finished(outputs, digest, cpu_s, warnings)
         finished = replace(finished, timing=timing())
         opaque = tuple(part.path for part in segments if part.opaque and not digest)
         self.persistent = attempt.persistent

@@ -53,3 +53,29 @@ def test_an_outdated_library_is_reported_before_its_import(tmp_path):
     assert 78 == done.returncode
     assert "a node needs aiohttp 3.14.4 or later; " in done.stderr
     assert not (tmp_path / "data").exists()
+
+
+AS_ON_A_MAC = """
+import sys, types
+if "peerdisco.worker" in sys.orig_argv:
+    from peerdisco.worker.process import task
+    task.sys = types.SimpleNamespace(**vars(sys) | {"platform": "darwin"})
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "count"), [("memory='200M'", 1), ("", 0)])
+def test_a_mac_warns_once_that_it_does_not_enforce_a_memory_limit(tmp_path, options, count):
+    (tmp_path / "sitecustomize.py").write_text(AS_ON_A_MAC)
+    program = f"""if True:
+        import peerdisco
+        sizes = [300 << 20] * 3
+        calls = peerdisco.map(lambda size: len(bytes(size)), sizes, peer=":embedded:", {options})
+        assert sizes == list(calls)
+    """
+    variables = os.environ | {"PYTHONPATH": str(tmp_path)}
+    done = subprocess.run(
+        [sys.executable, "-c", program], env=variables, capture_output=True, text=True, check=False
+    )
+    assert 0 == done.returncode, done.stderr
+    assert count == done.stderr.count("the memory limit is not enforced"), done.stderr

@@ -17,6 +17,11 @@ FILES_LEFT = "items have left files in their working directory"
 """The start of the warning from `worker/items/files.py`."""
 COLUMN_LEFT_OUT = "a wanted column is left out"
 """The start of the warning from `dataflow/columns/parquet.py`."""
+NOT_ENFORCED = (
+    "the memory limit is not enforced, because the node does not run on Linux: `memory=` only "
+    "decides how many tasks run at once"
+)
+"""The warning from `worker/process/task.py` on macOS."""
 FIRST_ITEMS = 100
 FIRST_FAILED = f"the first {FIRST_ITEMS} items have all failed in the same way"
 """The start of the warning from `coordination/state/announcements.py`."""
@@ -37,6 +42,7 @@ ALWAYS_SHOWN = tuple(
         COLUMN_LEFT_OUT,
         FIRST_FAILED,
         SLOW_STEP,
+        NOT_ENFORCED,
     )
 )
 """Clients always show the warnings that start with one of these strings."""

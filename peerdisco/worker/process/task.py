@@ -42,6 +42,7 @@ from peerdisco.spec.calls.call_limits import CallGrant, CallRequest, CallRespons
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.spec.reports.statements import PERCENT
 from peerdisco.spec.reports.timing import Phase
+from peerdisco.spec.reports.warning_texts import NOT_ENFORCED
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker import call_warnings
 from peerdisco.worker.foreign.task import ForeignTask
@@ -184,16 +185,19 @@ def _data_bytes() -> int:
     return int(Path("/proc/self/statm").read_text().split()[5]) * resource.getpagesize()
 
 
-def _limit_memory(allowed: int) -> None:
-    """Make allocations beyond the job's memory limit fail.
+def _limit_memory(allowed: int) -> tuple[str, ...]:
+    """Make allocations beyond the job's memory limit fail, or return a warning.
 
-    This is done only on Linux, because macOS would refuse the limit.
+    This works only on Linux, because macOS would refuse the limit.
     """
-    if allowed and sys.platform == "linux":
+    if allowed and sys.platform != "linux":
+        return (NOT_ENFORCED,)
+    if allowed:
         allowed += sum(_uncounted_bytes) + slack_bytes() + exempt_stack_bytes()
         _, most = resource.getrlimit(resource.RLIMIT_DATA)
         limit = allowed if most == resource.RLIM_INFINITY else min(allowed, most)
         resource.setrlimit(resource.RLIMIT_DATA, (limit, most))
+    return ()
 
 
 class _TaskProcess:
@@ -250,11 +254,11 @@ class _TaskProcess:
                 marks_path, request.crashes, is_retry=request.assignment.is_retry
             )
             RUNNING.building = CallMarks.current.building
-            _limit_memory(request.assignment.memory_bytes)
+            warnings = _limit_memory(request.assignment.memory_bytes)
             self._follow_slot(is_extra=request.assignment.is_extra)
             settings = process_settings() if self._service.persistent is None else None
             WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))
-            responses = self._service.run(request)
+            responses = self._service.run(request, warnings)
             # Skip the first progress frame, which only shows that an idle process is still alive.
             is_reused = not (is_fresh or request.assignment.shares_workers)
             if is_reused and self._service.persistent is None:
