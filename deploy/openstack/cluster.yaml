@@ -50,6 +50,14 @@ parameters:
     constraints:
       - allowed_pattern: '[1-9][0-9]*'
         description: volume_size must be a whole number of GiB
+  root_size:
+    type: string
+    description: For a flavour without a disk, the size of each server's root volume, in GiB.
+    default: "0"
+    immutable: true
+    constraints:
+      - allowed_pattern: '0|[1-9][0-9]*'
+        description: root_size must be a whole number of GiB, or 0 for the flavour's disk
   key_name:
     type: string
     description: The name of the key pair for SSH.
@@ -143,6 +151,8 @@ resources:
 
   storage:
     type: OS::Heat::ResourceGroup
+    # Nova can put servers that are created at the same time on one host, despite the server group.
+    update_policy: {batch_create: {max_batch_size: 1}}
     properties:
       count: {get_param: storage_nodes}
       resource_def:
@@ -153,6 +163,7 @@ resources:
             index: "%index%"
             flavor: {get_param: flavor}
             image: {get_param: image}
+            root_size: {get_param: root_size}
             network: {get_param: network}
             key_name: {get_param: key_name}
             security_group: {get_resource: security_group}

@@ -32,6 +32,9 @@ from sqlalchemy import event
 
 WAIT_S = 600
 NETWORK = "10.89.89"
+DISKLESS = "diskless"
+"""The ID of a flavour without a disk."""
+BUILD_POLLS = 2
 MISSING = {
     "servers": nova_errors.NotFound(404),
     "server_groups": nova_errors.NotFound(404),
@@ -48,6 +51,7 @@ class Cloud:
         self.things = {kind: {} for kind in MISSING}
         self.servers_max = 100
         self._numbers = itertools.count(1)
+        self._polls_left = {}
 
     def add(self, kind, **fields):
         made = {"id": str(uuid.uuid4()), **fields}
@@ -72,10 +76,12 @@ class Cloud:
 
     def add_server(self, *, nics, security_groups, block_device_mapping_v2, **fields):
         assert len(self.things["servers"]) < self.servers_max, "the quota is exceeded"
-        volumes = [mapping["uuid"] for mapping in block_device_mapping_v2 or ()]
-        assert not any(
-            mapping["delete_on_termination"] for mapping in block_device_mapping_v2 or ()
-        )
+        mappings = block_device_mapping_v2 or ()
+        root = next((mapping for mapping in mappings if mapping["boot_index"] == 0), None)
+        assert bool(root) != bool(fields["image"]), "a server boots from an image or a volume"
+        assert root or fields["flavor"] != DISKLESS, "this flavour needs a boot volume"
+        volumes = [mapping["uuid"] for mapping in mappings if mapping is not root]
+        assert not any(one["delete_on_termination"] for one in mappings if one is not root)
         own_port = None
         if not (port := nics[0].get("port-id")):
             port = own_port = self.add_port(security_groups=security_groups)["id"]
@@ -83,8 +89,22 @@ class Cloud:
             assert port != other["port"], "the port is in use"
             assert not set(volumes) & set(other["volumes"]), "the volume is in use"
         addresses = [entry["ip_address"] for entry in self.get("ports", port)["fixed_ips"]]
-        fields |= {"port": port, "own_port": own_port, "volumes": volumes}
-        return self.add("servers", **fields, status="ACTIVE", networks={"lan": addresses})
+        fields |= {"port": port, "own_port": own_port, "volumes": volumes, "root": root}
+        # Nova's scheduler may not see the servers that it is still placing.
+        unplaced = [one for one in self.things["servers"].values() if one["status"] == "BUILD"]
+        fields["created_beside"] = [one["name"] for one in unplaced if "storage" in one["name"]]
+        server = self.add("servers", **fields, status="BUILD", networks={"lan": addresses})
+        self._polls_left[server["id"]] = BUILD_POLLS
+        return server
+
+    def poll(self, kind, key):
+        """Return a thing as an API would. A new server becomes active after some requests."""
+        thing = self.get(kind, key)
+        if thing.get("status") == "BUILD":
+            self._polls_left[key] -= 1
+            if self._polls_left[key] <= 0:
+                thing["status"] = "ACTIVE"
+        return thing
 
     def manager(self, kind, create):
         """Return an object such as the Nova client's `servers`."""
@@ -94,7 +114,7 @@ class Cloud:
 
         return SimpleNamespace(
             create=lambda **fields: wrap(create(**fields)),
-            get=lambda key: wrap(self.get(kind, key)),
+            get=lambda key: wrap(self.poll(kind, key)),
             delete=lambda key: self.delete(kind, key),
         )
 
@@ -184,16 +204,17 @@ class Session:
         self._engine = service.EngineService("host", "engine")
         self._engine.start()
 
-    def create(self, path, parameters):
+    def create(self, path, parameters, servers_max=100):
         self.cloud = Cloud()
+        self.cloud.servers_max = servers_max
         template, files = read_template(path)
         self._stack = self._engine.create_stack(
             new_context(), "demo", template, {"parameters": parameters}, files, {}
         )
         return self._wait()
 
-    def update(self, parameters, path=None):
-        """Without a path, this is `stack update --existing`."""
+    def update(self, parameters, path=None, existing=False):
+        """Without a path or with `existing`, this is `stack update --existing`."""
         template, files = read_template(path) if path else (None, {})
         self._engine.update_stack(
             new_context(),
@@ -201,7 +222,7 @@ class Session:
             template,
             {"parameters": parameters},
             files,
-            {"existing": not path},
+            {"existing": existing or not path},
         )
         return self._wait()
 

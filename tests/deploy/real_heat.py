@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
 from contextlib import closing
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import yaml
 from peerdisco.security.secrets import ClusterSecret
 from tests.deploy.dockerfiles import DEPLOY
 from tests.deploy.stacks import PARAMETERS, TEMPLATE, Heat, servers_by_name, settings_of
+from tests.released.nodes import RELEASES
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -59,6 +61,7 @@ def test_the_stack_has_what_a_cluster_needs_and_opens_nothing_else(heat):
         (volume,) = server["volumes"]
         assert common | {"volume": volume, "options": ""} == settings_of(server)
         assert {"group": hosts} == server["scheduler_hints"]
+        assert [] == server["created_beside"]
     assert [50] * 4 == [volume["size"] for volume in state["volumes"].values()]
 
     ((group, about),) = state["security_groups"].items()
@@ -89,6 +92,7 @@ def test_invalid_parameters_are_refused_before_anything_is_created(heat):
         ("extras", "data\n"),
         ("image", "Debian 13"),
         ("storage_nodes", "2"),
+        ("root_size", "20G"),
         ("client_range", "192.0.2.300/24"),
     ):
         state = heat.create(**{name: value})
@@ -98,9 +102,9 @@ def test_invalid_parameters_are_refused_before_anything_is_created(heat):
 
 def test_an_update_adds_servers_and_leaves_the_others_alone(heat):
     first = completed(heat.create())
-    immutable = ("image", "network", "flavor", "key_name", "volume_size")
+    immutable = ("image", "network", "flavor", "key_name", "volume_size", "root_size")
     for name in immutable:
-        state = heat.update(**{name: "60" if name == "volume_size" else OTHER_ID})
+        state = heat.update(**{name: "60" if name.endswith("_size") else OTHER_ID})
         assert "REFUSED" == state["status"]
         assert f"immutable and may not be updated: {name}" in state["reason"]
     assert "REFUSED" == heat.call("update", {}, TEMPLATE)["status"]  # without --existing
@@ -181,3 +185,65 @@ def test_a_server_is_replaced_only_after_its_deletion_and_keeps_its_volume(heat)
     assert first["volumes"] == state["volumes"]
     new = servers_by_name(state)["demo-storage-0"]
     assert old | {"id": new["id"]} == new
+
+
+def test_a_flavour_without_a_disk_needs_a_root_volume(heat):
+    failed = heat.create(flavor="diskless")
+    assert "this flavour needs a boot volume" in failed["reason"]
+    heat.update(deletion_policy="Delete")  # This fails too, but the policy changes.
+    state = completed(heat.call("delete"))
+    assert not any(state[kind] for kind in KINDS)
+
+    first = completed(heat.create(flavor="diskless", root_size="20", workers="1"))
+    root = {"source_type": "image", "destination_type": "volume", "uuid": PARAMETERS["image"]}
+    root |= {"boot_index": 0, "volume_size": 20, "delete_on_termination": True}
+    assert [root] * 4 == [server["root"] for server in first["servers"].values()]
+    old = servers_by_name(first)["demo-storage-1"]
+    assert [settings_of(old)["volume"]] == old["volumes"]
+    assert_kept(first, completed(heat.update(storage_nodes="4")))
+
+    heat.call("delete_server", old["id"])
+    heat.call("check")
+    assert old["volumes"] == servers_by_name(completed(heat.update()))["demo-storage-1"]["volumes"]
+
+
+def test_an_update_finishes_a_creation_that_has_failed_halfway(heat):
+    first = heat.call("create", TEMPLATE, PARAMETERS | {"storage_nodes": "4"}, 2)
+    assert "the quota is exceeded" in first["reason"]
+    heat.call("set_quota", 10)
+    state = completed(heat.update())
+    assert_kept(first, state)
+    assert (4, 4) == (len(state["servers"]), len(state["volumes"]))
+
+
+@pytest.fixture
+def earlier_template(tmp_path):
+    """The path of the template of release 0.9.0."""
+    words = ["git", "-C", DEPLOY.parent, "archive", RELEASES["0.9.0"].commit, "deploy"]
+    subprocess.run(["tar", "-xC", tmp_path], input=subprocess.check_output(words), check=True)
+    return str(tmp_path / "deploy/openstack/cluster.yaml")
+
+
+@pytest.mark.parametrize("policy", ["Retain", "Delete"])
+def test_an_update_of_a_stack_from_0_9_0_replaces_nothing(heat, earlier_template, policy):
+    parameters = PARAMETERS | {"storage_nodes": "4", "workers": "1", "deletion_policy": policy}
+    first = completed(heat.call("create", earlier_template, parameters))
+    second = completed(heat.call("update", {}, TEMPLATE, True))
+    assert [first[kind] for kind in KINDS] == [second[kind] for kind in KINDS]
+    third = completed(heat.update(storage_nodes="5"))
+    assert_kept(first, third)
+    old, new = (servers_by_name(third)[f"demo-storage-{number}"] for number in (0, 4))
+    assert old["userdata"].count("\n") != new["userdata"].count("\n")
+    assert settings_of(old)["secret"] == settings_of(new)["secret"]
+
+
+def test_a_root_size_for_a_stack_from_0_9_0_replaces_no_storage_node(heat, earlier_template):
+    """Heat cannot refuse this change, because the old stack lacks the immutable parameter."""
+    parameters = PARAMETERS | {"deletion_policy": "Delete"}
+    first = completed(heat.call("create", earlier_template, parameters))
+    state = heat.call("update", {"root_size": "20"}, TEMPLATE, True)
+    assert "UPDATE_FAILED" == state["status"]
+    assert_kept(first, state)
+    # The guide's way back.
+    completed(heat.call("update", parameters, earlier_template))
+    assert_kept(first, completed(heat.call("update", {}, TEMPLATE, True)))
