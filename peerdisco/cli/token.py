@@ -36,13 +36,28 @@ def token() -> None:
 )
 @_name
 @click.option(
+    "--address",
+    "addresses",
+    multiple=True,
+    metavar="HOST[:PORT],...",
+    help="The nodes' public addresses, for a machine outside their network. Name several, so that "
+    "the token survives a node failure.  [default: the nodes' own addresses]",
+)
+@click.option(
     "--web",
     is_flag=True,
     help="Print a link that logs you in to the web UI. It works once, within ten minutes.",
 )
 @client_command
 def create(
-    cluster: Cluster, output: Printer, *, read_only: bool, ttl: float | None, name: str, web: bool
+    cluster: Cluster,
+    output: Printer,
+    *,
+    read_only: bool,
+    ttl: float | None,
+    name: str,
+    addresses: tuple[str, ...],
+    web: bool,
 ) -> None:
     """Create a PEERDISCO value for a program on another machine. Keep the value secret.
 
@@ -50,11 +65,16 @@ def create(
     tokens while it is cut off from the majority, because it cannot check for revocations.
     """
     is_strict = bool(name or ttl or read_only)
+    if web and addresses:
+        raise click.UsageError(
+            "--web takes no --address. Create a token with --address first, and then run "
+            "`peerdisco token create --web` on the machine that uses that token"
+        )
     if web:
         link = cluster.tokens.login(name=name, ttl_s=ttl, read_only=read_only)
         output.value({"link": link.link, **_id(link.id, is_strict=is_strict)}, link.link)
         return
-    created = cluster.tokens.create(name=name, ttl_s=ttl, read_only=read_only)
+    created = cluster.tokens.create(name=name, ttl_s=ttl, read_only=read_only, addresses=addresses)
     output.value({"client": created.client, **_id(created.id, is_strict=is_strict)}, created.client)
     _warn(created.notices)
 

@@ -77,6 +77,7 @@ async def test_every_route_refuses_other_hosts_and_foreign_pages(web, whole_node
     attacks = [
         {"Host": "evil.example"},
         {"Host": "127.0.0.1.evil.example"},
+        {"Host": "203.0.113.1"},  # Only a port with TLS accepts any IP address.
         {"Host": "localhost@evil.example"},
         {"Origin": "http://evil.example"},
         {"Origin": "null"},

@@ -137,6 +137,10 @@ class Connection(http.client.HTTPConnection):
         assert isinstance(sock, WatchedSocket)
         sock.watch(timeout_s, check)
         headers = self._with_token(headers)
+        if self._context is not None:
+            # A node refuses names that it does not know, such as its public address in a cloud.
+            # With TLS, the certificate identifies the node, so any name that it accepts will do.
+            headers = {"Host": f"localhost:{self.port}", **headers}
         if isinstance(body, bytes):
             offer = {RELAY_HEADER: "1"} if self._offers_relay and method == "GET" else {}
             response = self._exchange_bytes(method, path, body, {**headers, **offer})

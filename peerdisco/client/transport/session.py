@@ -333,7 +333,7 @@ class Session:
                     raise Unavailable(
                         f"no response within {request.total_timeout_s:.3g} s ({reason})"
                     )
-                raise wrong_cluster or _make_no_cluster(reason, failures)
+                raise wrong_cluster or _make_no_cluster(self.target, reason, failures)
             if _StaleConnection in kinds:
                 # Other threads may return more dead connections to the pool.
                 request = replace(request, fresh=True)
@@ -515,6 +515,9 @@ class Session:
 
         A long-running program may outlive all the nodes that it started with. Loopback addresses
         are ignored if they are reported by a remote node.
+
+        If `address` is not a member's own, this client may be outside the nodes' network. The
+        configured addresses then stay first, because the members' own may all be unreachable.
         """
         up = (MemberState.ALIVE, MemberState.SUSPECT)
         members = [view for view in member_list.members if view.state in up and not view.ephemeral]
@@ -525,6 +528,7 @@ class Session:
             if other is not None and (not is_loopback(other[0]) or is_loopback(address[0]))
         }
         configured = self.target.addresses
+        advertised = {parse_http(member.http) for member in member_list.members}
         with self._lock:
             self._live_count = len(live)
             known = (address, *self._addresses)
@@ -532,9 +536,9 @@ class Session:
                 *self._other_addresses(address),
                 *(candidate for candidate in live if candidate not in known),
             ]
-            others.sort(
-                key=lambda candidate: 0 if candidate in live else 1 + (candidate not in configured)
-            )
+            others.sort(key=lambda other: 0 if other in live else 1 + (other not in configured))
+            if self.target.fingerprint and address not in advertised:
+                others.sort(key=lambda other: other not in configured or other in advertised)
             self._addresses = [address, *others][:PEERS_MAX]
         if self.target.fingerprint:
             self._save_addresses(member_list)
@@ -560,12 +564,29 @@ class Session:
         return {"Authorization": f"Bearer {token}"} if token else {}
 
 
-def _make_no_cluster(reason: str, failures: Mapping[Address, Exception]) -> NoCluster:
+def responds_at(address: Address, target: Target) -> bool:
+    """Return True if a node of a client string's cluster responds quickly at this address."""
+    try:
+        pinned_context(address, target.fingerprint, QUICK_CONTACT_TIMEOUT_S)
+    except (WrongCluster, *NETWORK_ERRORS):
+        return False
+    return True
+
+
+def _make_no_cluster(
+    target: Target, reason: str, failures: Mapping[Address, Exception]
+) -> NoCluster:
     wrong_clock = next(filter(None, map(explain_early_certificate, failures.values())), "")
+    advice = "Start one with `peerdisco`, or set PEERDISCO to the address of one."
+    if target.fingerprint and not all(is_loopback(host) for host, _ in target.addresses):
+        advice = (
+            "Check that the nodes are running, and that no firewall blocks these ports. If this "
+            "machine is outside the nodes' network, name their public addresses: run `peerdisco "
+            "token create --address HOST,...` on a node, and set PEERDISCO to the output."
+        )
     return NoCluster(
         wrong_clock
-        or f"no node responds ({reason}). Start one with `peerdisco`, or set "
-        "PEERDISCO to the address of one. `peerdisco config` shows the `peer` in use."
+        or f"no node responds ({reason}). {advice} `peerdisco config` shows the `peer` in use."
     )
 
 

@@ -2,7 +2,8 @@
 
 Everything is refused unless it passes all of these, in this order:
 
-1. `Host` names this node exactly, which defeats DNS rebinding.
+1. `Host` names this node exactly, which defeats DNS rebinding. Over TLS, it may also be any IP
+   address: a node behind NAT does not know its public address, and rebinding needs a DNS name.
 2. `Origin` and `Sec-Fetch-Site`, if a browser sent them, show that the request comes from our own
    page. Links from other sites may only open pages in a window. Over plain HTTP beyond loopback
    browsers send neither, so Disco's routes refuse a browser that sends no `Sec-Fetch-Site`.
@@ -175,6 +176,14 @@ def check_exposure(host: str, *, tls: bool, authorize: Policy) -> None:
         raise InsecureListener(f"HTTP on {host or 'all interfaces'} requires tokens")
 
 
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
 def is_loopback(host: str) -> bool:
     """Return True if the host is a loopback address, which only this machine can reach."""
     if host in LOOPBACK_HOSTS:
@@ -251,7 +260,8 @@ class Guard:
     def _check_host(self, request: web.Request) -> None:
         hosts = request.headers.getall(hdrs.HOST, [])
         own_hosts = LOOPBACK_HOSTS | {host.lower().strip("[]") for host in self._hosts}
-        if len(hosts) != 1 or host_of(f"//{hosts[0]}") not in own_hosts:
+        host = host_of(f"//{hosts[0]}") if len(hosts) == 1 else None
+        if host not in own_hosts and not (host and request.secure and _is_ip_address(host)):
             raise Forbidden(
                 "unknown host name in the Host header: use the node's address, or start the "
                 "node with --advertise"
