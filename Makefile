@@ -87,7 +87,7 @@ test-deployments: $(DATA_STAMP) ## Test the Dockerfile, Slurm and a bare host, a
 test-cloud: export HEAT = $(abspath $(VENV))/heat
 test-cloud: $(DATA_STAMP) $(HEAT_STAMP) ## Test the cloud-init and Heat files, as root on Debian.
 	$(BIN)/python -m pytest -q --durations 3 tests/deploy/real_heat.py \
-	  tests/deploy/real_cloud_init.py $(ARGS)
+	  tests/deploy/real_ubuntu_tools.py tests/deploy/real_cloud_init.py $(ARGS)
 
 test-openapi: export OPENAPI_TOOLS = $(abspath $(VENV))/openapi-tools
 test-openapi: $(STAMP) $(OPENAPI_STAMP) ## Test the REST API with generated requests, as root.

@@ -13,6 +13,7 @@ write_files:
       libraries=<libraries>
 
       # Required: either a secret (openssl rand -hex 32) and seeds (HOST,HOST,...), or a join token.
+      # With join=later, the machine installs peerdisco, and then waits for `peerdisco deploy`.
       secret=<secret>
       seeds=<seeds>
       join=<join>
@@ -70,7 +71,7 @@ write_files:
           [[ $libraries =~ ^($library( +|$))*$ ]] ||
               fail "libraries $in must be names with optional versions, such as s3fs pandas==3.*"
           [[ ($secret && $seeds && ! $join) || ($join && ! $secret$seeds) ]] ||
-              fail "set either secret and seeds, or join, $in"
+              fail "set either secret and seeds, or join (a token, or later), $in"
           [[ $secret =~ ^([0-9a-fA-F]{64})?$ ]] || fail "secret $in must be 64 hexadecimal digits"
           [[ $seeds != *[\ \"\'#]* ]] || fail "seeds $in must be HOST,HOST,... without quotes"
           [[ $volume =~ ^(none|/dev/.+|[0-9a-f]{8}-[0-9a-f-]{27})$ ]] ||
@@ -123,8 +124,9 @@ write_files:
               printf '\n%s\n' "$entry" >>/etc/fstab
           fi
           # Without its volume, the node must not start afresh on the root disk.
-          printf '[Unit]\nAssertPathIsMountPoint=%s\n' $DATA |
-              install -D -m 644 /dev/stdin /etc/systemd/system/peerdisco.service.d/volume.conf
+          local overrides=/etc/systemd/system/peerdisco.service.d
+          mkdir -p $overrides
+          printf '[Unit]\nAssertPathIsMountPoint=%s\n' $DATA >$overrides/volume.conf
           systemctl daemon-reload
           mount "$device" $DATA
       }
@@ -168,7 +170,9 @@ write_files:
           # The user may have had another ID on the volume's previous machine.
           [[ $volume == none ]] || chown -R peerdisco: $DATA
           if [[ $secret ]]; then
-              install -m 600 -o peerdisco /dev/stdin /etc/peerdisco/secret <<<"$secret"
+              # Ubuntu's Rust version of `install` cannot replace a file with its standard input.
+              (umask 077 && echo "$secret" >/etc/peerdisco/secret)
+              chown peerdisco /etc/peerdisco/secret
               arguments+=(--secret-file /etc/peerdisco/secret --seeds "$seeds")
           fi
           retry start_node

@@ -46,6 +46,8 @@ SYSTEM_DATA = "/var/lib/peerdisco"
 SYSTEM_LINK = "/usr/local/bin/peerdisco"
 USER_LINK = "~/.local/bin/peerdisco"
 VARIABLES = "environment"
+FIRST_BOOT = "/etc/peerdisco/first-boot"  # This must match deploy/cloud-init/node.yaml.
+NEEDRESTART = "/etc/needrestart/conf.d/peerdisco.conf"
 PYTHON = "{}.{}".format(*sys.version_info[:2])
 
 LOCK_TIMEOUT_S = 60.0
@@ -62,6 +64,10 @@ import importlib, sys
 for name in sys.argv[1:]:
     importlib.import_module(name)
 print(importlib.import_module("peerdisco.native").missing)
+"""
+
+_EXEMPTION = r"""# From `peerdisco deploy`: a restart would interrupt the node's tasks.
+$nrconf{override_rc}{qr(^peerdisco\.service$)} = 0;
 """
 
 _VARIABLE = re.compile(
@@ -120,6 +126,9 @@ class HostAgent:
             "user": pwd.getpwuid(os.geteuid()).pw_name,
             "home": os.path.expanduser("~"),  # under sudo the home is another user's
             "address": _ssh_address(),
+            "awaits_first_boot": os.path.exists(f"{FIRST_BOOT}.conf")
+            and not os.path.exists(f"{FIRST_BOOT}.finished")
+            and not (old_root and "setup" in _load_state(old_root)),
         }
 
     def become(self, python: str, as_root: bool) -> None:
@@ -211,9 +220,13 @@ class HostAgent:
     def check(self, build: str, modules: list[str]) -> str:
         """Verify that a build can import `modules`, or raise StepFailed.
 
-        Returns the reason why the build's C extension is missing, or "" if it is present.
+        If the build's C extension does not work on this host, it is compiled here. Returns the
+        reason why the extension is still missing, or "" if it is present.
         """
-        return _run(str(self._build(build) / "bin/python"), "-I", "-c", _CHECK, *modules)
+        python = (str(self._build(build) / "bin/python"), "-I")
+        if not _run(*python, "-c", _CHECK, *modules):
+            return ""
+        return _run(*python, "-m", "peerdisco.native.build") or _run(*python, "-c", _CHECK)
 
     def finish(self, build: str) -> None:
         """Write a build's `peerdisco` script, sync the build, and mark it complete."""
@@ -237,6 +250,8 @@ class HostAgent:
         variables.
         """
         earlier_setup = self._state.get("setup")
+        # Without its data, the earlier setup might create a second cluster.
+        is_member = earlier_setup and self._state.get("cluster") and _has_data(earlier_setup)
         earlier_variables = self._variables()
         self._prepare(setup)
         for name, secret in (("join", join), ("key", key)):
@@ -250,7 +265,8 @@ class HostAgent:
             facts = self._restart_with(setup)
         except StepFailed as error:
             self._save_variables(earlier_variables)
-            raise StepFailed(f"{error}\n{self._roll_back(earlier_setup)}") from None
+            outcome = self._roll_back(earlier_setup if is_member else None)
+            raise StepFailed(f"{error}\n{outcome}") from None
         del self._state["trying"]
         self._state |= {"setup": setup, "cluster": facts["cluster"], "node": facts["node"]}
         self._save()
@@ -263,6 +279,11 @@ class HostAgent:
             self._link().symlink_to(self._root / "current/bin/peerdisco")
             _sync_folder(self._link().parent)
         return {"cluster": facts["cluster"], "node": facts["node"], "client": _client_string(setup)}
+
+    def postpone(self, setup: Json) -> None:
+        """Save a setup without starting its node, which the next deployment will start."""
+        self._state["setup"] = setup
+        self._save()
 
     def remove(self, with_data: bool) -> None:
         """Stop the node, and delete what was installed."""
@@ -359,6 +380,9 @@ class HostAgent:
         else:
             self._unit().parent.mkdir(parents=True, exist_ok=True)
             _write_atomically(self._unit(), setup["unit"], 0o644)
+            if self._service == "system":  # needrestart may also be installed later
+                Path(NEEDRESTART).parent.mkdir(parents=True, exist_ok=True)
+                _write_atomically(Path(NEEDRESTART), _EXEMPTION, 0o644)
             _run(*self._systemctl("daemon-reload"))
             _run(*self._systemctl("enable", UNIT))
             for wanted in self._unit().parent.glob(f"*.wants/{UNIT}"):
@@ -452,6 +476,8 @@ class HostAgent:
             _run(*self._systemctl("disable", UNIT))
             _succeeds(*self._systemctl("reset-failed", UNIT))  # else systemd stays "degraded"
             self._unit().unlink()
+            if self._service == "system":
+                Path(NEEDRESTART).unlink(missing_ok=True)
             _run(*self._systemctl("daemon-reload"))
 
     def _log_tail(self) -> str:

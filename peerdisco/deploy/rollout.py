@@ -15,12 +15,12 @@ from dataclasses import replace
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound, Refused, Unavailable
 from peerdisco.client.target import parse_http, parse_target
-from peerdisco.client.transport.session import Session
+from peerdisco.client.transport.session import Session, responds_at
 from peerdisco.deploy.ssh import HostFailed
 from peerdisco.deploy.target import Builds, NodeSetup, TargetHost, is_storing
 from peerdisco.errors import NoCluster, PeerdiscoError
 from peerdisco.security.tokens import ADDRESSES_MAX, CLIENT_PREFIX, JOIN_PREFIX, Token, parse_token
-from peerdisco_common.addresses import is_loopback
+from peerdisco_common.addresses import Address, is_loopback
 from peerdisco_common.display import few
 from peerdisco_common.rest.messages import Level, MemberState
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
@@ -59,6 +59,7 @@ class Rollout:
         self._timeout_s = timeout_s
         self._pool = ThreadPoolExecutor(PARALLEL_HOSTS_MAX)
         self._waited_s = 0.0
+        self._public: dict[str, Address | None] = {}
         self.cluster: Cluster | None = None
 
     def deploy(self, builds: Builds, *, upgrade: bool) -> None:
@@ -170,7 +171,9 @@ class Rollout:
                     host for host in self._targets if source and host.cluster == source.cluster
                 )
                 host_addresses = (
-                    parse_target(host.client).addresses[0] for host in same_cluster if host.client
+                    self._find_public_address(host) or parse_target(host.client).addresses[0]
+                    for host in same_cluster
+                    if host.client
                 )
                 target = replace(target, addresses=tuple(host_addresses))
             cluster = Cluster(Session(target))
@@ -180,7 +183,7 @@ class Rollout:
                 advice = "To make a new cluster, unset PEERDISCO, and `peer` in `peerdisco config`"
                 if not self._peer:
                     advice = "Open that port to this machine, or set PEERDISCO; then repeat this"
-                reason = str(error).partition(". Start one")[0]
+                reason = str(error).partition(". Start one")[0].removesuffix(".")
                 raise NoCluster(f"cannot use the cluster: {reason}. {advice}") from None
             self.cluster = cluster
             if target.fingerprint:  # learn more addresses, since the named node may be restarted
@@ -195,8 +198,26 @@ class Rollout:
         members = [member for member in self.cluster.members() if member.state is MemberState.ALIVE]
         members.sort(key=lambda member: not member.storage)
         addresses = filter(None, (parse_http(member.http) for member in members))
-        public = tuple(address for address in addresses if not is_loopback(address[0]))
-        return (public or self.cluster.session.target.addresses)[:ADDRESSES_MAX]
+        advertised = tuple(address for address in addresses if not is_loopback(address[0]))
+        target = self.cluster.session.target
+        if advertised and not responds_at(advertised[0], target):
+            # This machine is probably outside the nodes' network, so keep the public addresses.
+            hosts = (host for host in self._healthy() if host.client)
+            public = filter(None, map(self._find_public_address, hosts))
+            saved = parse_target(self._default) if self._default else target
+            earlier = saved.addresses if saved.fingerprint == target.fingerprint else ()
+            known = dict.fromkeys((*public, *target.addresses, *earlier))
+            advertised = (*(address for address in known if address not in advertised), *advertised)
+        return (advertised or target.addresses)[:ADDRESSES_MAX]
+
+    def _find_public_address(self, host: TargetHost) -> Address | None:
+        """Return a host's client port at its ssh address, if only that address responds."""
+        if host.node not in self._public:
+            own, public = host.client_addresses()
+            target = parse_target(host.client)
+            is_needed = own != public and not responds_at(own, target)
+            self._public[host.node] = public if is_needed and responds_at(public, target) else None
+        return self._public[host.node]
 
     def _check_membership(self, cluster: Cluster) -> None:
         cluster_id = cluster.status().facts.cluster

@@ -11,14 +11,20 @@ from typing import Any
 import msgspec
 
 from peerdisco.deploy import units
-from peerdisco.deploy.agent import VARIABLES, digest
+from peerdisco.deploy.agent import FIRST_BOOT, VARIABLES, digest
 from peerdisco.deploy.build import Build, package_name
 from peerdisco.deploy.ssh import HostFailed, HostKey, Ssh, SshSession, UnknownKey
 from peerdisco.errors import PeerdiscoError
 from peerdisco.jobpack import PYTHON
 from peerdisco.security.host_names import Host
-from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, parse_address
-from peerdisco_common.addresses import is_loopback
+from peerdisco.security.tokens import (
+    CLIENT_PREFIX,
+    DEFAULT_HTTP_PORT,
+    DEFAULT_PEER_PORT,
+    parse_address,
+    parse_token,
+)
+from peerdisco_common.addresses import Address, is_loopback
 from peerdisco_common.display import few
 from peerdisco_common.rest.deployments import DeployState, DeployStep
 from peerdisco_common.units import size
@@ -150,6 +156,12 @@ class TargetHost:
             return
         request = self._request
         facts = connection.call("choose", service=request.service, directory=request.directory)
+        if facts["awaits_first_boot"]:  # the data volume may not be mounted yet
+            raise HostFailed(
+                "cloud-init has not finished installing peerdisco: wait with `sudo cloud-init "
+                "status --wait` there. If that fails, read /var/log/cloud-init-output.log, and "
+                f"correct or delete {FIRST_BOOT}.conf"
+            )
         python = "" if request.python else facts["earlier_python"]
         if python or facts["needs_root"]:
             connection.call("become", python=python, as_root=facts["needs_root"])
@@ -310,6 +322,14 @@ class TargetHost:
             self.done("remove", "the node and its data are removed")
         else:
             self.done("remove", f"the node is removed; its data stays in {self.setup.data}")
+
+    def client_addresses(self) -> tuple[Address, Address]:
+        """Return the client port at the node's own address, and at the address that ssh uses.
+
+        The two differ if the host is behind address translation, as in most clouds.
+        """
+        own = parse_token(self.client, CLIENT_PREFIX).addresses[0]
+        return own, (self._request.ssh.setting(self.host, "hostname"), own[1])
 
     def close(self) -> None:
         if self._connection is not None:

@@ -1,6 +1,7 @@
 """The Hatchling build hook that compiles peerdisco's native extension module.
 
-It runs when peerdisco is installed, or when its wheel is built.
+It runs when peerdisco is installed, or when its wheel is built. `peerdisco deploy` also runs this
+module as a program, on a host that cannot use the extension that it has received.
 
 Without a compiler or Python's headers the installation still succeeds: a file says why, and
 the loops run in Python.
@@ -20,7 +21,10 @@ from shutil import which
 from typing import Any
 from zlib import crc32
 
-from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+try:
+    from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+except ImportError:  # a deployed host only needs `compile_loops`
+    BuildHookInterface = object  # type: ignore[assignment, misc]
 
 FOLDER = "peerdisco/native"
 LIBRARY = "loops.abi3.so"
@@ -100,3 +104,12 @@ def platform_tag(library: Path) -> str:
         return platform
     # The module links only to glibc, so its newest symbol version is the oldest that works.
     return platform.replace("linux", f"manylinux_2_{max(17, *map(int, versions))}", 1)
+
+
+if __name__ == "__main__":
+    here = Path(__file__).parent
+    if problem := compile_loops(here, here / LIBRARY):
+        (here / REASON).write_text(problem + "\n")
+        sys.stdout.write(problem)
+    else:
+        (here / REASON).unlink(missing_ok=True)

@@ -247,6 +247,14 @@ def test_a_machine_spares_disks_with_data_and_joins_by_token_from_a_commit(cloud
     machine.shell(SCRIPT)
     machine.shell("test ! -e /opt/peerdisco; test ! -e /etc/systemd/system/peerdisco.service")
 
+    # With join=later, only a deployment starts the node.
+    changes = f"s|^join=.*|join=later|; s|^source=.*|source={image.wheel}|"
+    machine.shell(f"rm /etc/peerdisco/first-boot.finished; sed -i '{changes}' {SETTINGS}; {SCRIPT}")
+    machine.shell(f"test ! -e /etc/systemd/system/peerdisco.service; test ! -e {DATA}/format")
+    cloud.client = ""
+    cloud.deploy(machine)
+    assert "1 node alive" in machine.shell("peerdisco status")
+
 
 def create_disks_with_data(cloud):
     """Return disks with one byte at the end, with a partition table, and with a file system."""

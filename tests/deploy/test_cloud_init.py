@@ -12,20 +12,11 @@ from http.server import HTTPServer, SimpleHTTPRequestHandler
 
 import pytest
 
-from tests.deploy.dockerfiles import DEPLOY
+from tests.deploy.user_data import USER_DATA, render
 
-USER_DATA = DEPLOY / "cloud-init/node.yaml"
 EC2_BYTES_MAX = 16 << 10
 WHEEL = "peerdisco-1-py3-none-any.whl"
 VALID = {"source": "https://files.example/peerdisco.whl", "join": "pd1.x", "volume": "none"}
-
-
-def render(values):
-    """Fill in the placeholders, and return the text of the settings and of the script."""
-    text = USER_DATA.read_text()
-    for name, value in values.items():
-        text = text.replace(f"<{name}>", value)
-    return [file["content"] for file in pytest.importorskip("yaml").safe_load(text)["write_files"]]
 
 
 def run_functions(folder, commands, **values):
