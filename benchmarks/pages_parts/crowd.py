@@ -144,8 +144,8 @@ class Crowd:
             await gossip()
 
         async def scan_nothing(**_: object) -> None:
-            node.storage._repair._coverage.begin_scan(0.0, node.storage.layout.since)
-            node.storage._repair._coverage.end_scan()
+            node.storage._repair._core.begin_scan(0.0)
+            node.storage._repair._core.end_scan()
 
         async def count_once() -> NodeInventory:
             if not counted:

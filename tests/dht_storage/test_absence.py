@@ -25,7 +25,7 @@ async def test_a_node_that_returns_after_a_week_restores_no_garbage_and_catches_
     cluster, monkeypatch
 ):
     often = "capacity.space.EVICTION_INTERVAL_S", "repair.scrub.CHECK_INTERVAL_S"
-    for interval in (*often, "repair.lost.INTERVAL_S"):
+    for interval in (*often, "repair.lost.INTERVAL_S", "repair.repair.WATCH_S"):
         monkeypatch.setattr(f"peerdisco_dht.{interval}", 3600.0)  # else most of the work
     loop = asyncio.get_running_loop()
     cluster.wall_time = lambda: 1.5e9 + loop.time()

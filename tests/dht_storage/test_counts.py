@@ -8,8 +8,10 @@ import pytest
 from peerdisco_dht import Durability, RemoveNodes
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_dht.blobs.putting import PutOptions
+from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.context import StorageContext
-from peerdisco_dht.repair import lost, missing, repair, shortages
+from peerdisco_dht.errors import Unavailable
+from peerdisco_dht.repair import core, lost, missing, repair
 from peerdisco_dht.tags.head import segments
 from tests.dht_storage.collecting import collect
 from tests.dht_storage.conftest import CONFIG, in_cluster
@@ -102,8 +104,8 @@ async def test_blobs_that_a_full_disk_refuses_are_counted_until_space_returns(
     cluster, monkeypatch, limit
 ):
     if limit:
-        monkeypatch.setattr(shortages, "SHORTAGES_MAX", limit)
-        monkeypatch.setattr(repair, "URGENT_MAX", limit)
+        monkeypatch.setattr(core, "RECORDS_MAX", limit)
+        monkeypatch.setattr(core, "PENDING_MAX", limit)
     disk = cluster[2].disk
     total_bytes = disk.total_bytes
     disk.files["filler"] = bytearray(1000)
@@ -123,13 +125,70 @@ async def test_blobs_that_a_full_disk_refuses_are_counted_until_space_returns(
 
 @in_cluster(3, config=UNSCANNED)
 async def test_a_short_outage_during_many_uploads_leaves_no_shortage(cluster, monkeypatch):
-    monkeypatch.setattr(repair, "URGENT_MAX", 4)
+    monkeypatch.setattr(core, "PENDING_MAX", 4)
+    monkeypatch.setattr(core, "RECORDS_MAX", 4)
     await asyncio.sleep(5.0)
     cluster.network.island[cluster[2].id] = 1
     blobs = await put_many(cluster, 30)
     await asyncio.sleep(300.0)
     cluster.network.island.clear()
     await cluster.eventually(lambda: all_in_place(cluster, blobs) and is_calm(cluster), 40.0)
+
+
+async def start_outage(cluster, blob_count):
+    """Store blobs, and stop the third node until the survivors have counted them."""
+    blobs = await fill(cluster, blob_count, 100)
+    await cluster.crash("n2")
+    await cluster.eventually(lambda: lacking(cluster) == blob_count, 30.0)
+    await asyncio.sleep(10.0)
+    return blobs
+
+
+@pytest.mark.quick
+@in_cluster(3, config=UNSCANNED)
+async def test_copies_that_only_a_dead_node_lacks_are_hardly_checked_until_it_returns(
+    cluster, monkeypatch
+):
+    monkeypatch.setattr(repair, "BATCH_MAX", 2)
+    blobs = await start_outage(cluster, 30)
+    asked = []
+    hold = Sender.hold
+
+    async def count_holds(sender, node, holds):
+        asked.extend(holds)
+        return await hold(sender, node, holds)
+
+    monkeypatch.setattr(Sender, "hold", count_holds)
+    await asyncio.sleep(3 * repair.SLOW_POLL_S)
+    assert 0 < len(asked) <= 3 * 2 * 2, "three slow polls of one batch on each survivor"
+    blobs += await put_many(cluster, 5)
+    await cluster.eventually(lambda: lacking(cluster) == 35, 5.0)
+    cluster.start("n2")
+    await cluster.eventually(lambda: all_in_place(cluster, blobs) and is_calm(cluster), 10.0)
+
+
+@in_cluster(3, config=UNSCANNED)
+async def test_a_waiting_blob_is_repaired_although_no_node_reports_its_next_loss(
+    cluster, monkeypatch
+):
+    monkeypatch.setattr(repair, "BATCH_MAX", 2)
+    blobs = await start_outage(cluster, 6)
+    for blob in blobs:
+        await cluster[1].storage._blob_store.drop(blob)
+    await cluster.eventually(lambda: all(map(cluster[1].holds, blobs)), 7 * repair.SLOW_POLL_S)
+
+
+@in_cluster(3, config=UNSCANNED)
+async def test_a_waiting_blob_stops_counting_when_it_is_deleted(cluster, monkeypatch):
+    monkeypatch.setattr(repair, "SLOW_POLL_S", 1e9)
+    blobs = cluster[0].storage.blobs
+    blob = (await blobs.put_bytes(b"result", owner="job", durability=Durability.ALL)).id
+    await asyncio.sleep(30.0)
+    await cluster.crash("n2")
+    await cluster.eventually(lambda: lacking(cluster) == 1, 30.0)
+    await asyncio.sleep(10.0)
+    await blobs.delete(blob, owner="job")
+    assert is_calm(cluster)
 
 
 @in_cluster(3, config=UNSCANNED)
@@ -223,6 +282,28 @@ async def test_a_request_for_a_search_is_repeated_if_it_is_lost(cluster, monkeyp
         node.disk.files.clear()
     searches = [node.storage.lost_blobs for node in nodes]
     await cluster.eventually(lambda: any(s.findings and s.findings.blobs for s in searches), 120.0)
+
+
+@in_cluster(3, config=UNSCANNED)
+async def test_each_series_of_failed_searches_causes_one_warning(cluster, monkeypatch, caplog):
+    search = lost.LostBlobs._search
+    failures = 0
+
+    async def search_unreliably(self, earlier):
+        nonlocal failures
+        if failures:
+            failures -= 1
+            raise Unavailable("the tags cannot be listed")
+        return await search(self, earlier)
+
+    monkeypatch.setattr(lost.LostBlobs, "_search", search_unreliably)
+    limit = lost.WARNING_FAILURES
+    for count, total in ((limit - 1, 0), (limit - 1, 0), (3 * limit, 1), (limit, 2)):
+        failures = count
+        await asyncio.sleep(60.0)
+        assert not failures
+        warnings = [record.message for record in caplog.records if record.levelname == "WARNING"]
+        assert total == sum("event=lost_blob_search_failed" in message for message in warnings)
 
 
 @in_cluster(1, config=UNSCANNED)

@@ -39,7 +39,7 @@ from peerdisco_dht.blobs.putting import BlobInfo, Putter
 from peerdisco_dht.blobs.reading import BlobReader
 from peerdisco_dht.capacity.space import SpaceState
 from peerdisco_dht.kademlia.service import Kademlia
-from peerdisco_dht.repair import repair
+from peerdisco_dht.repair import core as repair_core
 from peerdisco_dht.repair.missing import MissingCopies
 from peerdisco_election.core import Core
 from peerdisco_gossip.merger import ClaimMerger
@@ -341,7 +341,7 @@ def test_dead_machine_that_seems_alive_during_recovery_is_a_violation(
 @pytest.mark.quick
 def test_a_corrupt_copy_that_is_not_replaced_is_a_violation(monkeypatch):
     damage(monkeypatch, MissingCopies, "_on_lost", lambda *_: None)
-    monkeypatch.setattr(repair, "ABSENCE_S", 1000.0)  # The broken machine would cause a scan.
+    monkeypatch.setattr(repair_core, "ABSENCE_S", 1000.0)  # The broken machine would cause a scan.
     knobs = {"storage.repair_interval_s": 1000.0, "storage.scrub_period_s": 5.0}
     rot = Fault(1.9, "bit_rot", "n2", {"files": 3})
     assert "is not on its replicas ['n2']" in unrest(rot, monkeypatch, work=["blobs"], knobs=knobs)

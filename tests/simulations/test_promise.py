@@ -41,7 +41,7 @@ def test_the_status_reports_no_fault_tolerance_while_data_moves():
         until(world, lambda: len(spread.node("n1").storage.layout.nodes) == 5, 20.0)
         moving = spread.node("n1").storage.layout.since
         while any(
-            node.storage.layout.previous or node.storage._repair._coverage._since < moving
+            node.storage.layout.previous or node.storage._repair._core._scanned_placement < moving
             for node in map(spread.node, NAMES)
         ):
             assert [0] * 5 == [each.can_lose for each in verdicts(spread, *NAMES)]

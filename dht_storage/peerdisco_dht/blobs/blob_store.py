@@ -84,6 +84,7 @@ class BlobStore:
         self._lost_listeners: list[Callable[[str], None]] = []
         self._missing_listeners: list[Callable[[str], None]] = []
         self._stored_listeners: list[Callable[[str], None]] = []
+        self._change_listeners: list[Callable[[str, BlobRow | None], None]] = []
         self._claim_listeners: list[Callable[[str], None]] = []
         self._suspects: dict[str, None] = {}
         self.stored_bytes = 0
@@ -108,6 +109,10 @@ class BlobStore:
     def on_stored(self, listener: Callable[[str], None]) -> None:
         """Call `listener` with a blob's ID whenever a copy of it has been written here."""
         self._stored_listeners.append(listener)
+
+    def on_changed(self, listener: Callable[[str, BlobRow | None], None]) -> None:
+        """Call `listener` with a blob's ID and its new index entry whenever that entry changes."""
+        self._change_listeners.append(listener)
 
     def on_claimed(self, listener: Callable[[str], None]) -> None:
         """Call `listener` with an owner's name whenever that owner pins a local blob.
@@ -632,6 +637,8 @@ class BlobStore:
             ]
         )
         self._announce_claims(added)
+        for listener in self._change_listeners:
+            listener(blob, new)
 
     def _announce_claims(self, owners: Sequence[str]) -> None:
         for owner in owners:

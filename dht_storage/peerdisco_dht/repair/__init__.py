@@ -1,4 +1,4 @@
 """Keeps the right number of intact copies of every blob on the right nodes.
 
-`repair.py` explains how missing copies are found and sent. `scrub.py` detects corruption.
+Start with `core.py` and `rules.py`, which `repair.py` drives. `scrub.py` detects corruption.
 """

@@ -60,7 +60,7 @@ class RepairProgress(Message, frozen=True, array_like=True):
         walk_s: The estimated seconds until the scan ends, or -1 if unknown.
         scarce: The IDs of a few blobs with the fewest copies.
         needs_zone: True if some blob has all its copies in one zone, although it should not.
-        lacking: This node's share of the number of blobs that lack any copy (`shortages.py`).
+        lacking: This node's share of the number of blobs that lack any copy (`rules.py`).
         lacking_copies: The lowest number of copies of a blob here that lacks any, or 0 if none.
         is_counting: True if further blobs may lack copies, which a scan will find.
         missing_files: How many files the node has recently found missing from its disk.
@@ -113,7 +113,7 @@ class Backlog:
     def __len__(self) -> int:
         return len(self._known)
 
-    def __contains__(self, blob: str) -> bool:
+    def __contains__(self, blob: object) -> bool:
         """Return True if a transfer of `blob` is waiting or in progress."""
         return blob in self._nodes
 

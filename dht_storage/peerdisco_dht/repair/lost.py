@@ -41,6 +41,8 @@ TAGS_MAX = 100
 """Maximum number of affected tags that are remembered. With more, all tags are read each time."""
 RETRY_S_MAX = 60.0
 """The longest pause between short searches, while tags cannot be read or nodes do not respond."""
+WARNING_FAILURES = 5
+"""A search may fail while nodes come and go. This many failures in a row cause one warning."""
 TAGS_AT_A_TIME = 256
 CHECKS_AT_ONCE = 8
 REGISTER = "lost-blobs"
@@ -108,6 +110,7 @@ class LostBlobs:
         self._registers = registers
         self._is_first = is_first
         self._due = asyncio.Event()
+        self._failures = 0
         context.serve(SEARCH, self._serve_search)
 
     async def check_page(self, prefix: str, after: str, limit: int) -> CheckedTags:
@@ -144,11 +147,14 @@ class LostBlobs:
                 await asyncio.sleep(INTERVAL_S)
                 if not self._is_first():
                     self.findings = None
+                    self._failures = 0
                     continue
                 try:
                     await self._search_while_first()
                 except (StorageError, BadMessage) as error:
-                    logger.debug(f"event=findings_unavailable {error=}")
+                    self._failures += 1
+                    log = logger.warning if self._failures == WARNING_FAILURES else logger.debug
+                    log(f"event=lost_blob_search_failed attempts={self._failures} {error=}")
 
     async def _serve_search(self, _peer: NodeId, _request: Nothing) -> Nothing:
         self._due.set()
@@ -181,6 +187,7 @@ class LostBlobs:
                 findings = await self._save(replace(findings, is_searching=True, given_up=given_up))
                 self._due.clear()
             findings = await self._save(await self._search(findings))
+            self._failures = 0
             if not findings.is_searching:
                 backoff.reset()
             pause_s = backoff.next() if findings.is_searching else RECHECK_S

@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Mapping, Sequence
-from itertools import takewhile
+from dataclasses import dataclass
 
 from peerdisco_common.backoff import Backoff
 from peerdisco_dht.blobs.blob_store import BlobStore
@@ -26,7 +26,7 @@ from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.repair.coverage import ScarceBlobs
+from peerdisco_dht.repair.rules import is_at_risk
 
 logger = logging.getLogger(__name__)
 
@@ -67,6 +67,18 @@ async def request_search(context: StorageContext) -> None:
             context.background.start(retry(silent))
 
 
+@dataclass(slots=True)
+class LostCopy:
+    """A copy that this node has lost. It is *handed over* once a holder knows of the loss."""
+
+    backoff: Backoff
+    copies_at_risk: int
+    """The number of surviving copies if that is dangerously low, and otherwise 0."""
+    due: float = 0.0
+    """When to ask for the copy next, or when to stop reporting it once it is handed over."""
+    is_handed_over: bool = False
+
+
 class MissingCopies:
     """Requests replacements for the blobs that are corrupt, unreadable or missing on this node.
 
@@ -77,13 +89,9 @@ class MissingCopies:
     def __init__(self, context: StorageContext, blob_store: BlobStore) -> None:
         self._context = context
         self._blob_store = blob_store
-        self._lost: dict[str, tuple[float, Backoff]] = {}
-        """For each lost copy, when to ask for it next, and how long to wait after that."""
-        self._handed_over: dict[str, float] = {}
-        """For each lost copy that another node has been told of, when to stop reporting it."""
+        self._lost: dict[str, LostCopy] = {}
         self._unasked: dict[NodeId, None] = {}
         """The nodes that must still be asked to scan."""
-        self._rarest = ScarceBlobs()
         self._due = asyncio.Event()
         self.news = asyncio.Event()
         blob_store.on_lost(self._on_lost)
@@ -94,13 +102,16 @@ class MissingCopies:
         while True:
             self._due.clear()
             now = loop.time()
-            due = [blob for blob, (at, _) in self._lost.items() if at <= now][:BATCH_MAX]
+            for blob, copy in list(self._lost.items()):
+                if copy.is_handed_over and copy.due <= now:
+                    del self._lost[blob]
+            due = [blob for blob, copy in self._lost.items() if copy.due <= now][:BATCH_MAX]
             if due or self._unasked:
                 await self._ask_for_scans()
                 await self._find_copies(due)
                 await asyncio.sleep(self._context.config.retry_s)
                 continue
-            first = min((at for at, _ in self._lost.values()), default=None)
+            first = min((copy.due for copy in self._lost.values()), default=None)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(first):
                     await self._due.wait()
@@ -110,8 +121,12 @@ class MissingCopies:
 
         The result is 0 if all of these blobs have enough copies.
         """
-        self._end_handovers()
-        return self._rarest.fewest(self._needs_copy)
+        at_risk = [blob for blob, copy in self._lost.items() if copy.copies_at_risk]
+        for blob in sorted(at_risk, key=lambda blob: self._lost[blob].copies_at_risk):
+            if self._needs_copy(blob):
+                return self._lost[blob].copies_at_risk
+            self._lost[blob].copies_at_risk = 0
+        return 0
 
     def _needs_copy(self, blob: str) -> bool:
         """Return False if a lost copy has been replaced, or if its owners have released it."""
@@ -122,14 +137,7 @@ class MissingCopies:
     @property
     def is_asking(self) -> bool:
         """Whether the other nodes may still count a copy that this node has lost."""
-        self._end_handovers()
-        return bool(self._lost or self._handed_over or self._unasked)
-
-    def _end_handovers(self) -> None:
-        now = asyncio.get_running_loop().time()
-        for blob in [*takewhile(lambda blob: self._handed_over[blob] <= now, self._handed_over)]:
-            del self._handed_over[blob]
-            self._rarest.forget(blob)
+        return bool(self._lost or self._unasked)
 
     async def replicated_elsewhere(self, blobs: Sequence[str]) -> set[str]:
         """Return the subset of `blobs` that have a confirmed replica on another node.
@@ -138,29 +146,17 @@ class MissingCopies:
 
         At most BATCH_MAX blobs may be given.
         """
-        replica_sets = {
-            blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
-        }
-        return set(await self.replicas_among(replica_sets))
-
-    async def replicas_among(
-        self, nodes_by_blob: Mapping[str, Sequence[NodeId]]
-    ) -> dict[str, list[NodeId]]:
-        """Find out which of the given nodes have a replica of each blob.
-
-        This node is never asked, and blobs without any replica are omitted.
-        """
-        held, _ = await self.ask(nodes_by_blob, report_only=True)
-        return held
+        replica_sets = {blob: self._find_replica_set(blob) for blob in blobs}
+        held, _ = await self.ask(replica_sets, report_only=True)
+        return set(held)
 
     def _on_lost(self, blob: str) -> None:
         if len(self._lost) >= BATCH_MAX:
             self._unasked = dict.fromkeys(self._context.members.alive())
         if len(self._lost) < LOST_MAX:
             retry_s = self._context.config.retry_s
-            self._handed_over.pop(blob, None)
-            self._lost[blob] = (0.0, Backoff(retry_s, max(retry_s, RETRY_S_MAX)))
-            self._record_copies(blob, 1)
+            backoff = Backoff(retry_s, max(retry_s, RETRY_S_MAX))
+            self._lost[blob] = LostCopy(backoff, self._count_if_at_risk(blob, 1))
             self._due.set()
 
     async def _ask_for_scans(self) -> None:
@@ -175,9 +171,7 @@ class MissingCopies:
 
         A blob whose fate remains unknown is tried again later.
         """
-        replica_sets = {
-            blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
-        }
+        replica_sets = {blob: self._find_replica_set(blob) for blob in blobs}
         lost = [blob for blob in blobs if self._needs_copy(blob)]
         held, silent = await self.ask({blob: replica_sets[blob] for blob in lost})
         rest = [blob for blob in lost if blob not in held]
@@ -191,25 +185,25 @@ class MissingCopies:
         if nowhere and not (silent or silent_elsewhere):
             logger.warning(f"event=no_copy_found blobs={len(nowhere)} first={nowhere[0]}")
             await request_search(self._context)
-        self._end_handovers()
         now = asyncio.get_running_loop().time()
         for blob in blobs:
-            _, backoff = self._lost.pop(blob)
+            copy = self._lost.pop(blob)
             holders = held.get(blob) or held_elsewhere.get(blob, [])
-            is_unsure = blob in nowhere and (blob in silent or blob in silent_elsewhere)
-            if is_unsure:
-                self._lost[blob] = (now + backoff.next(), backoff)
-            elif holders:
-                self._record_copies(blob, len(holders))
-                self._handed_over[blob] = now + HANDOVER_S
-            else:
-                self._rarest.forget(blob)
+            if holders:
+                at_risk = self._count_if_at_risk(blob, len(holders))
+                until = now + HANDOVER_S
+                self._lost[blob] = LostCopy(copy.backoff, at_risk, until, is_handed_over=True)
+            elif blob in silent or blob in silent_elsewhere:
+                copy.due = now + copy.backoff.next()
+                self._lost[blob] = copy
         self.news.set()
 
-    def _record_copies(self, blob: str, copies: int) -> None:
-        """Record how many other nodes have a blob that this node has lost."""
-        replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
-        self._rarest.note(blob, copies, len(replica_set), self._context.layouts.failures_tolerated)
+    def _find_replica_set(self, blob: str) -> tuple[NodeId, ...]:
+        return self._context.layouts.replica_set(partition_of_blob(blob))
+
+    def _count_if_at_risk(self, blob: str, copies: int) -> int:
+        wanted = len(self._find_replica_set(blob))
+        return copies if is_at_risk(copies, wanted, self._context.layouts.failures_tolerated) else 0
 
     async def ask(
         self, nodes_by_blob: Mapping[str, Sequence[NodeId]], *, report_only: bool = False

@@ -11,9 +11,10 @@ from peerdisco_dht.blobs.putting import BlobInfo, Putter, _Results
 from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.collection import rules
 from peerdisco_dht.collection.rules import Decision, Generation
-from peerdisco_dht.repair.coverage import ScarceBlobs
+from peerdisco_dht.repair import missing
+from peerdisco_dht.repair import rules as repair_rules
+from peerdisco_dht.repair.core import RepairCore
 from peerdisco_dht.repair.file_check import FileCheck
-from peerdisco_dht.repair.repair import Repair
 from peerdisco_sim.campaign.swarm import RARE_SCANS
 from peerdisco_sim.planted.bug import bug, focus_schedule, put, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
@@ -139,12 +140,13 @@ def _lacking_third_copies(seed: int) -> Schedule:
 @bug("B1 blob lost", schedule=_lacking_third_copies)
 def two_promised_early() -> None:
     """Plant a bug that claims two nodes may fail while some blobs have only two copies."""
-    original = ScarceBlobs.note
+    original = repair_rules.is_at_risk
 
-    def note(self: ScarceBlobs, blob: str, copies: int, wanted: int, _tolerated: int = 0) -> bool:
-        return original(self, blob, copies, wanted)
+    def is_at_risk(copies: int, wanted: int, _tolerated: int) -> bool:
+        return original(copies, wanted, 0)
 
-    put(ScarceBlobs, "note", note)
+    put(repair_rules, "is_at_risk", is_at_risk)
+    put(missing, "is_at_risk", is_at_risk)
 
 
 def _losing_files(seed: int) -> Schedule:
@@ -185,4 +187,4 @@ def _repeating(seed: int) -> Schedule:
 @bug("V4", schedule=_repeating)
 def purged_blob_lacks_copies() -> None:
     """Plant a bug that keeps reporting the shortage of a blob which has since been purged."""
-    put(Repair, "_forget", lambda _self, _blob: None)
+    put(RepairCore, "forget", lambda _self, _blob: None)

@@ -136,5 +136,5 @@ def _compare(nodes: dict[str, Node], truth: dict[str, int]) -> str:
             return f"V4: {name} reports {claim}, but {actual}"
     # Gossip only carries the magnitude of each node's number, and a request polls the nodes.
     permanent = (node for node in nodes.values() if not node.config.is_ephemeral)
-    counted = sum(node.storage._repair._shortages.counted for node in permanent)
+    counted = sum(node.storage._repair._core.count_lacking() for node in permanent)
     return f"V4: the nodes count {counted} blobs, but {actual}" if counted != len(truth) else ""
