@@ -41,13 +41,11 @@ class LostDirectory(MustRejoin):
     """The data directory was deleted or replaced while the node was running.
 
     Attributes:
-        node: The name of the node, which the directory no longer contains.
-        node_id: The ID of the node. Another node may have the same name.
+        node_id: The ID of the node, which the directory no longer contains.
     """
 
-    def __init__(self, message: str, node: str = "", node_id: str = "") -> None:
+    def __init__(self, message: str, node_id: str = "") -> None:
         super().__init__(message)
-        self.node = node
         self.node_id = node_id
 
 

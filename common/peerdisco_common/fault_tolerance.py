@@ -34,6 +34,7 @@ from peerdisco_common.units import span
 NODES_FOR_SAFETY = 3
 TAGS_SHOWN_MAX = 3
 NODES_SHOWN_MAX = 8
+SILENT = (MemberState.DEAD, MemberState.SUSPECT)
 READ_ONLY = "read-only"
 """The value of `MemberView.space` for a node that accepts no new data."""
 
@@ -113,19 +114,20 @@ def _of_permanent(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict
     """Assess the cluster's fault tolerance, counting only the nodes that are not ephemeral."""
     alive = [member for member in members if member.state is MemberState.ALIVE]
     stores = [member for member in members if member.storage] or alive
-    silent = [
-        member for member in stores if member.state in (MemberState.DEAD, MemberState.SUSPECT)
-    ]
-    copies = min(facts.replicas, len(stores)) - len(silent)
+    silent = [member for member in stores if member.state in SILENT]
+    missing = [member for member in stores if member.state in SILENT or member.fault]
+    copies = min(facts.replicas, len(stores)) - len(missing)
     if facts.copies >= 0:
         copies = min(copies, facts.copies)
     verdict = replace(_base_verdict(facts, alive, stores, silent), copies=max(0, copies))
+    if faulty := _select_faulty(members):
+        verdict = _with_faults(verdict, faulty)
     if facts.single_copies:
         verdict = _with_single_copies(verdict, facts.single_copies)
-    if facts.double_copies and verdict.can_lose and verdict.can_lose + len(silent) > 1:
+    if facts.double_copies and verdict.can_lose and verdict.can_lose + len(missing) > 1:
         verdict = _with_double_copies(verdict, facts)
     if facts.zones is not None and verdict.level is not Level.DANGER:
-        verdict = _with_zones(verdict, facts.zones, silent)
+        verdict = _with_zones(verdict, facts.zones, missing)
     if facts.lost_zones:
         verdict = _with_lost_zones(verdict, facts.lost_zones)
     verdict = _with_blobs(verdict, facts, silent)
@@ -139,18 +141,22 @@ def _base_verdict(
     stores: Sequence[MemberView],
     silent: Sequence[MemberView],
 ) -> Verdict:
-    # `margin` is how many more nodes may fail. Nodes that do not respond have already used up part
+    # `margin` is how many more nodes may fail. Silent and faulty nodes have already used up part
     # of it, and pending repairs may lower it further. Below 0, some data is unavailable.
-    usual = (min(max(facts.replicas, facts.register_replicas), len(stores)) - 1) // 2 - len(silent)
+    faulty_stores = [member for member in _select_faulty(alive) if member in stores]
+    tolerated = (min(max(facts.replicas, facts.register_replicas), len(stores)) - 1) // 2
+    usual = tolerated - len(silent) - len(faulty_stores)
     margin = min([usual, *(lack.can_lose for lack in facts.lacking)])
     count = plural(len(alive), "node") + " alive"
+    if faulty := _select_faulty(alive):
+        count += f", {len(faulty)} of them faulty ({_describe_nodes(faulty)})"
     uses = Counter(_list_names([*alive, *silent]))
     down = [member.name if uses[member.name] == 1 else member.id for member in silent]
     if facts.stuck:
         return _stuck(count, facts.stuck, down or facts.awaited)
     if facts.awaited:
         return _incomplete(count, facts.awaited)
-    if silent:
+    if silent or faulty_stores:
         if facts.zones is not None and facts.zones.survives_outage:
             margin = max(margin, 0)
         suspects = [member for member in silent if member.state is MemberState.SUSPECT]
@@ -158,6 +164,8 @@ def _base_verdict(
         # A suspected node may only be slow. Do not report an outage that depends on suspects.
         if margin < 0 and suspects and (survives_deaths or usual + len(suspects) >= 0):
             return _in_doubt(count, silent, suspects)
+        if not silent:
+            return _report_margin(count, margin)
         return _report_silent_nodes(count, silent, down, margin, facts.lacking)
     if len(stores) + len(facts.joining) < NODES_FOR_SAFETY:
         return _small(count, stores, facts)
@@ -211,9 +219,9 @@ def _tag_names(tags: Sequence[str]) -> str:
     return ", ".join(tags[:TAGS_SHOWN_MAX]) + (" and others" if tags[TAGS_SHOWN_MAX:] else "")
 
 
-def _with_zones(verdict: Verdict, zones: ZoneFacts, silent: Sequence[MemberView]) -> Verdict:
+def _with_zones(verdict: Verdict, zones: ZoneFacts, missing: Sequence[MemberView]) -> Verdict:
     """Add to a fault tolerance verdict whether the cluster can survive losing a whole zone."""
-    if silent or not verdict.can_lose:
+    if missing or not verdict.can_lose:
         return _adding(verdict, "For now it cannot lose a whole zone.")
     if zones.obstacle:
         return _adding(verdict, f"It cannot lose a whole zone: {zones.obstacle}.")
@@ -362,26 +370,54 @@ def _report_silent_nodes(
     `margin` is the number of further nodes that the cluster can afford to lose. `down` identifies
     the silent nodes in a command.
     """
-    headline = f"{count}, {len(silent)} not responding ({few(_list_names(silent))})"
-    if margin > 0:
-        return Verdict(
-            level=Level.WARNING,
-            headline=f"{headline}; can lose {margin} more without losing data or jobs",
-            can_lose=margin,
-        )
+    headline = f"{count}, {len(silent)} not responding ({_describe_nodes(silent)})"
+    detail = ""
     if margin == 0:
-        return Verdict(
-            level=Level.WARNING,
-            headline=f"{headline}; everything works, but no other node may fail",
-            detail="If another node fails now, some jobs and tags become unavailable. If a "
-            f"machine is permanently lost, remove it: `{_build_recover_command(down)}`."
-            + (f" Also pending: {_describe(lacks)}." if lacks else ""),
+        detail = (
+            "If another node fails now, some jobs and tags become unavailable. If a machine is "
+            f"permanently lost, remove it: `{_build_recover_command(down)}`."
         )
-    return Verdict(
-        level=Level.DANGER,
-        headline=f"{headline}; some jobs and tags are unavailable",
-        detail="Acknowledged data is still on the disks of these nodes: restart one of them. "
-        + _advise_recovery(down),
+        if lacks:
+            detail += f" Also pending: {_describe(lacks)}."
+    elif margin < 0:
+        detail = "Acknowledged data is still on the disks of these nodes: restart one of them. "
+        detail += _advise_recovery(down)
+    return replace(_report_margin(headline, margin), detail=detail)
+
+
+def _report_margin(nodes: str, margin: int) -> Verdict:
+    """Return the verdict for a cluster that lacks nodes, and can lose `margin` further nodes."""
+    if margin < 0:
+        return Verdict(level=Level.DANGER, headline=f"{nodes}; some jobs and tags are unavailable")
+    outlook = "everything works, but no other node may fail"
+    if margin:
+        outlook = f"can lose {margin} more without losing data or jobs"
+    return Verdict(level=Level.WARNING, headline=f"{nodes}; {outlook}", can_lose=margin)
+
+
+def _with_faults(verdict: Verdict, faulty: Sequence[MemberView]) -> Verdict:
+    """Put the advice for faulty nodes first, because a restart does not mend such a node."""
+    advice = (
+        f"Repair {few(_list_names(faulty))}, because requests that reach a faulty node can fail. "
+        "For a disk, read the kernel's log. For TCP, check the firewalls and the MTU at both ends."
+    )
+    return replace(
+        verdict,
+        level=Level.WARNING if verdict.level is Level.GOOD else verdict.level,
+        detail=f"{advice} {verdict.detail}".rstrip(),
+    )
+
+
+def _select_faulty(members: Sequence[MemberView]) -> list[MemberView]:
+    return [member for member in members if member.fault]
+
+
+def _describe_nodes(members: Sequence[MemberView]) -> str:
+    """List the names of a few nodes, each with its fault if it has one."""
+    names = _list_names(members)
+    faults = (member.fault for member in members)
+    return few(
+        [f"{name}: {fault}" if fault else name for name, fault in zip(names, faults, strict=True)]
     )
 
 
@@ -421,4 +457,5 @@ def summarize(facts: ClusterFacts, members: Sequence[MemberView]) -> ClusterView
         dead=states.count(MemberState.DEAD),
         slots=sum(member.slots for member in working),
         slots_busy=sum(member.slots_busy for member in working),
+        faulty=len(_select_faulty(working)),
     )

@@ -26,9 +26,9 @@ STATUS_RETRY_S = 2.0
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with status 1 if a node is dead, the cluster has split, data is unavailable or "
-    "cannot be stored, a schedule has a problem, a secret cannot be decrypted, or a notification "
-    "was not delivered.",
+    help="Exit with status 1 if a node is dead or faulty, the cluster has split, data is "
+    "unavailable or cannot be stored, a schedule has a problem, a secret cannot be decrypted, or a "
+    "notification was not delivered.",
 )
 @client_command
 def status(check: bool, cluster: Cluster, output: Printer) -> None:
@@ -51,7 +51,8 @@ def status(check: bool, cluster: Cluster, output: Printer) -> None:
 
 def _needs_attention(view: ClusterView) -> bool:
     facts = view.facts
-    is_broken = view.verdict.level == "danger" or view.dead or facts.lost_blobs or not facts.ready
+    lost_nodes = view.dead + view.faulty
+    is_broken = view.verdict.level == "danger" or lost_nodes or facts.lost_blobs or not facts.ready
     schedules = facts.failed_schedules + facts.held_schedules + facts.overdue_schedules
     will_fail = not facts.can_store or set(facts.hazards) - {"disk_low"}
     return bool(is_broken or will_fail or schedules or facts.undelivered_notifications)
@@ -122,7 +123,7 @@ def _builds(members: Sequence[MemberView]) -> str:
 
 def _state(member: MemberView) -> str:
     more = ("ephemeral" * member.ephemeral, member.drain, "paused" * bool(member.paused))
-    return ", ".join(filter(None, (member.state.value, *more)))
+    return ", ".join(filter(None, (member.state.value, "faulty" * bool(member.fault), *more)))
 
 
 @click.group(invoke_without_command=True, params=list_nodes.params)

@@ -60,6 +60,7 @@ from peerdisco.node.output_cache.sweeper import ReuseConfig, Sweeper
 from peerdisco.node.peers import Peers
 from peerdisco.node.recovery import rollback
 from peerdisco.node.recovery.directory_watch import DirectoryWatch
+from peerdisco.node.recovery.probes import Probes
 from peerdisco.node.recovery.recovery import ClusterRecovery
 from peerdisco.node.recovery.survivors import Survivors
 from peerdisco.node.runner import ExecutionConfig, JobServices, Runner
@@ -259,6 +260,9 @@ class Node:
         self.pauses = Pauses(me, machine.disk, self.peers, self.membership, machine.wall_time)
         self.slots = Slots(config.slots, machine.disk, self.peers, self.membership, self._on_slots)
         self._clock = ClockCheck(me, self.peers, self.membership, machine.wall_time)
+        self._probes = Probes(
+            machine.disk, self.peers, self.membership, lambda: len(self.storage.layout.nodes) < 2
+        )
         self.runner = self._make_runner()
         coordination = self._coordination_config()
         self._wire = coordination.wire
@@ -289,7 +293,7 @@ class Node:
         self.rollback_guard = rollback.RollbackGuard(
             machine, log, index, self.peers, self.membership, lambda: self.storage.layout
         )
-        self.directory_watch = DirectoryWatch(machine.disk, self.identity, self.config.name)
+        self.directory_watch = DirectoryWatch(machine.disk, self.identity)
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         damaged = partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, self._members.alive, damaged, rebuilders)
@@ -364,7 +368,7 @@ class Node:
         return Groups(
             self.identity.node_id,
             log,
-            Network(self.peers.links, datagrams, self._address_of),
+            Network(self.peers.links, datagrams, self._find_heartbeat_address),
             self._machine.rng("election"),
             self._with_overrides("raft", RaftConfig()),
             generation=self.identity.generation,
@@ -596,6 +600,7 @@ class Node:
             ]
             if not self.config.is_ephemeral:
                 services.append(tasks.create_task(self.rollback_guard.run()))
+                services.append(tasks.create_task(self._probes.run()))
             if self.config.watches_directory:
                 services.append(tasks.create_task(self.directory_watch.run()))
             cluster_services: list[asyncio.Task[None]] = []
@@ -689,6 +694,8 @@ class Node:
 
     async def _announce_stop(self) -> None:
         """Tell the cluster that this node is stopping. An ephemeral node leaves for good."""
+        if any(store.failure for store in self._stores):
+            self._probes.announce_failed_store()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_GRACE_S):
                 if self.config.is_ephemeral:
@@ -827,6 +834,13 @@ class Node:
 
     def _address_of(self, node: str) -> Address | None:
         return self.membership.address_of(node)
+
+    def _find_heartbeat_address(self, node: str) -> Address | None:
+        """Return the UDP address for Raft's heartbeats, or None to send them over TCP.
+
+        Over UDP, a leader whose TCP is blocked would keep its groups without committing anything.
+        """
+        return None if self._probes.is_unreached(node) else self._address_of(node)
 
     def _list_other_members(self) -> list[Member]:
         """Return the other live members that are not ephemeral."""

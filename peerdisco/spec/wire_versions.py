@@ -117,6 +117,7 @@ class Feature(enum.Enum):
     WEB_ARCHIVES = 9, "Tasks read WARC and WET files."
 
     STATEMENTS = 10, "One task may run a whole query as one SQL statement, with several slots."
+    PROBES = 10, "Nodes probe their disks and each other's TCP ports, and gossip lasting faults."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -147,3 +147,21 @@ def test_a_lost_zone_is_a_warning_even_after_the_layout_has_dropped_it():
 def test_the_advised_command_uses_ids_for_nodes_with_equal_names():
     nodes = [msgspec.structs.replace(node, name="vm") for node in members(1, dead=2)]
     assert f"`peerdisco recover {nodes[1].id} {nodes[2].id}`" in judge(FACTS, nodes).detail
+
+
+@pytest.mark.parametrize(
+    ("alive", "dead", "replicas", "level", "can_lose", "words"),
+    [
+        (3, 0, 3, Level.WARNING, 0, "3 nodes alive, 1 of them faulty (n0: no disk); everything"),
+        (7, 0, 5, Level.WARNING, 1, "faulty (n0: no disk); can lose 1 more"),
+        (2, 1, 3, Level.DANGER, 0, "1 not responding (n2); some jobs and tags are unavailable"),
+    ],
+)
+def test_a_faulty_node_does_not_count(alive, dead, replicas, level, can_lose, words):
+    first, *others = members(alive, dead)
+    facts = msgspec.structs.replace(FACTS, register_replicas=replicas)
+    verdict = judge(facts, [msgspec.structs.replace(first, fault="no disk"), *others])
+    assert (verdict.level, verdict.can_lose) == (level, can_lose)
+    assert words in verdict.headline
+    assert verdict.detail.startswith("Repair n0")
+    assert "recover n0" not in verdict.detail

@@ -56,6 +56,13 @@ ASKED_FOR = (
     "unlimited-extra-slots",
     "hidden-extra-tasks",
     "extra-tasks-repay-each-other",
+    "read-only-disk-taken-for-full",
+    "full-disk-taken-for-broken",
+    "only-open-connections-probed",
+    "blocked-node-blames-its-peers",
+    "blocked-node-believed",
+    "unfenced-archive",
+    "second-archive-collected",
 )
 
 

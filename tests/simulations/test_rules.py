@@ -392,20 +392,6 @@ def test_blobs_stored_after_archiving_may_be_deleted_unless_archived_later():
     assert verdicts.taken() == ["B1 blob lost"]
 
 
-def test_an_unfinished_archive_excuses_only_the_blobs_that_it_does_not_list():
-    verdicts = Verdicts()
-    rules = BlobRules(verdicts)
-    for blob in ("result", "first record", "second record"):
-        rules.acked("n1", blob, "job", ["n1", "n2"], enough=True)
-    rules.archiving("job", ["first record", "result"])
-    rules.archiving("job", ["second record", "result"])
-    rules.archived("job", ["second record", "result"])
-    rules.counted("second record", [])
-    assert verdicts.taken() == []
-    rules.counted("result", [])
-    assert verdicts.taken() == ["B1 blob lost"]
-
-
 def test_blobs_that_are_kept_and_released_are_fine():
     verdicts = Verdicts()
     rules = BlobRules(verdicts)

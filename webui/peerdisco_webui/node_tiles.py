@@ -36,6 +36,7 @@ _STATE_TROUBLES = {
     MemberState.SUSPECT: Trouble(1, "warning", "▲ suspect"),
     MemberState.LEFT: Trouble(6, "gone", "\N{FIGURE DASH} left"),
 }
+_FAULTY = Trouble(1, "danger", "✕ faulty")
 _DISK_TROUBLES = {
     "read-only": Trouble(2, "danger", "✕ disk full"),
     "low": Trouble(3, "warning", "▲ disk low"),
@@ -70,7 +71,8 @@ def build_tiles(members: Iterable[MemberView]) -> list[Tile]:
 def build_tile(member: MemberView) -> Tile:
     """Build the tile of one member."""
     is_living = member.state in (MemberState.ALIVE, MemberState.SUSPECT)
-    trouble = _STATE_TROUBLES.get(member.state) or _DISK_TROUBLES.get(member.space)
+    trouble = _STATE_TROUBLES.get(member.state)
+    trouble = trouble or (_FAULTY if member.fault else _DISK_TROUBLES.get(member.space))
     trouble = trouble or (
         _PAUSED if member.paused else _DRAIN_TROUBLES.get(member.drain, _NO_TROUBLE)
     )

@@ -97,6 +97,8 @@ class MemberView(View, frozen=True, kw_only=True):
         build: A hash of its code, as `peerdisco version` prints it; empty before 0.4.0.
         memory_used_bytes: The resident memory of the node and its tasks at its last sample; 0 if
             it is unknown.
+        fault: Why the node cannot do its work, such as a disk that refuses writes. It is empty if
+            no fault is known. A node with a fault does not count towards the fault tolerance.
     """
 
     id: str
@@ -131,6 +133,7 @@ class MemberView(View, frozen=True, kw_only=True):
     zone: str = ""
     build: str = ""
     memory_used_bytes: int = 0
+    fault: str = ""
 
 
 class PauseRequest(View, frozen=True, kw_only=True):
@@ -315,7 +318,11 @@ class Verdict(View, frozen=True, kw_only=True):
 
 
 class ClusterView(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/status`."""
+    """The response to `GET /api/v1/status`.
+
+    Attributes:
+        faulty: How many of the `alive` nodes cannot do their work.
+    """
 
     facts: ClusterFacts
     verdict: Verdict
@@ -324,6 +331,7 @@ class ClusterView(View, frozen=True, kw_only=True):
     dead: int
     slots: int
     slots_busy: int
+    faulty: int = 0
 
     def __repr__(self) -> str:
         verdict = self.verdict

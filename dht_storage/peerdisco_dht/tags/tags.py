@@ -338,13 +338,15 @@ class Tags:
         )
         return await self._write(check_name(name), action, None)
 
-    async def record(self, name: str, urls: Sequence[Sequence[str]], *, owner: str) -> TagInfo:
+    async def record(
+        self, name: str, urls: Sequence[Sequence[str]], *, owner: str, op_id: OpId | None = None
+    ) -> TagInfo:
         """Write a tag that lists the blobs of `owner`, such as a job.
 
         Unlike in other writes, a blob that no longer exists is not an error.
         """
         return await self.replace(
-            name, urls, owner=owner, missing_ok=True, caller=Caller(name=owner)
+            name, urls, op_id=op_id, owner=owner, missing_ok=True, caller=Caller(name=owner)
         )
 
     async def delete(

@@ -13,6 +13,7 @@ from __future__ import annotations
 import msgspec
 
 from peerdisco.messages import JobSpec
+from peerdisco.node.coordination.catalog.fence import Fence
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.record_messages import JobRecord, Keeper
@@ -38,7 +39,7 @@ class FinishedWork:
         self._ports = ports
         self._job_records = job_records
 
-    async def keep(self, state: JobState) -> None:
+    async def keep(self, state: JobState, fence: Fence) -> None:
         """Save an ended job's finished tasks, so that another job can reuse them. Idempotent.
 
         The job's results must already be stored as blobs.
@@ -54,7 +55,7 @@ class FinishedWork:
                 entries[task.key] = task
                 inherited.pop(task.key, None)
             if entries:
-                await self._ports.entries.keep(spec, stage, list(entries.values()))
+                await self._ports.entries.keep(spec, stage, list(entries.values()), fence.op_id())
             keeper = Keeper(resume_tag(spec.name, stage), compute_resume_deadline(state))
             async for task in in_steps(list(entries.values())):
                 if holder := _find_segment_owner(task):

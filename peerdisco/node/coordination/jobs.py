@@ -476,8 +476,13 @@ class Jobs:
         """
         if self._groups.route(name) is None and read and read[1].state is RecordState.DONE:
             return read
-        await self.kill(name, by=by)
-        await self._wait_until_over(name)
+        try:
+            await self.kill(name, by=by)
+            await self._wait_until_over(name)
+        except NoSuchJob:
+            # A former coordinator of an earlier release may have written the tag after a purge.
+            if not await self._archive.has_tag(name):
+                raise
         return None
 
     async def _delete(self, name: str, *, is_alone: bool) -> Sequence[str]:

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from peerdisco.node.coordination.catalog.archive import named_at
+from peerdisco.node.coordination.catalog.listing import MISSING
 from peerdisco.node.coordination.errors import JobUnreachable
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.needed import Needed
@@ -248,7 +249,8 @@ class Retention:
         after = ""
         while True:
             page = await self._jobs.listing.search(
-                lambda job: job.status is not JobPhase.ACTIVE,
+                # Only a user may decide to purge a job whose archive is missing.
+                lambda job: job.status is not JobPhase.ACTIVE and job.reason != MISSING,
                 after=after,
                 limit=PAGE_MAX,
                 wait_s=READ_S,

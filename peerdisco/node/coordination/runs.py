@@ -11,6 +11,7 @@ from contextlib import suppress
 
 import msgspec
 
+from peerdisco.node.coordination.catalog.fence import Fence
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.errors import JobUnreachable, NoSuchJob
 from peerdisco.node.coordination.jobs import Jobs
@@ -36,12 +37,13 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
     The function is idempotent, and raises storage errors.
     """
     tag = run_logs.journal_tag(run)
-    if not await ports.tags.exists(tag):
+    records = JobRecords(ports.registers)
+    fence = await records.read_fence(run)
+    if fence is None or not await ports.tags.exists(tag):
         return
     # After this append, no attempt can announce another job.
-    await ports.tags.append(tag, [[run_logs.CLOSED]], unique=True, owner=run)
+    await ports.tags.append(tag, [[run_logs.CLOSED]], unique=True, op_id=fence.op_id(), owner=run)
     entries = [urls[0] for urls in (await ports.tags.get(tag)).urls]
-    records = JobRecords(ports.registers)
     purges: list[str] = []
 
     async def end_job(job: str) -> None:
@@ -59,14 +61,16 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
         newest_first = run_logs.find_markers(entries, run_logs.JOB)
         await each(newest_first, end_job)
         due = set(purges)
-        await _keep_summaries(ports, jobs, run, [job for job in newest_first if job in due])
+        await _keep_summaries(ports, jobs, run, [job for job in newest_first if job in due], fence)
         for start in range(0, len(purges), PURGES_MAX):
             await jobs.purge_all(purges[start : start + PURGES_MAX], has_run_ended=True)
     except JobUnreachable as error:
         raise TimeoutError(f"cannot end the jobs of the run {run}: {error}") from error
 
 
-async def _keep_summaries(ports: Ports, jobs: Jobs, run: str, names: list[str]) -> None:
+async def _keep_summaries(
+    ports: Ports, jobs: Jobs, run: str, names: list[str], fence: Fence
+) -> None:
     """Save summaries of a program's jobs, so that the web UI can list them after a purge."""
     markers: list[list[str]] = []
 
@@ -83,4 +87,5 @@ async def _keep_summaries(ports: Ports, jobs: Jobs, run: str, names: list[str]) 
 
     await each(names[:SUMMARIES_MAX], summarize)
     if markers:
-        await ports.tags.append(run_logs.journal_tag(run), markers, unique=True, owner=run)
+        tag = run_logs.journal_tag(run)
+        await ports.tags.append(tag, markers, unique=True, op_id=fence.op_id(2), owner=run)

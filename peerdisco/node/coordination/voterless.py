@@ -15,6 +15,7 @@ from contextlib import suppress
 
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.archive import Archive
+from peerdisco.node.coordination.catalog.fence import Fence
 from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords, active_record
 from peerdisco.node.coordination.inputs.pins import InputPins
 from peerdisco.node.coordination.ports import Ports
@@ -97,11 +98,13 @@ class VoterlessJobs:
         This is idempotent, and raises storage errors. If the voters return later, they learn from
         the job record that the job is over.
         """
+        fence = Fence.of(record)
         try:
             await self._archive.read(job)  # the job may have ended just before its voters were lost
         except LookupError:
-            await self._archive.write(ArchivedJob(self._make_killed_status(job, record), None, ""))
-        await InputPins(job, self._ports, is_new=False).release()
+            killed = ArchivedJob(self._make_killed_status(job, record), None, "")
+            await self._archive.write(killed, fence)
+        await InputPins(job, self._ports, is_new=False).release(fence)
         if not await self._job_records.finish(job, RecordState.DONE):
             await self._archive.delete(job)  # the job was purged meanwhile
         logger.info("event=lost_job_killed job=%s", job)

@@ -24,7 +24,9 @@ ADDRESSES_MAX = 48
 class ForgottenAddresses:
     """Tracks the addresses of forgotten members, and those from which a member has moved away.
 
-    Members that have left, that were drained or that are ephemeral are not tracked.
+    Members that have left, that were drained or that are ephemeral are not tracked. After a
+    restart, a drained member that has stopped looks like any dead member, so it is tracked too.
+    An address never expires, because an outage may last for any time.
 
     Attributes:
         addresses: The most recently forgotten addresses, the oldest first.

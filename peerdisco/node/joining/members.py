@@ -6,6 +6,7 @@ combine both sources, so that the other components need to know neither.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterable
 
 from peerdisco.messages import Capacity
@@ -181,7 +182,9 @@ def _find_python(member: Member | None) -> str:
     return "" if member is None else facts_of(member.metadata.get(FACTS_KEY)).python
 
 
-def list_successors(membership: Membership, me: str, count: int) -> list[str]:
+def list_successors(
+    membership: Membership, me: str, count: int, is_eligible: Callable[[Member], bool] = bool
+) -> list[str]:
     """Return up to `count` live, permanent nodes that follow this node in the ring of their IDs.
 
     The choice rarely changes, so connections can be reused.
@@ -189,4 +192,5 @@ def list_successors(membership: Membership, me: str, count: int) -> list[str]:
     alive = membership.permanent()
     later = [node for node in alive if node > me]
     earlier = [node for node in alive if node < me]
-    return [*later, *earlier][:count]
+    members = filter(None, map(membership.member, (*later, *earlier)))
+    return [member.id for member in itertools.islice(filter(is_eligible, members), count)]

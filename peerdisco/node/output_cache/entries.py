@@ -206,7 +206,13 @@ class EntryTags:
         if found is not None:
             await self._tags.append(tag, rows, caller=await self._make_caller(tag, found.owner))
 
-    async def keep(self, spec: JobSpec, stage: int, entries: Sequence[StoredTask]) -> None:
+    async def keep(
+        self,
+        spec: JobSpec,
+        stage: int,
+        entries: Sequence[StoredTask],
+        op_id: tuple[str, int] | None = None,
+    ) -> None:
         """Save the finished tasks of a failed job's stage, so that the job can be resumed.
 
         Their outputs are kept for `spec.resumable_s` from now. The tag counts against quotas, but a
@@ -218,7 +224,9 @@ class EntryTags:
         rows = await _select_fitting_rows(encoded, rows_before=0)
         if rows:
             caller = Caller(name=spec.owner)
-            await self._tags.replace(tag, rows, owner=tag, missing_ok=True, caller=caller)
+            await self._tags.replace(
+                tag, rows, op_id=op_id, owner=tag, missing_ok=True, caller=caller
+            )
             await self._record_job(tag, None, spec, stage, spec.name, spec.resumable_s)
 
     async def drop(self, tag: str, *, if_version: int | None = None) -> list[EncodedEntry]:

@@ -10,6 +10,7 @@ import abc
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import AsyncIterator, Callable
 from typing import Generic, TypeVar
 
@@ -49,6 +50,8 @@ class Connection(abc.ABC):
         self.opened: asyncio.Future[aiohttp.ClientWebSocketResponse] = loop.create_future()
         self.received_at = loop.time()
         self.has_received = False
+        self.waits_since = math.inf
+        """When the first request began after which nothing has arrived."""
 
     @property
     @abc.abstractmethod
@@ -111,8 +114,9 @@ class Connections(Generic[C]):
 
     def get(self, peer: str) -> C:
         """Return the connection to a peer, and start to open one if there is none."""
-        if peer in self.current:
-            return self.current[peer]
+        if connection := self.current.get(peer):
+            connection.waits_since = min(connection.waits_since, asyncio.get_running_loop().time())
+            return connection
         if self._spawn is None:
             raise ConnectionError("this node is stopping")
         connection = self.current[peer] = self._create()
@@ -125,6 +129,22 @@ class Connections(Generic[C]):
         """Stop using a connection for new requests, so that the next request opens another."""
         if self.current.get(peer) is connection:
             del self.current[peer]
+
+    def close_silent(self, silent_s: float) -> bool:
+        """Close the connections that have worked, but have ignored a request for `silent_s`.
+
+        Returns True if there were any.
+        """
+        limit = asyncio.get_running_loop().time() - silent_s
+        silent = {
+            peer: connection
+            for peer, connection in self.current.items()
+            if connection.has_received and connection.waits_since <= limit
+        }
+        for peer, connection in silent.items():
+            self.retire(peer, connection)
+            connection.task.cancel()
+        return bool(silent)
 
     def _forget(self, peer: str, connection: C, error: OSError | None = None) -> None:
         self.retire(peer, connection)
@@ -150,6 +170,7 @@ class Connections(Generic[C]):
                 return False
             connection.received_at = asyncio.get_running_loop().time()
             connection.has_received = True
+            connection.waits_since = math.inf
             connection.deliver(message.data)
         except TimeoutError:
             return connection.is_used or len(self.current) <= KEPT_MAX

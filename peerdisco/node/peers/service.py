@@ -154,6 +154,23 @@ class Peers:
         with _as_os_errors():
             return await self._calls.call(peer, method, body, timeout)
 
+    def close_silent_connections(self, silent_s: float) -> bool:
+        """Close the shared connections that have ignored a request for `silent_s` seconds.
+
+        A request that times out does this by itself. A caller that gives up earlier must call this
+        method before it tries again. Returns True if any connection was closed.
+        """
+        closed = [shared.close_silent(silent_s) for shared in (self._calls, self._fetches)]
+        return any(closed)
+
+    async def check_port(self, peer: str, *, timeout: float) -> None:
+        """Raise OSError unless a peer accepts a new TCP connection. No TLS handshake is made."""
+        loop = asyncio.get_running_loop()
+        with _as_os_errors():
+            async with asyncio.timeout(timeout):
+                transport, _ = await loop.create_connection(asyncio.Protocol, *self._locate(peer))
+        transport.close()
+
     async def call_address(
         self, address: Address, method: str, body: bytes, *, timeout: float
     ) -> bytes:
@@ -296,10 +313,13 @@ class Peers:
                 yield socket
 
     def _target(self, peer: str) -> tuple[str, str]:
+        return _base(self._locate(peer), self._context is not None), host_name(peer)
+
+    def _locate(self, peer: str) -> Address:
         address = self.address_of(peer)
         if address is None:
             raise ConnectionError(f"unknown address of node {peer}")
-        return _base(address, self._context is not None), host_name(peer)
+        return address
 
 
 def _new_session(connections_per_peer_max: int = 0) -> aiohttp.ClientSession:

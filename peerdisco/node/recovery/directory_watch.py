@@ -21,16 +21,14 @@ STAMP_PATH = "metadata/stamp"
 DATABASES = ("metadata/log.sqlite", "metadata/index.sqlite")
 INTERVAL_S = 1.0
 STAMP_BYTES_MAX = 4096
-OTHER_NODE = "was replaced by the directory of another node"
 
 
 class DirectoryWatch:
-    """Checks that the data directory is still the one with which the node `name` has started."""
+    """Checks that the data directory is still the one with which the node has started."""
 
-    def __init__(self, disk: Disk, identity: Identity, name: str) -> None:
+    def __init__(self, disk: Disk, identity: Identity) -> None:
         self._disk = disk
         self._identity = identity
-        self._name = name
         self._stamp_bytes: int | None = None
         """The size of the stamp, or None if it is unknown, as after a failed write."""
 
@@ -40,7 +38,7 @@ class DirectoryWatch:
             await self.check()
             try:
                 await self._extend_stamp()
-            except OSError as error:  # A node with a full disk keeps running.
+            except OSError as error:  # `probes.py` reports a disk that takes no writes.
                 logger.debug("stamp_not_written error=%s", error)
                 await asyncio.sleep(INTERVAL_S)
 
@@ -61,25 +59,23 @@ class DirectoryWatch:
     async def check(self) -> None:
         """Raise LostDirectory if the directory is certainly not the node's own any more."""
         try:
-            change = await self._find_change()
+            await self._compare_files()
         except (FileNotFoundError, NotADirectoryError):
-            change = "was deleted, moved or replaced"
+            raise self._build_error("was deleted, moved or replaced") from None
         except OSError as error:  # A passing error, such as too many open files, proves nothing.
             logger.debug("directory_not_checked error=%s", error)
-            return
-        if change:
-            kind = OtherDirectory if change == OTHER_NODE else LostDirectory
-            message = f"this node's data directory {change} while the node was running"
-            raise kind(message, self._name, self._identity.node_id)
 
-    async def _find_change(self) -> str:
+    async def _compare_files(self) -> None:
         key = await self._disk.read(KEY_PATH)
         if key.strip().lower() != self._identity.private_key.hex().encode():
-            return OTHER_NODE
+            raise self._build_error("was replaced by the directory of another node", OtherDirectory)
         for path in DATABASES:
             if await self._disk.size(path) is None:
-                return f"has lost its database {path}"
+                raise self._build_error(f"has lost its database {path}")
         expected = self._stamp_bytes
         if expected is not None and await self._disk.size(STAMP_PATH) != expected:
-            return "was replaced by a copy"
-        return ""
+            raise self._build_error("was replaced by a copy")
+
+    def _build_error(self, change: str, kind: type[LostDirectory] = LostDirectory) -> LostDirectory:
+        message = f"this node's data directory {change} while the node was running"
+        return kind(message, self._identity.node_id)

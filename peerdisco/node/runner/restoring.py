@@ -19,6 +19,7 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from msgspec.structs import replace
 
 from peerdisco.machine import Disk
+from peerdisco.node.peers import Peers
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.paths import segment_url, split_segment_url
 from peerdisco.node.runner.segments import DAMAGED, SegmentMissing
@@ -47,6 +48,8 @@ from peerdisco_dht.blobs.reading import BlobReader
 SILENT_NODES_MAX = 1000
 SILENT_S = 30.0
 """How long a node that did not respond is not asked for further segments."""
+TRIES_MAX = 3
+"""A restore may meet two dead connections in turn: the one for calls, and the one for fetches."""
 JOINED = "joined"
 """The temporary file in which an index and its data are joined before they become a blob."""
 
@@ -60,9 +63,15 @@ class OutputRestorer:
     """
 
     def __init__(
-        self, me: str, disk: Disk, blobs: Blobs, shuffle: ShuffleClient, config: ExecutionConfig
+        self,
+        peers: Peers,
+        disk: Disk,
+        blobs: Blobs,
+        shuffle: ShuffleClient,
+        config: ExecutionConfig,
     ) -> None:
-        self.me = me
+        self.me = peers.me
+        self._peers = peers
         self._disk = disk
         self._blobs = blobs
         self._shuffle = shuffle
@@ -75,6 +84,22 @@ class OutputRestorer:
 
         Intermediate outputs are copied to the directory `target`.
         """
+        for _ in range(TRIES_MAX - 1):
+            try:
+                return await self._try_restoring(assignment, stored, target)
+            except ConnectionResetError:
+                pass  # Another restore may have closed the connection.
+            except TimeoutError:
+                # A firewall may have forgotten a connection to a node that still responds.
+                if not self._peers.close_silent_connections(self._config.restore_timeout_s / 2):
+                    raise
+                self._silent_at.clear()
+            await self._disk.remove_tree(target)  # Its file may be a hard link to the original.
+        return await self._try_restoring(assignment, stored, target)
+
+    async def _try_restoring(
+        self, assignment: Assignment, stored: StoredTask, target: str
+    ) -> Finished:
         outcome = stored.outcome
         urls = [output.url for output in outcome.outputs] if assignment.final else []
         if outcome.side_results is not None:
@@ -152,7 +177,7 @@ class OutputRestorer:
         data: str | None = target
         # The node timed out recently. Fail at once, or every task would wait for the same timeout.
         if now() < self._silent_at.get(node, -math.inf) + SILENT_S:
-            raise TimeoutError
+            raise ConnectionError(f"node {node} has recently failed to respond")
         if node == self.me:
             with suppress(OSError):  # not all file systems have links
                 await self._disk.link(source, target)

@@ -218,7 +218,7 @@ class Runner:
         self._job_blobs = JobBlobs(disk, blobs, config)
         self._publisher = Publisher(me, disk, blobs)
         self._discarder = Discarder(disk, machine.processes, blobs, config)
-        restorer = OutputRestorer(me, disk, blobs, self.shuffle, config)
+        restorer = OutputRestorer(rpc, disk, blobs, self.shuffle, config)
         self._output_reuser = OutputReuser(
             name, machine, restorer, self._find_versions, services.add_entries, config
         )

@@ -26,6 +26,7 @@ from peerdisco.node.status.facts import (
     load_of,
     name_of,
 )
+from peerdisco.node.status.faults import find_faults, select_reliable
 from peerdisco_common.addresses import format_address
 from peerdisco_common.display import few
 from peerdisco_common.plural import plural
@@ -73,7 +74,8 @@ def zone_facts(layout: Layout, living: Sequence[Member]) -> ZoneFacts | None:
     if count < 2 or not any(node.zone for node in placement.candidates()):
         return None
     alive = {member.id for member in living if member.state is MemberState.ALIVE}
-    down = [node.id for node in placement.candidates() if node.id not in alive]
+    working = alive - find_faults(living).keys()
+    down = [node.id for node in placement.candidates() if node.id not in working]
     planned = replace(placement, register_replicas=register_replicas_wanted(layout))
     obstacle = ""
     if count < ZONES_MIN:
@@ -88,7 +90,8 @@ def zone_facts(layout: Layout, living: Sequence[Member]) -> ZoneFacts | None:
     elif names := [name for name, load in _collect_loads(living).items() if load.needs_zone]:
         obstacle = f"some files or Raft groups may depend on one zone, as reported by {few(names)}"
     survives = all(candidate.survives(down) for candidate in (placement, *layout.previous))
-    dead = set(down) - {member.id for member in living}
+    suspected = {member.id for member in living} - alive
+    dead = set(down) - suspected
     return ZoneFacts(
         count=count,
         obstacle=obstacle,
@@ -200,9 +203,9 @@ def omit_ended_jobs(groups: Sequence[str], ended: Sequence[str], spare: int) -> 
 
 
 def list_stuck_groups(living: Sequence[Member]) -> tuple[str, ...]:
-    """Return the Raft groups that have lost their majority, according to any live node."""
-    loads = [load for load in _collect_loads(living).values() if load.spare < 0]
-    return _collect_groups(loads)
+    """Return the Raft groups that have lost their majority, according to any reliable node."""
+    loads = _collect_loads(select_reliable(living)).values()
+    return _collect_groups(load for load in loads if load.spare < 0)
 
 
 def unavailable_groups(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from peerdisco_sim.run.faults import FAULTS
+from peerdisco_sim.run.faults import FAULTS, NODE_FAULTS
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
 from peerdisco_sim.run.settings import draw_settings
 from peerdisco_sim.streams import Stream, stream
@@ -100,12 +100,20 @@ These stop no node, so they are added to the others.
 """
 MOVER_FAULT_EVERY_S = 10.0
 DRAWN_FAULTS = tuple(
-    kind for kind in FAULTS if kind not in ("reclaim", "disk_restore", "file_loss", *MOVER_FAULTS)
+    kind
+    for kind in FAULTS
+    if kind not in ("reclaim", "disk_restore", "file_loss", *MOVER_FAULTS, *NODE_FAULTS)
 )
+FAULTY_NODE_SHARE = 0.12
+"""The fraction of seeds with `NODE_FAULTS`."""
+FAULTY_NODE_S = 36.0
+"""How long the first of these faults lasts. Other faults wait, so that rule V5 applies."""
+FAULTY_NODE_EVERY_S = 8.0
 COUNTED_WORK = ("blobs", "tags", "ingest", "pagerank", "small_jobs", *PLAIN_JOBS)
 COUNTED_SHARE = 0.7
 """The fraction of seeds with `COUNTED_WORK` that also test the counts of copies."""
 FILES_LOST_EVERY_S = 12.0
+ARCHIVE_HIT_EVERY_S = 20.0
 RARE_SCANS: Mapping[str, Value] = {
     "storage.repair_interval_s": 200.0,
     "storage.scrub_period_s": 14 * 86400.0,
@@ -240,6 +248,8 @@ def generate(
     # Some workloads stop nodes by themselves, or run earlier releases.
     if is_restored and not {"upgrade", "versions"} & {spec.kind for spec in schedule.workloads}:
         return with_restored_disk(schedule)
+    if nodes is None and stream(seed, "swarm", "faulty").random() < FAULTY_NODE_SHARE:
+        return with_faulty_node(schedule)
     kinds = {spec.kind for spec in schedule.workloads}
     is_counted = (
         stream(seed, "swarm", "counted").random() < COUNTED_SHARE and "repeats" in workloads
@@ -269,7 +279,17 @@ def with_uncertain_copies(schedule: Schedule) -> Schedule:
         workloads=(WorkloadSpec("blobs"), WorkloadSpec("repeats"), *work),
         knobs={**schedule.knobs, **RARE_SCANS},
     )
-    return _with_recurring(schedule, "lost files", FILES_LOST_EVERY_S, fault)
+    return with_late_archives(_with_recurring(schedule, "lost files", FILES_LOST_EVERY_S, fault))
+
+
+def with_late_archives(schedule: Schedule, every_s: float = ARCHIVE_HIT_EVERY_S) -> Schedule:
+    """Add faults that hold back a coordinator's traffic while it archives a job."""
+
+    def fault(at: float, draws: Stream) -> Fault:
+        for_s = _draw_seconds(draws, 2.0, 9.0)
+        return Fault(at, "clog", "coordinator:archiving", {"for_s": for_s})
+
+    return _with_recurring(schedule, "late archives", every_s, fault)
 
 
 def with_restored_disk(schedule: Schedule) -> Schedule:
@@ -278,6 +298,23 @@ def with_restored_disk(schedule: Schedule) -> Schedule:
     restore = Fault(QUIET_START_S, "disk_restore", "any", {"age_s": age_s})
     later = (fault for fault in schedule.faults if fault.at > RESTORE_UNTIL_S)
     return replace(schedule, faults=(restore, *later), trusting=False)
+
+
+def with_faulty_node(schedule: Schedule) -> Schedule:
+    """Begin a schedule with one long fault that gossip cannot see, and add short ones later."""
+
+    def fault(at: float, draws: Stream, for_s: float | None = None) -> Fault:
+        params: dict[str, Value] = {"for_s": for_s or _draw_seconds(draws, 1.0, 20.0)}
+        kind = draws.choice(NODE_FAULTS)
+        for name, choices in FAULTS[kind].choices.items():
+            params[name] = draws.choice(choices)
+        return Fault(at, kind, "any", params)
+
+    first = fault(QUIET_START_S, stream(schedule.seed, "swarm", "faulty node"), FAULTY_NODE_S)
+    schedule = _with_recurring(schedule, "faulty nodes", FAULTY_NODE_EVERY_S, fault)
+    delayed = (replace(fault, at=fault.at + FAULTY_NODE_S) for fault in schedule.faults)
+    later = (fault for fault in delayed if fault.at < schedule.duration_s)
+    return replace(schedule, faults=(first, *later))
 
 
 def with_zones(schedule: Schedule) -> Schedule:

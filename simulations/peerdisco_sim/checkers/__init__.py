@@ -16,6 +16,7 @@ from peerdisco_sim.checkers.blobs import BlobChecker
 from peerdisco_sim.checkers.claims import ClaimChecker
 from peerdisco_sim.checkers.ephemeral import EphemeralChecker
 from peerdisco_sim.checkers.fullness import FullnessChecker
+from peerdisco_sim.checkers.health import HealthChecker
 from peerdisco_sim.checkers.hygiene import HygieneChecker
 from peerdisco_sim.checkers.jobs import JobChecker
 from peerdisco_sim.checkers.lookups import LookupChecker
@@ -35,6 +36,7 @@ CHECKERS: Mapping[str, Callable[[], Checker]] = {
     "registers": RegisterChecker,
     "tags": TagChecker,
     "claims": ClaimChecker,
+    "health": HealthChecker,
     "blobs": BlobChecker,
     "fullness": FullnessChecker,
     "lookups": LookupChecker,

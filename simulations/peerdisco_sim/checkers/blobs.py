@@ -23,6 +23,7 @@ from peerdisco_dht.blobs.pins import Pins, owner_of
 from peerdisco_dht.capacity.space import Space, SpaceState
 from peerdisco_dht.tags.tags import Tags
 from peerdisco_sim.checkers import taps
+from peerdisco_sim.checkers.archives import Archives
 from peerdisco_sim.checkers.lost_disks import LostDisks
 from peerdisco_sim.rules.blobs import BlobRules
 from peerdisco_sim.run.arena import Arena
@@ -58,6 +59,7 @@ class BlobChecker:
         self._corrupt: dict[tuple[str, str], float] = {}
         """When each corrupt copy was deleted, by machine and blob. Infinity if it still exists."""
         self._lost_disks = LostDisks(arena)
+        self._archives = Archives(arena)
         self._seen: dict[tuple[str, str], None] = {}
         self._due = False
         arena.observe(self._observe)
@@ -214,10 +216,13 @@ class BlobChecker:
             named = _blobs_in(urls)
             return lambda _: self.rules.named(tag, named, self._newest_generation())
 
-        def record(_: str, urls: Sequence[Sequence[str]], *, owner: str) -> taps.Observer:
-            listed = _blobs_in(urls)
-            self.rules.archiving(owner, listed)
-            return lambda _: self.rules.archived(owner, listed)
+        def record(*_: object, owner: str, **__: object) -> taps.Observer:
+            def recorded(_: object) -> None:
+                # Only the first write counts, which another coordinator may have made.
+                if (entries := self._archives.list_entries(owner)) is not None:
+                    self.rules.archived(owner, _blobs_in(entries))
+
+            return recorded
 
         def judge(blob: str, _: object) -> taps.Observer:
             before = blob_store.row(blob)

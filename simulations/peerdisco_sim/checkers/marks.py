@@ -16,6 +16,7 @@ MARKS: Mapping[str, str] = {
     "raft.restored": "a member installed a leader's snapshot",
     "raft.joint": "a group changed its members",
     "raft.reopened": "a member came back with what it had on disk",
+    "node.faulty": "the status was checked while one node had a read-only disk or blocked TCP",
     "register.outdone": "an acceptor refused a ballot that a higher one had superseded",
     "register.joint": "an operation needed majorities of the old and the new replica set",
     "register.forgotten": "a node removed the row of a dead register, or of one that has moved",

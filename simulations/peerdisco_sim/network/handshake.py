@@ -81,12 +81,16 @@ class Dial:
             return
         world = self._world
         target = self._target
-        if target is not None and not self._is_dropped(self._node, target):
+        if target is not None and not self._is_syn_dropped(target):
             delay = self._network.delay(self._node.ip, target.ip, HEADER_BYTES)
             world.push(world.now + delay, self._syn_arrives, target)
         world.push(world.now + self._retry_s, self._send_syn, None)
         self._waited_s += self._retry_s
         self._retry_s *= 2
+
+    def _is_syn_dropped(self, target: SimNode) -> bool:
+        is_filtered = (self._node.ip, target.ip) in self._network.dial_cuts
+        return is_filtered or self._is_dropped(self._node, target)
 
     def _is_dropped(self, source: SimNode, target: SimNode) -> bool:
         network = self._network

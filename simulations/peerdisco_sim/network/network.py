@@ -7,6 +7,7 @@ This file decides only whether and when packets arrive. Datagrams are in `udp.py
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -75,6 +76,10 @@ class Network:
         """
         self._links: dict[tuple[str, str], Conditions] = {}
         self._cuts: dict[tuple[str, str], int] = {}
+        self.tcp_cuts: Counter[tuple[str, str]] = Counter()
+        """The links on which a firewall drops all TCP packets, each with the number of rules."""
+        self.dial_cuts: Counter[tuple[str, str]] = Counter()
+        """The links on which a firewall drops only the packets that open a TCP connection."""
         self._clogged_until: dict[str, float] = {}
         self._busy_until: dict[str, float] = {}
         self._streams: dict[str, Stream] = {}
@@ -125,6 +130,8 @@ class Network:
         Connections notice this at their next retry.
         """
         self._cuts.clear()
+        self.tcp_cuts.clear()
+        self.dial_cuts.clear()
         self._links.clear()
         self._clogged_until.clear()
 
@@ -138,8 +145,9 @@ class Network:
         return (source if is_loopback(ip) else self.hosts.get(ip)), (ip, port)
 
     def is_cut(self, source: str, target: str) -> bool:
-        """Return True if packets from the IP address `source` to `target` are being dropped."""
-        return (source, target) in self._cuts
+        """Return True if TCP packets from the IP address `source` to `target` are being dropped."""
+        link = source, target
+        return link in self._cuts or link in self.tcp_cuts
 
     def delay(self, source: str, target: str, size: int) -> float:
         """Return a random delay in seconds until a packet of `size` bytes arrives."""

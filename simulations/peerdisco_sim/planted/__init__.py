@@ -11,8 +11,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from peerdisco_sim.planted import (
+    archives,
     blobs,
     calls,
+    health,
     items,
     jobs,
     notifications,
@@ -28,7 +30,7 @@ from peerdisco_sim.planted.bug import Bug
 
 _MODULES = (
     *(blobs, registers, raft, jobs, items, calls, reuse, writes, versions),
-    *(schedules, notifications, sharing),
+    *(schedules, notifications, sharing, health, archives),
 )
 
 BUGS: Mapping[str, Bug] = {

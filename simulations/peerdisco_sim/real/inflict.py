@@ -35,6 +35,8 @@ IMPOSSIBLE = {
     "slow": "needs a CPU quota",
     "clock_jump": "the clock belongs to the whole machine",
     "clog": "needs a queue in the network (tc netem)",
+    "tcp_blocked": "the rules of the test's firewall do not tell TCP from UDP",
+    "disk_read_only": "`disk_error` already makes a real disk refuse writes",
     "disk_slow": "needs a FUSE file system",
     "disk_restore": "the files of a running node cannot be copied atomically",
     "disk_loss": "from outside, the last good copies of small blobs are unknown",

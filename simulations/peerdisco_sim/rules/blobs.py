@@ -46,8 +46,6 @@ class BlobRules:
         self._changed: dict[str, None] = {}
         self._late: dict[str, dict[str, None]] = {}
         """For each archived job, the blobs that it stored later and did not archive."""
-        self._archiving: dict[str, list[Collection[str]]] = {}
-        """For each job, the blobs that each unfinished write of its archive lists."""
 
     def begun(self, blob: str) -> None:
         """Record that a client has begun to upload a blob.
@@ -83,20 +81,8 @@ class BlobRules:
         """Record that these owners have released all their blobs, including unfinished uploads."""
         self._ended.update(dict.fromkeys(owners))
 
-    def archiving(self, owner: str, blobs: Collection[str]) -> None:
-        """Record that a coordinator has begun to write a job's archive, which lists `blobs`."""
-        self._archiving.setdefault(owner, []).append(blobs)
-
     def archived(self, owner: str, blobs: Collection[str]) -> None:
-        """Record which blobs a job's archive lists.
-
-        The job's other blobs may be deleted from now on. The unfinished write of an earlier
-        coordinator may still replace the archive, so only the blobs of every version are required.
-        """
-        unfinished = self._archiving.get(owner, [])
-        if blobs in unfinished:
-            unfinished.remove(blobs)
-        blobs = [blob for blob in blobs if all(blob in listed for listed in unfinished)]
+        """Record which blobs a job's archive lists. The job's other blobs may now be deleted."""
         self._late[owner] = {late: None for late in self._late.get(owner, {}) if late not in blobs}
         for blob, owners in self.acknowledged.items():
             is_named = blob in blobs or any(blob in tagged for tagged in self._named.values())

@@ -11,6 +11,7 @@ from __future__ import annotations
 import dataclasses
 import errno
 import functools
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -36,6 +37,8 @@ Params = Mapping[str, Any]
 Inflict = Callable[["Injector", list[str], Params], Undo | None]
 NEVER = -1.0
 """The value of `back_s` that keeps a machine down at least until the recovery phase."""
+NODE_FAULTS = ("disk_read_only", "tcp_blocked")
+"""The faults with which a node still answers gossip, but cannot do its work."""
 
 
 class NothingToDo(Exception):
@@ -201,6 +204,29 @@ def _cut_link(injector: Injector, names: list[str], _: Params) -> Undo:
     return _cut(injector, [([name], [other]), ([other], [name])])
 
 
+def _block_tcp(injector: Injector, names: list[str], params: Params) -> Undo:
+    """Put a firewall between the target nodes and the other nodes, which lets UDP pass.
+
+    The parameter `what` selects all TCP packets, or only new connections in one direction.
+    """
+    node = injector.cluster.node
+    others = _others(injector, names, clients=False)
+    outgoing = Counter((node(name).ip, node(other).ip) for name in names for other in others)
+    incoming = Counter((target, source) for source, target in outgoing)
+    links = {"all": incoming + outgoing, "incoming": incoming, "outgoing": outgoing}[params["what"]]
+    network = injector.world.network
+    rules = network.tcp_cuts if params["what"] == "all" else network.dial_cuts
+    rules += links
+    generation = injector.healings
+
+    def unblock() -> None:
+        nonlocal rules
+        if injector.healings == generation:
+            rules -= links
+
+    return unblock
+
+
 def _clog(injector: Injector, names: list[str], params: Params) -> None:
     for name in names:
         injector.world.network.clog(injector.cluster.node(name), float(params["for_s"]))
@@ -271,6 +297,11 @@ def _bad_link(injector: Injector, names: list[str], params: Params) -> Undo:
 def _disk_error(injector: Injector, names: list[str], params: Params) -> Undo:
     """Make every read, write or sync fail with EIO, depending on the parameter `what`."""
     return _disk(injector, names, {f"{params['what']}_error": errno.EIO})
+
+
+def _remount_read_only(injector: Injector, names: list[str], _: Params) -> Undo:
+    """Make every write fail with EROFS, as ext4 does after an error."""
+    return _disk(injector, names, {"write_error": errno.EROFS})
 
 
 def _fill_disk(injector: Injector, names: list[str], params: Params) -> Undo:
@@ -435,6 +466,12 @@ FAULTS: Mapping[str, FaultKind] = {
         "cut in one direction", _one_way, {"for_s": 5.0, "mute": True}, keeps=True
     ),
     "cut_link": FaultKind("one pair cannot talk", _cut_link, {"for_s": 5.0}),
+    "tcp_blocked": FaultKind(
+        "a firewall passes only UDP",
+        _block_tcp,
+        {"for_s": 5.0, "what": "all"},
+        choices={"what": ("all", "incoming", "outgoing")},
+    ),
     "clog": FaultKind("traffic is held back, then bursts", _clog, {"for_s": 2.0}),
     "swizzle": FaultKind(
         "cut off one by one, reconnected in another order", _swizzle, {"for_s": 9.0}
@@ -473,6 +510,7 @@ FAULTS: Mapping[str, FaultKind] = {
         keeps=True,
         choices={"what": ("read", "write", "sync")},
     ),
+    "disk_read_only": FaultKind("EROFS", _remount_read_only, {"for_s": 5.0}, keeps=True),
     "disk_full": FaultKind("ENOSPC", _fill_disk, {"for_s": 5.0, "free_share": 0.0}, keeps=True),
     "disk_low": FaultKind(
         "little free space: no new copies; below 0.02, no puts either",

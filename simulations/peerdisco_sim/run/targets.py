@@ -15,7 +15,8 @@ found is recorded, so that a schedule can be written down again with node names 
 
 With `:decided`, `coordinator` and `source` wait until an attempt runs that knows of a decision, and
 name the coordinator of its job, or a node with outputs of the job's earlier stages.
-`coordinator:committing` waits until a job has begun to commit its `output`.
+`coordinator:committing` waits until a job has begun to commit its `output`, and
+`coordinator:archiving` until a job has ended but is not archived yet.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from peerdisco_sim.run.schedule import BadSchedule
 from peerdisco_sim.streams import Stream
 
 if TYPE_CHECKING:
+    from peerdisco.node.coordination.state.state import JobState
     from peerdisco.node.node import Node
     from peerdisco.spec.messages.task_messages import Assignment
     from peerdisco_sim.run.arena import Arena
@@ -104,6 +106,8 @@ class TargetResolver:
         jobs = [assignment.job for assignment in self._after_decisions()] if argument else [""]
         if argument == "committing":
             jobs = self._list_committing_jobs()
+        elif argument == "archiving":
+            jobs = [job for job, state in self._collect_states().items() if state.ended]
         led = (
             (name, self._list_led_groups(node, JOB_PREFIX + job))
             for name, node in self._nodes()
@@ -182,12 +186,14 @@ class TargetResolver:
         )
         return [attempt for attempt in running if any(given.count for given in attempt.contributed)]
 
-    def _list_committing_jobs(self) -> list[str]:
+    def _collect_states(self) -> dict[str, JobState]:
         hosted = (node.coordination.groups._hosted for _, node in self._nodes())
-        states = {job: group.replica.state for groups in hosted for job, group in groups.items()}
+        return {job: group.replica.state for groups in hosted for job, group in groups.items()}
+
+    def _list_committing_jobs(self) -> list[str]:
         return [
             job
-            for job, state in states.items()
+            for job, state in self._collect_states().items()
             if state.commit.has_begun(state.stages) and not state.ended
         ]
 
@@ -255,7 +261,7 @@ SELECTORS: Mapping[str, Callable[[TargetResolver, str], list[str]]] = {
 
 _NAMES_AND_ARGUMENTS = re.compile(
     r"n\d+(,n\d+)*|any:[1-9]\d*|leader:(new|layout)|holder:last|joined:new"
-    r"|(coordinator|source):decided|coordinator:committing"
+    r"|(coordinator|source):decided|coordinator:(committing|archiving)"
 )
 
 

@@ -39,7 +39,7 @@ _SYNC_S_MAX = 5e-3
 
 
 CAPACITY_BYTES = 32 << 30
-DEVICE_ERRNOS = (errno.EIO, errno.ENOSPC)
+DEVICE_ERRNOS = (errno.EIO, errno.ENOSPC, errno.EROFS)
 """The errors that a simulated disk returns."""
 
 ERROR_GRACE_S = 10.0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, lru_cache
 
 from aiohttp import web
@@ -36,6 +36,7 @@ from peerdisco.node.status.facts import (
     is_permanent,
     name_of,
 )
+from peerdisco.node.status.faults import find_faults
 from peerdisco.node.status.load import Loads
 from peerdisco.node.status.pauses import pause_of, warn_of_paused_nodes
 from peerdisco.node.status.retention_warning import find_retention_warning
@@ -387,8 +388,9 @@ class ClusterApi:
         layout = self._layout()
         members = self._members()
         nodes = {node.id: node.state for node in layout.nodes}
+        faults = find_faults(members)
         views = {
-            member.id: self._describe_member(member, nodes.get(member.id))
+            member.id: self._describe_member(member, nodes.get(member.id), faults)
             for member in members
             if not has_left(member, layout)
         }
@@ -407,7 +409,9 @@ class ClusterApi:
                 )
         return sorted(views.values(), key=lambda view: (view.name, view.id))
 
-    def _describe_member(self, member: Member, state: NodeState | None) -> MemberView:
+    def _describe_member(
+        self, member: Member, state: NodeState | None, faults: Mapping[str, str]
+    ) -> MemberView:
         facts = facts_of(member.metadata.get(FACTS_KEY))
         is_living = member.state in LIVING
         load = self._load_of(member) if is_living else NodeLoad()
@@ -448,6 +452,7 @@ class ClusterApi:
             url=_build_web_url(facts.http, facts.has_tls),
             zone=facts.zone,
             build=build_of(member),
+            fault=faults.get(member.id, ""),
         )
 
 

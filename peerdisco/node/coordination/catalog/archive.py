@@ -23,6 +23,7 @@ from itertools import product
 
 import msgspec
 
+from peerdisco.node.coordination.catalog.fence import Fence
 from peerdisco.node.coordination.state.status_messages import ArchivedJob
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import each
@@ -71,22 +72,23 @@ class Archive:
         self._cache: BoundedDict[str, ArchivedJob] = BoundedDict(records_cached_max)
         self._is_job: BoundedDict[str, bool] = BoundedDict(KINDS_MAX)
 
-    async def save_results(self, job: ArchivedJob) -> None:
+    async def save_results(self, job: ArchivedJob, fence: Fence) -> None:
         """Store a successful job's results in a tag, so that purging the job keeps them.
 
         This is idempotent.
         """
         if job.status.results:
-            await self._tags.replace(RESULTS_TAG + job.status.name, job.status.results)
+            tag = RESULTS_TAG + job.status.name
+            await self._tags.replace(tag, job.status.results, op_id=fence.op_id())
 
-    async def drop_results(self, name: str) -> None:
+    async def drop_results(self, name: str, fence: Fence) -> None:
         """Delete the tag that `save_results` writes, if it exists."""
         # A tag that is protected by a token was not written by the job, so leave it.
         with suppress(LookupError, PermissionError):
-            await self._tags.delete(RESULTS_TAG + name, now=True)
+            await fence.delete(self._tags, RESULTS_TAG + name)
 
-    async def write(self, job: ArchivedJob) -> None:
-        """Store a job durably in the archive. This is idempotent."""
+    async def write(self, job: ArchivedJob, fence: Fence) -> None:
+        """Store a job durably in the archive. Only the job's first write takes effect."""
         name = job.status.name
         results = job.status.results
         results = results or tuple((result.url,) for result in job.done if result.url)
@@ -104,7 +106,7 @@ class Archive:
             urls.append((job.status.ranges,))
         if job.tasks_blob:
             urls.append((blob_url(job.tasks_blob),))
-        await self._tags.record(JOB_TAG + name, urls, owner=name)
+        await self._tags.record(JOB_TAG + name, urls, owner=name, op_id=fence.op_id())
 
     async def read(self, name: str) -> ArchivedJob:
         """Return an archived job, or raise LookupError if there is none with that name."""
@@ -116,6 +118,10 @@ class Archive:
         data = await self._blobs.read(blob, limit_bytes=RECORD_BYTES_MAX)
         job = self._cache[name] = decode(data, ArchivedJob)
         return job
+
+    async def has_tag(self, name: str) -> bool:
+        """Return True if a job's tag exists, whether or not the archived job can be read."""
+        return await self._tags.exists(JOB_TAG + name)
 
     def clear(self) -> None:
         """Empty the caches."""

@@ -19,6 +19,7 @@ from contextlib import suppress
 import msgspec
 
 from peerdisco.messages import WIRE
+from peerdisco.node.coordination.catalog.fence import Fence
 from peerdisco.node.coordination.ports import STORAGE_ERRORS
 from peerdisco.node.coordination.state.record_messages import JobRecord, Keeper, RecordState
 from peerdisco.spec.wire_versions import Feature, supports
@@ -76,6 +77,17 @@ class JobRecords:
         """Return a job's record together with its stored version, or None if there is no record."""
         register = await self._registers.read(PREFIX + job)
         return None if register is None else (register.version, self._decode(register.value))
+
+    async def read_fence(self, job: str, *, is_known_active: bool = False) -> Fence | None:
+        """Return the fence for a job's writes, or None if the job was archived or purged.
+
+        With `is_known_active`, a record that this node has created need not be read again.
+        """
+        record = self._created.get(job) if is_known_active else None
+        record = record or await self.read(job)
+        if record is None or record.state is not RecordState.ACTIVE:
+            return None
+        return Fence.of(record)
 
     async def may_be_over(self, job: str) -> bool:
         """Return True unless the job is known to be active.

@@ -19,12 +19,13 @@ from dataclasses import dataclass, replace
 from itertools import islice
 
 from peerdisco.node.coordination import calls
-from peerdisco.node.coordination.catalog.archive import Archive, newest_first
+from peerdisco.node.coordination.catalog.archive import Archive, named_at, newest_first
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.catalog.known_names import KnownNames
 from peerdisco.node.coordination.catalog.quiet_nodes import NODES_MIN, QUIET, QuietNodes
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco.node.coordination.state.status_messages import JobSummaries, ListedJob
 from peerdisco.node.coordination.state.view import job_summary
@@ -51,6 +52,7 @@ SEARCHES_MAX = 8
 """How many periodic searches remember which archived jobs they have rejected."""
 RETRY_S = 10.0
 """How long searches skip a job that could not be read, and report that they are incomplete."""
+MISSING = "its archive is missing; `job purge` removes it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,8 @@ class Listing:
         self._summaries: BoundedDict[str, ListedJob] = BoundedDict(config.summaries_cached_max)
         self._sizes: BoundedDict[str, int] = BoundedDict(config.summaries_cached_max)
         self._failed_at: BoundedDict[str, float] = BoundedDict(WANTED_MAX)
+        self._unreadable: BoundedDict[str, ListedJob | None] = BoundedDict(WANTED_MAX)
+        """The row of each job whose archive was missing at its last read, or None if it is gone."""
         self._known_names = KnownNames()
         self._rejected: BoundedDict[Hashable, dict[str, None]] = BoundedDict(SEARCHES_MAX)
         self._reported: tuple[float, Sequence[JobSummaries]] = float("-inf"), ()
@@ -105,7 +109,8 @@ class Listing:
         self._quiet = QuietNodes(ports, config.call_timeout_s)
         self._reader = _BackgroundReader(lambda names: each(names, self._read_ahead))
         self._measurer = _BackgroundReader(self._measure)
-        for cache in (self._summaries, self._sizes, self._failed_at, self._rejected, archive):
+        caches = (self._summaries, self._sizes, self._failed_at, self._unreadable, self._rejected)
+        for cache in (*caches, archive):
             ports.on_forgetting(cache.clear)
 
     async def run(self) -> None:
@@ -138,7 +143,7 @@ class Listing:
         found = {**names.live, **await self._read_summaries(page, names.live)}
         jobs = [found[name] for name in page if name in found]
         following = page[-1] if len(page) < len(names.ordered) else ""
-        is_read = len(jobs) == len(page)
+        is_read = all(name in found or name in self._unreadable for name in page)
         whole = names.whole and is_read
         has_all = names.has_all and is_read
         return JobList(jobs=_sort_by_time(jobs), whole=whole, next=following, has_all_names=has_all)
@@ -198,7 +203,7 @@ class Listing:
                     unsearched = len(names.ordered) - index
                     return page(names.ordered[index - 1], unsearched)
             if job is None:
-                is_read = False
+                is_read = is_read and name in self._unreadable
             elif matches(job):
                 jobs.append(job)
             elif name not in names.live and len(rejected) < WANTED_MAX:
@@ -224,6 +229,7 @@ class Listing:
         """Drop the cached summary and size of a purged job."""
         self._summaries.pop(name, None)
         self._sizes.pop(name, None)
+        self._unreadable.pop(name, None)
 
     async def live(self) -> tuple[Sequence[ListedJob], bool]:
         """Return the jobs that are not archived, and whether the list is complete.
@@ -341,7 +347,7 @@ class Listing:
                 await each(candidates, check)
 
     def _find_cached(self, name: str, names: _Names) -> ListedJob | None:
-        return names.live.get(name) or self._summaries.use(name)
+        return names.live.get(name) or self._summaries.use(name) or self._unreadable.get(name)
 
     def _has_failed(self, name: str) -> bool:
         failed_at = self._failed_at.get(name)
@@ -382,16 +388,39 @@ class Listing:
         return known
 
     async def _read_summary(self, name: str) -> ListedJob | None:
+        self._unreadable.pop(name, None)
         try:
-            job = await self._archive.read(name)
-        except (LookupError, BadMessage) as error:
-            logger.warning("event=archived_job_missing job=%s error=%s", name, error)
+            try:
+                job = await self._archive.read(name)
+            except LookupError:
+                row = self._unreadable[name] = await self._examine_missing_archive(name)
+                return row
+        except BadMessage as error:
+            logger.warning("event=archived_job_unreadable job=%s error=%s", name, error)
             return None
         except STORAGE_ERRORS as error:
             logger.debug("event=archived_job_unavailable job=%s error=%s", name, error)
             return None
         summary = self._summaries[name] = job_summary(job.status)
         return summary
+
+    async def _examine_missing_archive(self, name: str) -> ListedJob | None:
+        """Return a row for a job whose tag lists a missing blob, or None if the job was purged.
+
+        Such a tag is deleted only if the job's record proves the purge. Otherwise the tag may be
+        all that protects the job's results.
+        """
+        if not await self._archive.has_tag(name):
+            return None
+        record = await self._job_records.read(name)
+        if record is not None and record.state is RecordState.PURGED:
+            await self._archive.delete(name)
+            logger.info("event=purged_job_tag_deleted job=%s", name)
+            return None
+        logger.warning("event=archived_job_missing job=%s", name)
+        if record is None:
+            return ListedJob(name, "", JobPhase.DEAD, named_at(name), reason=MISSING)
+        return ListedJob(name, record.owner, JobPhase.DEAD, record.submitted, reason=MISSING)
 
     async def _measure(self, names: Sequence[str]) -> None:
         """Measure and cache the sizes of jobs. Skip any job that has a blob of unknown size."""

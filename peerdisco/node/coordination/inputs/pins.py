@@ -18,6 +18,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from peerdisco.messages import Input, JobSpec
+from peerdisco.node.coordination.catalog.fence import Fence
+from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.replica import JobReplica
 from peerdisco_common.urls import BLOB, PINNED_INPUTS_TAG
@@ -39,6 +41,7 @@ class InputPins:
         self._name = PINNED_INPUTS_TAG + job
         self._tags = ports.tags
         self._blobs = ports.blobs
+        self._job_records = JobRecords(ports.registers)
         self._may_exist = not is_new
         self._is_over = False
         self._lock = asyncio.Lock()
@@ -90,13 +93,14 @@ class InputPins:
         """
         all_urls = in_steps(given.stored_urls for given in inputs)
         entries = [urls async for urls in all_urls if any(url.startswith(BLOB) for url in urls)]
+        fence = await self._job_records.read_fence(self._job) if entries else None
         # The lock and the check keep a late write from recreating the tag after `release`.
         async with self._lock:
-            if entries and not self._is_over:
+            if fence and not self._is_over:
                 self._may_exist = True
-                await self._tags.replace(self._name, entries, owner=owner)
+                await self._tags.replace(self._name, entries, op_id=fence.op_id(), owner=owner)
 
-    async def release(self) -> None:
+    async def release(self, fence: Fence) -> None:
         """Delete the tag that protects the input blobs, once the job has ended.
 
         After a storage error, call this again.
@@ -105,6 +109,6 @@ class InputPins:
         async with self._lock:
             if self._may_exist:
                 with suppress(LookupError):
-                    await self._tags.delete(self._name, now=True)
+                    await fence.delete(self._tags, self._name)
                     await self._blobs.release_owners([self._name])
                 self._may_exist = False

@@ -2,7 +2,8 @@
 
 Small results travel in the job's log, and are stored as blobs in parallel with their commit.
 Clients see a job as ready only when its results can be read, both by URL and through their tag.
-Every step is idempotent, because a later coordinator may repeat it.
+Every step is idempotent, because a later coordinator may repeat it. A step that a former
+coordinator has begun cannot undo later changes (`catalog/fence.py`).
 
 If the results cannot be stored, the coordinator that ended the job commits `ResultsWithheld`, which
 records that no client has seen the job ready. After that, any coordinator may kill the job.
@@ -22,6 +23,7 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from peerdisco.node.coordination.catalog.archive import Archive
+from peerdisco.node.coordination.catalog.fence import Fence
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.details.live import encode_task_archive
 from peerdisco.node.coordination.details.progress import LiveProgress
@@ -220,13 +222,17 @@ class Finalizer:
             await asyncio.wait(self._uploads.values())
         while True:
             try:
-                # If the record is no longer active, the job was already archived or purged. Writing
-                # it again could bring a purged job back.
-                is_known_active = is_new and not self._may_be_killed
-                if is_known_active or await self._is_record_active():
-                    await self._save_results(build_record())
-                    await self._save_finished_tasks()  # Saving the results may have failed the job.
-                    await self._write_archive(build_record(), pins)
+                # If this node freezes for longer, a user may kill the job. The record must then be
+                # read again before the job's output is published.
+                async with asyncio.timeout(self._config.voters_lost_s):
+                    fence = await self._job_records.read_fence(
+                        self._job, is_known_active=is_new and not self._may_be_killed
+                    )
+                    if fence is None:
+                        return True
+                    await self._save_results(build_record(), fence)
+                await self._save_finished_tasks()  # Saving the results may have failed the job.
+                await self._write_archive(build_record(), pins, fence)
                 return True
             except RAFT_OR_STORAGE_ERRORS as error:
                 logger.warning("event=archive_failed job=%s error=%s", self._job, error)
@@ -243,9 +249,9 @@ class Finalizer:
         deadline = loop.time() + self._config.give_up_s
         while compute_resume_deadline(state) and not self.has_saved_tasks:
             try:
-                if await self._is_record_active():
+                if fence := await self._job_records.read_fence(self._job):
                     await each(state.logged_results, self._store)
-                    await self._finished_work.keep(state)
+                    await self._finished_work.keep(state, fence)
             except STORAGE_ERRORS as error:
                 logger.warning("event=keeping_tasks_failed job=%s error=%s", self._job, error)
                 if not isinstance(error, PERMANENT_ERRORS) and loop.time() < deadline:
@@ -254,7 +260,7 @@ class Finalizer:
             self.has_saved_tasks = True
             self._on_saved()
 
-    async def _save_results(self, record: ArchivedJob) -> None:
+    async def _save_results(self, record: ArchivedJob, fence: Fence) -> None:
         """Store the results and write their tags. A permanent output tag error fails the job."""
         state = self._replica.state
         if not self.is_saving:
@@ -271,23 +277,23 @@ class Finalizer:
             return
         if record.status.saved:
             status = replace(record.status, results=state.results)
-            await self._archive.save_results(replace(record, status=status))
+            await self._archive.save_results(replace(record, status=status), fence)
         if state.is_withheld:
             wall = self._ports.wall_time()
             await self._commit(JobEnded(JobPhase.READY, results=state.results, error=None, at=wall))
         self._has_saved_results = True
         self._on_saved()
 
-    async def _write_archive(self, record: ArchivedJob, pins: InputPins) -> None:
+    async def _write_archive(self, record: ArchivedJob, pins: InputPins, fence: Fence) -> None:
         """Archive the job, stop protecting its input blobs, and mark its job record as done."""
         status = record.status
         if status.saved and status.status is JobPhase.KILLED and self._replica.state.complete:
             # The write of withheld results may have taken effect during or after the kill.
-            await self._archive.drop_results(self._job)
+            await self._archive.drop_results(self._job, fence)
         if status.run is not None and self._ports.end_run is not None:
             await self._ports.end_run(self._job, status.status)
-        await self._archive.write(record)
-        await pins.release()
+        await self._archive.write(record, fence)
+        await pins.release(fence)
         if not await self._job_records.finish(self._job, RecordState.DONE):
             await self._finished_work.drop(record.status)  # The job was purged meanwhile.
             await self._archive.delete(self._job)
@@ -336,8 +342,3 @@ class Finalizer:
 
     def _are_blobs_stored(self) -> bool:
         return all(data in self._stored for data in self._replica.state.logged_results)
-
-    async def _is_record_active(self) -> bool:
-        """Return True if the job record is active, or False if the job was archived or purged."""
-        record = await self._job_records.read(self._job)
-        return record is not None and record.state is RecordState.ACTIVE

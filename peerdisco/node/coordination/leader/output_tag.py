@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from peerdisco.messages import JobSpec
+from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.parts.commit import list_written_blobs
 from peerdisco.node.coordination.state.state import JobState
@@ -62,18 +63,16 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
             # The tag may only be repeating the refusal that it remembers for the earlier job's id.
             # In that case, try again below with this job's own id.
             with suppress(Denied, Limit):
-                await _compare_and_swap(
-                    ports.tags, state, write, paths, make_entries, write.first_job
-                )
+                await _compare_and_swap(ports, state, write, paths, make_entries, write.first_job)
                 return None
-        await _compare_and_swap(ports.tags, state, write, paths, make_entries, spec.name)
+        await _compare_and_swap(ports, state, write, paths, make_entries, spec.name)
     except (BadName, Denied, Limit, NoSuchBlob, Misfit) as error:
         return TaskError(ErrorKind.USER, f"cannot write the output {spec.output}: {error}")
     return None
 
 
 async def _compare_and_swap(
-    tags: Tags,
+    ports: Ports,
     state: JobState,
     write: Write,
     paths: Sequence[str],
@@ -88,7 +87,8 @@ async def _compare_and_swap(
     spec = state.spec
     assert spec is not None
     tag = tag_name(spec.output)
-    for _ in range(RACES_MAX):
+    tags = ports.tags
+    for attempt in range(RACES_MAX):
         version, entries = await tags.entries(tag)
         names = [file.name if file else "" for file in map(file_name, entries)]
         try:
@@ -100,7 +100,12 @@ async def _compare_and_swap(
         # Create the tag first. If a write that expects version 0 lost a race, the tag would
         # remember that refusal permanently.
         if not version:
-            await tags.append(tag, (), caller=Caller(name=spec.owner))
+            fence = await JobRecords(ports.registers).read_fence(spec.name)
+            if fence is None:
+                raise Conflict(f"tag {tag}: another coordinator has already ended the job")
+            # A tag that is missing again was deleted after its creation, which used up the ID.
+            op_id = None if attempt else fence.op_id()
+            await tags.append(tag, (), op_id=op_id, caller=Caller(name=spec.owner))
             continue
         kept = [entry for entry, name in zip(entries, names, strict=True) if name not in removed]
         new = make_entries(added) if added else ()

@@ -1,6 +1,7 @@
 """Nodes and clients on machines with several networks, in network namespaces."""
 
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -169,3 +170,42 @@ def test_a_private_client_port_does_not_become_public(network, home, neighbour, 
     add_home_network(host, home)
     nodes = [(neighbour, 8990)] if is_node else []
     assert run_inside(host, lambda: choose_host_beside(neighbour, nodes)) == expected
+
+
+FIREWALLS = {
+    "all-tcp": ("input", "meta l4proto tcp drop"),
+    "new-connections": ("input", "tcp flags syn / syn,ack reject with tcp reset"),
+    "large-incoming-packets": ("input", "meta l4proto tcp meta length > 1300 drop"),
+    "large-outgoing-packets": ("output", "meta l4proto tcp meta length > 1300 drop"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("firewall", FIREWALLS)
+def test_the_status_names_a_node_behind_a_firewall_that_passes_udp(network, until, firewall):
+    first, second, third = network.add(), network.add(), network.add()
+    network.start(first, "a", "--http", first.address)
+    network.wait_for("a")
+    saved = network.saved_string("a")
+    join = shlex.split(network.command(first, saved, "token", "join"))
+    network.start(second, "b", *join[1:])
+    network.start(third, "c", *join[1:])
+
+    def read_status():
+        return ask(first, saved, Cluster.status)
+
+    until(lambda: read_status().verdict.can_lose, "the cluster is safe")
+    hook, rule = FIREWALLS[firewall]
+    table = (
+        f"table inet test {{\nchain test {{\ntype filter hook {hook} priority 0\n{rule}\n}}\n}}\n"
+    )
+    call(*third.enter(), "nft", "-f", "-", text=table)
+    until(lambda: read_status().faulty, "the fault is noticed")
+    with pytest.raises(subprocess.CalledProcessError) as failed:
+        network.command(first, saved, "status", "--check")
+    assert re.search(r"1 of them faulty \(c: [^)]* over TCP", failed.value.output)
+    assert read_status().verdict.can_lose == 0
+
+    call(*third.enter(), "nft", "delete", "table", "inet", "test")
+    until(lambda: read_status().verdict.can_lose, "the node counts again")
+    assert "can lose 1" in network.command(first, saved, "status", "--check")

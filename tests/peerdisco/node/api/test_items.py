@@ -15,6 +15,7 @@ from peerdisco.client.names import unique_job_name
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, JobSpec
 from peerdisco.node.coordination import JobPhase, JobStatus
 from peerdisco.node.coordination.catalog.archive import Archive
+from peerdisco.node.coordination.catalog.fence import Fence
 from peerdisco.node.coordination.state.messages import DoneRequest
 from peerdisco.node.coordination.state.status_messages import ArchivedJob
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
@@ -126,7 +127,7 @@ def test_a_job_that_was_killed_when_its_log_was_lost_is_shown_as_ended(cluster, 
     name, node = unique_job_name("lost"), whole_node.node
     archive = Archive(node.storage.blobs, node.storage.tags, 0)
     status = JobStatus(name, "ann@here", JobPhase.KILLED, version=1)
-    whole_node.do(archive.write, ArchivedJob(status, None, ""))
+    whole_node.do(archive.write, ArchivedJob(status, None, ""), Fence("test"))
     page = whole_node.do(node.coordination.items._read_archived, DoneRequest(name))
     assert (0, JobPhase.KILLED) == (page.items, page.phase)
     whole_node.do(archive.delete, name)

@@ -158,8 +158,8 @@ async def test_a_job_whose_results_cannot_be_stored_can_be_killed(world, pack, w
 async def test_a_kill_removes_a_results_tag_whose_write_was_not_confirmed(world, pack, monkeypatch):
     save_results = Archive.save_results
 
-    async def save_and_lose_response(archive, job):
-        await save_results(archive, job)
+    async def save_and_lose_response(archive, job, fence):
+        await save_results(archive, job, fence)
         raise TimeoutError
 
     monkeypatch.setattr(Archive, "save_results", save_and_lose_response)

@@ -9,12 +9,12 @@ from peerdisco_sim.world.cluster import Cluster
 class Spread:
     """A cluster, and the nodes in it that announce the layout."""
 
-    def __init__(self, world, names):
+    def __init__(self, world, names, settings=None):
         self.world = world
         self.cluster, self.ready = Cluster(world, daemon), ReadyNodes()
-        first = self.cluster.start(names[0], (), self.ready)
+        first = self.cluster.start(names[0], (), self.ready, settings)
         for name in names[1:]:
-            self.cluster.start(name, ((first.ip, PEER_PORT),), self.ready)
+            self.cluster.start(name, ((first.ip, PEER_PORT),), self.ready, settings)
         self.until_all_hold_data(names)
 
     def node(self, name):

@@ -7,8 +7,8 @@ from tests.peerdisco.node.joining.layouts import Spread
 
 
 class Disasters(Spread):
-    def __init__(self, world, names="abc"):
-        super().__init__(world, names)
+    def __init__(self, world, names="abc", settings=None):
+        super().__init__(world, names, settings)
         self.exits = {}
         self.ready.ended = self.exits.__setitem__
 

@@ -25,7 +25,7 @@ async def watch(tmp_path, monkeypatch):
     (tmp_path / "data").mkdir()
     for path in DATABASES:
         await disk.write(path, b"")
-    yield DirectoryWatch(disk, await load_identity(disk, os.urandom), "a")
+    yield DirectoryWatch(disk, await load_identity(disk, os.urandom))
     disk.close()
 
 
@@ -65,7 +65,7 @@ def swap_with_a_fresh_copy(root):
 async def test_a_changed_directory_stops_the_node(watch, tmp_path, change, expected):
     with pytest.raises(LostDirectory, match=expected) as raised:
         await run_with(watch, [None, None, lambda: change(tmp_path / "data"), None])
-    assert (78, "a") == (raised.value.exit_code, raised.value.node)
+    assert (78, watch._identity.node_id) == (raised.value.exit_code, raised.value.node_id)
 
 
 async def test_a_new_stamp_and_a_full_disk_do_not_stop_the_node(watch, tmp_path, monkeypatch):

@@ -144,6 +144,22 @@ async def test_a_silent_node_is_waited_for_once(jobs, one, world):
 
 
 @pytest.mark.ci
+async def test_outputs_are_restored_after_a_firewall_has_forgotten_the_connections(jobs, one):
+    two = await jobs.start("two")
+    first = await jobs.run(one, cached=False)
+    assert (await jobs.run(two, cached=False, stored=left_by(first))).made_by
+
+    async def drop(_):
+        pass
+
+    for shared in (two.rpc._calls, two.rpc._fetches):
+        shared.current["one"].opened.result().send_bytes = drop
+    again = await jobs.run(two, cached=False, stored=left_by(first))
+    assert again.made_by
+    await jobs.check(two, again)
+
+
+@pytest.mark.ci
 @pytest.mark.parametrize("final", [False, True])
 async def test_a_collected_blob_is_a_miss_and_its_entry_is_replaced(jobs, one, world, final):
     await jobs.run(one, final=final)

@@ -8,10 +8,13 @@ from hypothesis import strategies as st
 
 from peerdisco.node.coordination import JobPhase, JobStatus
 from peerdisco.node.coordination.catalog.archive import NAMES_PER_PAGE, Archive, newest_first
+from peerdisco.node.coordination.catalog.fence import Fence
 from peerdisco.node.coordination.state.status_messages import ArchivedJob
 from peerdisco_common.background import AT_ONCE_MAX, each
 from peerdisco_common.urls import JOB_TAG
 from peerdisco_dht import Unavailable
+
+FENCE = Fence("coordinator")
 
 
 async def archive_on(world, *names):
@@ -40,7 +43,7 @@ async def test_the_names_of_many_archived_jobs_are_all_listed(world):
 async def test_names_are_incomplete_without_a_majority_of_their_replicas(world):
     archive = await archive_on(world, "n0", "n1", "n2")
     for name in ("by-hand", "other"):
-        await archive.write(ended(name))
+        await archive.write(ended(name), FENCE)
     for name in ("n1", "n2"):
         await world.crash(name)
     assert (["by-hand"], False) == await archive.names("by")
@@ -61,7 +64,7 @@ async def test_a_list_is_incomplete_while_it_is_unknown_whether_a_tag_is_a_job(w
     await world.start_storage()
     archive = await archive_on(world, "n0")
     for name in ("oob:j", "plain"):
-        await archive.write(ended(name))
+        await archive.write(ended(name), FENCE)
     outage = world.lose_tags(JOB_TAG + "oob:j")
     assert (["plain"], False) == await archive.names("")
     outage.end()
@@ -73,7 +76,7 @@ async def test_the_uploads_of_a_job_that_never_started_are_deleted_with_it(world
     archive = await archive_on(world, "n0")
     for name in ("never-heard-of", "given-up"):
         await world.tags.replace(f"disco:input:{name}", [["raw://a"]])
-    await archive.write(ended("given-up"))
+    await archive.write(ended("given-up"), FENCE)
     await archive.delete("given-up")
     await archive.delete("never-heard-of")
     assert await world.tag_names() == []
@@ -87,7 +90,7 @@ async def test_many_results_are_released_a_few_at_a_time(world):
     archive = await archive_on(world, "n0")
     blobs = [await world.blobs.put_bytes(b"%d" % number, owner="large") for number in range(100)]
     results = tuple((f"blob:{blob.id}",) for blob in blobs)
-    await archive.write(ended("large", JobPhase.READY, results=results))
+    await archive.write(ended("large", JobPhase.READY, results=results), FENCE)
     waiting = world.lose("dht/blob/release", silently=True)
     deleting = world.spawn(archive.delete("large"))
     await asyncio.sleep(0.1)
@@ -99,7 +102,7 @@ async def test_many_results_are_released_a_few_at_a_time(world):
 async def test_a_failure_to_release_a_result_raises_its_own_error(world):
     await world.start_storage()
     archive = await archive_on(world, "n0")
-    await archive.write(ended("j"))
+    await archive.write(ended("j"), FENCE)
     world.lose("dht/blob/release")
     with pytest.raises(Unavailable, match="no replica of"):
         await archive.delete("j")

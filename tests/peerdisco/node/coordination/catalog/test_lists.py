@@ -107,12 +107,13 @@ async def test_a_list_does_not_wait_for_ended_jobs_that_nobody_can_read(world, p
 
 @pytest.mark.ci
 async def test_a_search_that_times_out_continues_on_the_next_page_without_a_gap(world, pack):
-    """Also on a node that remembers few jobs; one that cannot be read is skipped, and said."""
+    """Also on a node that remembers few jobs; one that cannot be decoded is skipped, and said."""
     world.config = replace(world.config, summaries_cached_max=3)
     await world.start("n0")
     names = [f"job@1:{number:x}:0" for number in range(12)]
     await run(world, pack, *names)
-    await archive(world, {"job@1:5:1": LOST})
+    garbage = await world.blobs.put_bytes(b"no job", owner="job@1:5:1")
+    await archive(world, {"job@1:5:1": [(f"blob:{garbage.id}",)]})
     search = world.nodes["n0"].listing.search
     for wait_s in (0, 5):
         pages = [await search(lambda job: job.name in names[::2], wait_s=wait_s)]

@@ -1,0 +1,113 @@
+"""Decides which nodes answer gossip, but cannot do their work.
+
+Pure: it does no I/O and reads no clock.
+
+Each node gossips what its probes have found (`recovery/probes.py`). A fault of the disk names its
+own node. A failed TCP probe names two nodes, and either of them may be at fault. The blame goes to
+a few nodes that together explain every failed probe, so a node that reaches nobody does not make
+its healthy peers look unreachable.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from peerdisco.node.status.facts import FACTS_KEY, FACTS_MAX, facts_of, name_of
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.addresses import format_address
+from peerdisco_common.codec import BadMessage, Message, decode
+from peerdisco_common.display import few
+from peerdisco_gossip import Member, MemberState
+
+KEY = "faults"
+
+Link = tuple[str, str]
+"""The IDs of a probing node and of the node that it has probed."""
+
+
+class Findings(Message, frozen=True, array_like=True):
+    """The lasting faults that one node's probes have found. A healthy node announces nothing.
+
+    Attributes:
+        disk: What is wrong with the node's disk, as a clause, or "".
+        unreached: The IDs of the nodes that this node keeps failing to reach over TCP.
+    """
+
+    disk: str = ""
+    unreached: tuple[str, ...] = ()
+
+
+def answers_probes(member: Member) -> bool:
+    """Return True if a member's release is new enough to be probed."""
+    return supports(facts_of(member.metadata.get(FACTS_KEY)).wire[1], Feature.PROBES)
+
+
+def find_faults(members: Sequence[Member]) -> dict[str, str]:
+    """Return the IDs of the members that cannot do their work, each with the cause.
+
+    A member that has stopped because of its disk is included, so that the cause is not lost.
+    """
+    by_id = {member.id: member for member in members}
+    faults = {}
+    links = _list_failed_links(members)
+    while links:
+        node = _choose_culprit(links)
+        # Gossip already explains why a suspected node does not respond.
+        if by_id[node].state is MemberState.ALIVE:
+            faults[node] = _describe_links(node, links, by_id)
+        links = [link for link in links if node not in link]
+    for member in members:
+        if cause := _findings_of(member).disk:
+            faults[member.id] = cause
+    return faults
+
+
+def select_reliable(members: Sequence[Member]) -> list[Member]:
+    """Return the members whose reports of leaderless Raft groups can be believed.
+
+    A node with a faulty disk or link may fail to follow a leader that the other voters follow.
+    """
+    affected = {node for link in _list_failed_links(members) for node in link}
+    return [
+        member for member in members if member.id not in affected and not _findings_of(member).disk
+    ]
+
+
+def _list_failed_links(members: Sequence[Member]) -> list[Link]:
+    """Return the links between running members on which probes keep failing."""
+    living = {member.id: member for member in members if member.state < MemberState.DEAD}
+    return [
+        (source, target)
+        for source, member in living.items()
+        for target in _findings_of(member).unreached
+        if target in living
+    ]
+
+
+def _choose_culprit(links: Sequence[Link]) -> str:
+    """Return the node that explains the most failed links, and prefer the unreachable end."""
+    all_ends = Counter(node for link in links for node in link)
+    targets = Counter(target for _, target in links)
+    return max(all_ends, key=lambda node: (all_ends[node], targets[node], node))
+
+
+def _describe_links(node: str, links: Sequence[Link], members: Mapping[str, Member]) -> str:
+    sources = sorted(name_of(members[source]) for source, target in links if target == node)
+    if sources:
+        return f"{few(sources)} cannot reach it over TCP at {format_address(members[node].address)}"
+    targets = sorted(name_of(members[target]) for source, target in links if source == node)
+    return f"it cannot reach {few(targets)} over TCP"
+
+
+def _findings_of(member: Member) -> Findings:
+    return _decode_findings(member.metadata.get(KEY))
+
+
+@functools.lru_cache(FACTS_MAX)
+def _decode_findings(value: bytes | None) -> Findings:
+    try:
+        return decode(value, Findings) if value else Findings()
+    except BadMessage:
+        return Findings()
