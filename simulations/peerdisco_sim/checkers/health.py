@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from peerdisco.node.node import Node
 from peerdisco.node.recovery.probes import STOPPED
@@ -69,6 +69,8 @@ class HealthChecker:
                 self._outage = _Outage(event.node, event.at, end)
             else:
                 self._disturbed_until = max(self._disturbed_until, event.at + duration_s)
+                if is_faulty_machine:  # The machine may be down now, or have a new disk.
+                    self._outage = replace(self._outage, start=math.inf)
         elif event.kind in ("stop", "down", "boot") and not is_faulty_machine:
             self._disturbed_until = max(self._disturbed_until, event.at)
 
