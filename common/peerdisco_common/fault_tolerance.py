@@ -165,7 +165,7 @@ def _base_verdict(
         if margin < 0 and suspects and (survives_deaths or usual + len(suspects) >= 0):
             return _in_doubt(count, silent, suspects)
         if not silent:
-            return _report_margin(count, margin)
+            return _report_margin(count, margin, at_limit="no other node may fail")
         return _report_silent_nodes(count, silent, down, margin, facts.lacking)
     if len(stores) + len(facts.joining) < NODES_FOR_SAFETY:
         return _small(count, stores, facts)
@@ -382,24 +382,26 @@ def _report_silent_nodes(
     elif margin < 0:
         detail = "Acknowledged data is still on the disks of these nodes: restart one of them. "
         detail += _advise_recovery(down)
-    return replace(_report_margin(headline, margin), detail=detail)
+    verdict = _report_margin(
+        headline, margin, at_limit="everything works, but no other node may fail"
+    )
+    return replace(verdict, detail=detail)
 
 
-def _report_margin(nodes: str, margin: int) -> Verdict:
+def _report_margin(nodes: str, margin: int, *, at_limit: str) -> Verdict:
     """Return the verdict for a cluster that lacks nodes, and can lose `margin` further nodes."""
     if margin < 0:
         return Verdict(level=Level.DANGER, headline=f"{nodes}; some jobs and tags are unavailable")
-    outlook = "everything works, but no other node may fail"
-    if margin:
-        outlook = f"can lose {margin} more without losing data or jobs"
+    outlook = f"can lose {margin} more without losing data or jobs" if margin else at_limit
     return Verdict(level=Level.WARNING, headline=f"{nodes}; {outlook}", can_lose=margin)
 
 
 def _with_faults(verdict: Verdict, faulty: Sequence[MemberView]) -> Verdict:
     """Put the advice for faulty nodes first, because a restart does not mend such a node."""
     advice = (
-        f"Repair {few(_list_names(faulty))}, because requests that reach a faulty node can fail. "
-        "For a disk, read the kernel's log. For TCP, check the firewalls and the MTU at both ends."
+        f"Repair {few(_list_names(faulty))}. A faulty node can delay jobs and requests while it "
+        "runs. For a disk, read the kernel's log. For TCP, check the firewalls and the MTU at both "
+        "ends."
     )
     return replace(
         verdict,

@@ -152,7 +152,7 @@ def test_the_advised_command_uses_ids_for_nodes_with_equal_names():
 @pytest.mark.parametrize(
     ("alive", "dead", "replicas", "level", "can_lose", "words"),
     [
-        (3, 0, 3, Level.WARNING, 0, "3 nodes alive, 1 of them faulty (n0: no disk); everything"),
+        (3, 0, 3, Level.WARNING, 0, "3 nodes alive, 1 of them faulty (n0: no disk); no other node"),
         (7, 0, 5, Level.WARNING, 1, "faulty (n0: no disk); can lose 1 more"),
         (2, 1, 3, Level.DANGER, 0, "1 not responding (n2); some jobs and tags are unavailable"),
     ],
