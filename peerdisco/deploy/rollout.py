@@ -170,20 +170,19 @@ class Rollout:
                 same_cluster = (
                     host for host in self._targets if source and host.cluster == source.cluster
                 )
-                host_addresses = (
-                    self._find_public_address(host) or parse_target(host.client).addresses[0]
-                    for host in same_cluster
-                    if host.client
-                )
-                target = replace(target, addresses=tuple(host_addresses))
+                hosts = [host for host in same_cluster if host.client]
+                public = filter(None, map(self._find_public_address, hosts))
+                own = (parse_target(host.client).addresses[0] for host in hosts)
+                target = replace(target, addresses=(*public, *own))
             cluster = Cluster(Session(target))
             try:
                 cluster.status()
             except (NoCluster, Refused) as error:
                 advice = "To make a new cluster, unset PEERDISCO, and `peer` in `peerdisco config`"
+                reason = str(error).partition(". Start one")[0].removesuffix(".")
                 if not self._peer:
                     advice = "Open that port to this machine, or set PEERDISCO; then repeat this"
-                reason = str(error).partition(". Start one")[0].removesuffix(".")
+                    reason = reason.partition(". Check that")[0]
                 raise NoCluster(f"cannot use the cluster: {reason}. {advice}") from None
             self.cluster = cluster
             if target.fingerprint:  # learn more addresses, since the named node may be restarted
@@ -211,12 +210,11 @@ class Rollout:
         return (advertised or target.addresses)[:ADDRESSES_MAX]
 
     def _find_public_address(self, host: TargetHost) -> Address | None:
-        """Return a host's client port at its ssh address, if only that address responds."""
+        """Return a host's client port at its ssh address, if its own address does not respond."""
         if host.node not in self._public:
             own, public = host.client_addresses()
-            target = parse_target(host.client)
-            is_needed = own != public and not responds_at(own, target)
-            self._public[host.node] = public if is_needed and responds_at(public, target) else None
+            is_needed = own != public and not responds_at(own, parse_target(host.client))
+            self._public[host.node] = public if is_needed else None
         return self._public[host.node]
 
     def _check_membership(self, cluster: Cluster) -> None:

@@ -66,7 +66,6 @@ def test_a_laptop_uses_a_cluster_through_its_public_addresses(cloud):
 
     private = first.run(COMMAND, "token", "create").stdout.strip()
     error = cloud.peerdisco("status", PEERDISCO=private, check=False).stderr
-    print(error)
     assert "no node responds (10.77.0." in error
     assert "peerdisco token create --address HOST" in error
 
@@ -104,7 +103,6 @@ def test_a_laptop_uses_a_cluster_through_its_public_addresses(cloud):
 def test_a_cluster_starts_from_one_machine_and_never_from_user_data(cloud):
     first = cloud.add_host(join="later", options="--zone b")
     early = cloud.peerdisco("deploy", f"root@{first.public}", check=False)
-    print(early.stderr)
     assert "cloud-init has not finished" in early.stderr
 
     assert "run `peerdisco deploy" in boot(first).stdout
@@ -112,8 +110,14 @@ def test_a_cluster_starts_from_one_machine_and_never_from_user_data(cloud):
     assert not is_running(first)
     assert not list(first.folder.glob("var/lib/peerdisco/*"))
 
+    # The cloud's firewall lets only ssh through at first.
+    rules = "type filter hook forward priority 0; tcp dport 8989 drop;"
+    cloud.router.run("nft", f"table ip closed {{ chain clients {{ {rules} }}; }}")
+    error = cloud.peerdisco("deploy", f"root@{first.public}", check=False).stderr
+    assert f"no node responds ({first.public}:8989: timed out" in error
+    assert "Open that port" in error
+    cloud.router.run("nft", "delete table ip closed")
     done = cloud.peerdisco("deploy", f"root@{first.public}")
-    print(done.stderr, done.stdout)
     assert "keeps the build first-boot" in done.stderr
     assert f"@{first.public}:8989" in (cloud.laptop.folder / CONFIG).read_text()
     assert ["b"] == [node["zone"] for node in json.loads(cloud.peerdisco("nodes", "--json").stdout)]
@@ -158,7 +162,6 @@ def test_a_host_compiles_the_module_that_it_cannot_load(cloud):
     (copy / "native/loops.abi3.so").write_bytes(b"\xcf\xfa\xed\xfe" + bytes(1000))
     names = [f"root@{host.public}" for host in hosts]
     done = cloud.peerdisco("deploy", *names, "--extras", "none", PYTHONPATH="/srv/mac")
-    print(done.stderr)
     (notice,) = [line for line in done.stderr.splitlines() if "compiled module" in line]
     assert notice.startswith(names[1])
     assert "Install a C compiler" in notice
