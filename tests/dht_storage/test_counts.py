@@ -192,6 +192,37 @@ async def test_a_waiting_blob_stops_counting_when_it_is_deleted(cluster, monkeyp
 
 
 @in_cluster(3, config=UNSCANNED)
+async def test_a_copy_that_is_removed_during_its_first_check_is_not_counted(cluster, monkeypatch):
+    monkeypatch.setattr(repair, "SLOW_POLL_S", 1e9)
+    (blob,) = await fill(cluster, 1)
+    await asyncio.sleep(30.0)
+    await cluster.crash("n2")
+    hold = Sender.hold
+
+    async def remove_meanwhile(sender, node, holds):
+        responses = await hold(sender, node, holds)
+        for survivor in (cluster[0], cluster[1]):
+            await survivor.storage._blob_store.drop(blob)
+        return responses
+
+    monkeypatch.setattr(Sender, "hold", remove_meanwhile)
+    await cluster.eventually(lambda: not cluster.replicas(blob), 30.0)
+    await asyncio.sleep(1.0)
+    assert is_calm(cluster)
+
+
+@in_cluster(3, config=UNSCANNED)
+async def test_a_waiting_blob_stops_counting_when_it_needs_fewer_copies(cluster, monkeypatch):
+    monkeypatch.setattr(repair, "SLOW_POLL_S", 1e9)
+    blobs = await start_outage(cluster, 12)
+    replica_set = cluster[0].storage.blobs.replica_set
+    blob = next(blob for blob in blobs if replica_set(blob)[-1] == cluster[2].id)
+    for survivor in (cluster[0], cluster[1]):
+        await survivor.storage._blob_store.set_replicas(blob, 2)
+    await cluster.eventually(lambda: lacking(cluster) == 11, 10.0)
+
+
+@in_cluster(3, config=UNSCANNED)
 async def test_a_blob_that_is_purged_and_stored_again_raises_no_alarm(cluster):
     """Regression: the count of one copy from before the purge stayed until the next scan."""
     blobs = cluster[1].storage.blobs

@@ -121,7 +121,7 @@ class RepairCore:
         return needs_scan or (has_room and self._scan is None)
 
     def schedule(self, blob: str, action: Action) -> None:
-        """Make `action` the next action for a blob, unless a more urgent action is pending."""
+        """Make `action` the next action for a blob, unless the pending action overrides it."""
         record = self._records.get(blob)
         if record is None:
             self._put(blob, Record(Group(UNKNOWN, action, self._view_number)))
@@ -135,6 +135,7 @@ class RepairCore:
             self.schedule(blob, Action.POLL)
 
     def begin_check(self, now: float) -> Start:
+        """Call this before the replicas are asked, and pass the result to `finish_check`."""
         return Start(now, self._view_number)
 
     def finish_check(self, check: Check, remedy: Remedy, start: Start) -> list[NodeId]:
@@ -204,9 +205,11 @@ class RepairCore:
         return blobs
 
     def list_polled(self, limit: int, skip: Container[str] = ()) -> list[str]:
+        """Return the blobs for the next poll, least recently checked first."""
         return self._list_blobs(limit, Action.TAKE_OVER, Action.POLL, skip=skip)
 
     def list_waiting(self, limit: int) -> list[str]:
+        """Return the blobs that only dead nodes lack, least recently checked first."""
         return self._list_blobs(limit, Action.WAIT)
 
     def take_over(self, checked_before: float, limit: int) -> list[str]:
@@ -303,8 +306,11 @@ class RepairCore:
         if self._sizes[priority] >= (RECORDS_MAX if redundancy.needs_repair else PENDING_MAX):
             self._dropped[redundancy] = None
             return
+        blobs = self._groups.setdefault(record.group, {})
+        if blobs:  # Sharing one object for the group saves over a third of the memory.
+            record = replace(record, group=self._records[next(reversed(blobs))].group)
         self._records[blob] = record
-        self._groups.setdefault(record.group, {})[blob] = None
+        blobs[blob] = None
         self._sizes[priority] += 1
 
     def _remove(self, blob: str) -> None:

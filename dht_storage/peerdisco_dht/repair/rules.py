@@ -32,7 +32,7 @@ class Action(enum.IntEnum):
     WAIT = enum.auto()
     """Rarely, because only dead nodes lack a copy."""
     CONFIRM = enum.auto()
-    """With a cheaper request, because the copy is new, and nothing speaks against it yet."""
+    """At once, but with a cheaper request, because the copy is new and no shortage is known."""
     DONE = enum.auto()
     """At the next scan. The blob needs no record."""
 
@@ -42,13 +42,16 @@ class Remedy(enum.Enum):
 
     NONE = enum.auto()
     APPLY_DELETION = enum.auto()
+    """Another replica knows that all owners have released the blob."""
     ADOPT_COUNT = enum.auto()
     DELETE_GARBAGE = enum.auto()
+    """The copy is misplaced, and the replicas have moved the blob to the trash."""
     SEND = enum.auto()
     SEND_TO_STAND_INS = enum.auto()
     NOTIFY_SENDER = enum.auto()
     AWAIT_ARRIVAL = enum.auto()
     GIVE_UP = enum.auto()
+    """The copy is misplaced, and there are enough others (`excess.py`)."""
 
 
 class Priority(enum.Enum):
@@ -203,7 +206,7 @@ class Check(Struct, frozen=True):
         return max(reported, key=self._count_copies, default=self.row.replicas)
 
     def choose_remedy(self, *, scanning: bool = False, take_over: bool = False) -> Remedy:
-        """Decide what to do. With `take_over`, this node sends even if it is another's turn."""
+        """Decide what to do. With `take_over`, this node sends in place of the chosen sender."""
         view = self.view
         is_replica = view.me in self.replicas
         held = self.select(Copy.HELD)
@@ -221,8 +224,8 @@ class Check(Struct, frozen=True):
             return Remedy.SEND if is_sender else Remedy.NOTIFY_SENDER
         if self.select(Copy.MISSING):
             return Remedy.AWAIT_ARRIVAL
-        # Only a leaving node may rely on stand-ins: they would all rely on each other.
         is_excess = not is_replica and len(self.holders) >= len(self.replicas)
+        # Only a leaving node may rely on stand-ins: they would all rely on each other.
         if is_excess and (not full or view.is_leaving):
             return Remedy.GIVE_UP
         if full and (take_over or self.choose_sender() == view.me):
