@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 
@@ -42,7 +43,7 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
     if fence is None or not await ports.tags.exists(tag):
         return
     # After this append, no attempt can announce another job.
-    await ports.tags.append(tag, [[run_logs.CLOSED]], unique=True, op_id=fence.op_id(), owner=run)
+    await fence.write(partial(ports.tags.append, tag, [[run_logs.CLOSED]], unique=True, owner=run))
     entries = [urls[0] for urls in (await ports.tags.get(tag)).urls]
     purges: list[str] = []
 
@@ -88,4 +89,4 @@ async def _keep_summaries(
     await each(names[:SUMMARIES_MAX], summarize)
     if markers:
         tag = run_logs.journal_tag(run)
-        await ports.tags.append(tag, markers, unique=True, op_id=fence.op_id(2), owner=run)
+        await fence.write(partial(ports.tags.append, tag, markers, unique=True, owner=run), 2)

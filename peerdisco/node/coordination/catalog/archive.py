@@ -19,6 +19,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import product
 
 import msgspec
@@ -79,7 +80,7 @@ class Archive:
         """
         if job.status.results:
             tag = RESULTS_TAG + job.status.name
-            await self._tags.replace(tag, job.status.results, op_id=fence.op_id())
+            await fence.write(partial(self._tags.replace, tag, job.status.results))
 
     async def drop_results(self, name: str, fence: Fence) -> None:
         """Delete the tag that `save_results` writes, if it exists."""
@@ -106,7 +107,7 @@ class Archive:
             urls.append((job.status.ranges,))
         if job.tasks_blob:
             urls.append((blob_url(job.tasks_blob),))
-        await self._tags.record(JOB_TAG + name, urls, owner=name, op_id=fence.op_id())
+        await fence.write(partial(self._tags.record, JOB_TAG + name, urls, owner=name))
 
     async def read(self, name: str) -> ArchivedJob:
         """Return an archived job, or raise LookupError if there is none with that name."""

@@ -9,10 +9,12 @@ takes effect, and the tag treats every later write as a retry.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from peerdisco.node.coordination.state.record_messages import JobRecord
 from peerdisco_dht import Tags
+from peerdisco_dht.errors import Denied, Limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +31,15 @@ class Fence:
     def op_id(self, number: int = 1) -> tuple[str, int]:
         """Return the ID of the job's first write to a tag, or of a later write."""
         return self.session, number
+
+    async def write(self, change: Callable[..., Awaitable[object]], number: int = 1) -> None:
+        """Call `change` with an `op_id`, for a write that the job repeats until it succeeds."""
+        try:
+            await change(op_id=self.op_id(number))
+        except (Denied, Limit):
+            # A tag repeats its refusal of an ID even after the cause is gone, so the job could
+            # never end. The write without an ID is not fenced, which is the smaller harm.
+            await change(op_id=None)
 
     async def delete(self, tags: Tags, name: str) -> None:
         """Delete a tag for good, even if a former coordinator's write has not arrived yet."""

@@ -206,7 +206,7 @@ class Listing:
                 is_read = is_read and name in self._unreadable
             elif matches(job):
                 jobs.append(job)
-            elif name not in names.live and len(rejected) < WANTED_MAX:
+            elif name not in names.live and job.reason != MISSING and len(rejected) < WANTED_MAX:
                 # Only an archived job stays rejected. A live job may change and match later.
                 rejected[name] = None
         return page()
@@ -347,7 +347,9 @@ class Listing:
                 await each(candidates, check)
 
     def _find_cached(self, name: str, names: _Names) -> ListedJob | None:
-        return names.live.get(name) or self._summaries.use(name) or self._unreadable.get(name)
+        job = names.live.get(name) or self._summaries.use(name)
+        # A missing archive is looked for again after `RETRY_S`, because its file may be put back.
+        return job or (self._unreadable.get(name) if self._has_failed(name) else None)
 
     def _has_failed(self, name: str) -> bool:
         failed_at = self._failed_at.get(name)
@@ -394,6 +396,7 @@ class Listing:
                 job = await self._archive.read(name)
             except LookupError:
                 row = self._unreadable[name] = await self._examine_missing_archive(name)
+                self._failed_at.put(name, asyncio.get_running_loop().time())
                 return row
         except BadMessage as error:
             logger.warning("event=archived_job_unreadable job=%s error=%s", name, error)

@@ -9,15 +9,16 @@ import pytest
 
 from peerdisco.messages import JobSpec, TableChange
 from peerdisco.node.coordination import JobPhase, NoSuchJob
-from peerdisco.node.coordination.catalog.listing import MISSING
+from peerdisco.node.coordination.catalog.listing import MISSING, RETRY_S
 from peerdisco.node.coordination.leader.output_tag import _compare_and_swap
 from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.node.output_cache.names import resume_tag
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.table_changes import Write
-from peerdisco_common.urls import JOB_TAG, PINNED_INPUTS_TAG, RESULTS_TAG
+from peerdisco_common.urls import JOB_TAG, PINNED_INPUTS_TAG, RESULTS_TAG, blob_id
 from peerdisco_dht import Conflict
 from peerdisco_dht.registers.value import READ
+from peerdisco_dht.tags.tokens import Caller, TokenKind
 from tests.peerdisco.node.coordination.conftest import MAP_REDUCE
 from tests.peerdisco.node.coordination.world import JOB
 
@@ -106,6 +107,19 @@ async def test_a_late_archive_does_not_undo_the_kill_of_a_lost_job(world, pack):
     assert (await world.nodes["other"].jobs.status(JOB)).status is JobPhase.KILLED
 
 
+@pytest.mark.parametrize("tag", [JOB_TAG + JOB, RESULTS_TAG + JOB])
+async def test_a_job_ends_once_its_tag_stops_refusing_the_write(world, pack, tag, caplog):
+    await world.start(*NODES)
+    await world.tags.append(tag, ())
+    await world.tags.set_token(tag, TokenKind.WRITE, "secret")
+    await world.nodes["n0"].jobs.submit(pack(save_results=True))
+    await world.until(lambda: "event=archive_failed" in caplog.text)
+    await world.tags.set_token(tag, TokenKind.WRITE, None, caller=Caller("secret"))
+    async with asyncio.timeout(60.0):
+        await world.archived()
+    assert await world.tag(tag)
+
+
 def write_table(node):
     """Publish one file in the output tag `table`, as the job's coordinator does."""
     stages = (StageSpec("write", Grouping.SPLIT),)
@@ -169,3 +183,22 @@ async def test_a_job_whose_archive_is_missing_is_listed_until_it_is_purged(world
     assert await world.tag_names() == []
     with pytest.raises(NoSuchJob):
         await jobs.status(JOB)
+
+
+async def test_a_search_finds_a_job_again_when_its_archive_has_returned(world, pack):
+    await world.start(*NODES)
+    await world.nodes["n0"].jobs.submit(pack())
+    await world.archived()
+    (url,), *_ = await world.tag(JOB_TAG + JOB)
+    archive = await world.read(url)
+    await world.blobs.delete(blob_id(url), owner=JOB)
+    listing = world.nodes["n1"].listing
+
+    async def search(phase):
+        found = await listing.search(lambda job: job.status is phase, wait_s=5.0, periodic_as=phase)
+        return [job.name for job in found.jobs]
+
+    assert (await search(JobPhase.DEAD), await search(JobPhase.READY)) == ([JOB], [])
+    await world.blobs.put_bytes(archive, owner=JOB)
+    await asyncio.sleep(RETRY_S + 1)
+    assert (await search(JobPhase.DEAD), await search(JobPhase.READY)) == ([], [JOB])
