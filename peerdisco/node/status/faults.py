@@ -95,9 +95,12 @@ def _choose_culprit(links: Sequence[Link]) -> str:
 
 def _describe_links(node: str, links: Sequence[Link], members: Mapping[str, Member]) -> str:
     sources = sorted(name_of(members[source]) for source, target in links if target == node)
+    targets = sorted(name_of(members[target]) for source, target in links if source == node)
+    if len(sources) == 1 and sources == targets:
+        # No third node shows which end is at fault, as when the others are down or are older.
+        return f"it and {sources[0]} cannot reach each other over TCP, so either may be the cause"
     if sources:
         return f"{few(sources)} cannot reach it over TCP at {format_address(members[node].address)}"
-    targets = sorted(name_of(members[target]) for source, target in links if source == node)
     return f"it cannot reach {few(targets)} over TCP"
 
 

@@ -56,6 +56,7 @@ def cluster(links="", *, names="abc", dead="", stuck=""):
         ("bc", {"c": "b cannot reach it over TCP at 10.0.0.1:8990"}),
         ("bc ca cb", {"c": "b cannot reach it over TCP at 10.0.0.1:8990"}),
         ("ab ac", {"a": "it cannot reach b, c over TCP"}),
+        ("ab ba", {"b": "it and a cannot reach each other over TCP, so either may be the cause"}),
     ],
 )
 def test_one_node_explains_all_of_its_failed_links(links, expected):
