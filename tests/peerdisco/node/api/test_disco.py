@@ -5,6 +5,7 @@ import base64
 import errno
 import json
 import re
+from unittest.mock import AsyncMock
 from urllib.parse import quote
 
 import aiohttp
@@ -335,6 +336,21 @@ async def test_every_error_is_one_line(disco, whole_node, monkeypatch, error, st
         code, line = await ask(disco, "PUT", path, b"x")
         assert (code, line.partition(". Space is short on node-a")[0]) == (status, text)
         assert "\n" not in line
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("error", "has_hint"),
+    [(OSError(errno.ENOSPC, "full"), True), (StorageFull("no space here"), False)],
+    ids=["file system", "peerdisco"],
+)
+async def test_a_disk_that_is_full_despite_free_space_may_lack_inodes(
+    disco, whole_node, monkeypatch, error, has_hint
+):
+    monkeypatch.setattr(whole_node.node.storage, "put", AsyncMock(side_effect=error))
+    code, line = await ask(disco, "PUT", "/ddfs/x$1", b"x")
+    assert code == 507
+    assert ("run out of inodes or quota instead: check `df -i`" in line) is has_hint
 
 
 @pytest.mark.quick
