@@ -574,10 +574,16 @@ def purge(
     Such a selection skips jobs that other jobs or tags depend on. It also skips running jobs,
     unless you pass --state running.
     """
+    from peerdisco.client.errors import NotFound
 
     def resolve_existing(name: str) -> str:
         full_name = resolve_job(cluster, name, only_reads=False)
-        cluster.job(full_name)  # a mistyped name must not look purged
+        try:
+            cluster.job(full_name)  # a mistyped name must not look purged
+        except NotFound:
+            # A job whose archive is missing appears only in listings.
+            if all(job.name != full_name for job in cluster.jobs(prefix=full_name).jobs):
+                raise
         return full_name
 
     _check_named(*names)

@@ -8,8 +8,8 @@ from peerdisco.errors import PeerdiscoError, TimedOut
 class NoSuchJob(PeerdiscoError):
     """No job of that name exists, or it was purged."""
 
-    def __init__(self, name: str) -> None:
-        super().__init__(f"unknown job {name!r}")
+    def __init__(self, name: str, reason: str = "") -> None:
+        super().__init__(f"unknown job {name!r}" + (f": {reason}" if reason else ""))
         self.name = name
 
 

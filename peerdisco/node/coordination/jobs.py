@@ -25,7 +25,7 @@ from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.archive import Archive
-from peerdisco.node.coordination.catalog.listing import LIST_MAX, JobList, Listing
+from peerdisco.node.coordination.catalog.listing import LIST_MAX, MISSING, JobList, Listing
 from peerdisco.node.coordination.errors import (
     JobLost,
     JobOver,
@@ -65,6 +65,7 @@ from peerdisco.spec.wire_versions import (
 from peerdisco_common.background import Spawn, background, both, each, outliving
 from peerdisco_common.rest.space import PURGES_MAX
 from peerdisco_common.urls import PINNED_INPUTS_TAG
+from peerdisco_dht.errors import NoSuchBlob
 
 logger = logging.getLogger(__name__)
 
@@ -342,6 +343,8 @@ class Jobs:
     async def archived(self, name: str) -> ArchivedJob:
         try:
             return await self._archive.read(name)
+        except NoSuchBlob:
+            raise NoSuchJob(name, MISSING) from None
         except LookupError:
             raise NoSuchJob(name) from None
         except STORAGE_ERRORS as error:

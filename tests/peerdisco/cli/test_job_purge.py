@@ -21,11 +21,13 @@ from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.catalog.listing import Listing
 from peerdisco.node.coordination.retention import Limits, expired
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.node.coordination.state.status_messages import JobSummaries
 from peerdisco.node.coordination.stray_uploads import StrayUploads
 from peerdisco.node.status.facts import CLOCK_KEY, NodeClock
 from peerdisco.node.status.retention_warning import RetentionWarning
 from peerdisco_common.codec import encode
+from peerdisco_common.urls import JOB_TAG
 from peerdisco_dht import AddNodes, StorageNode
 from peerdisco_webui import make_app
 from tests.whole_node import WholeNode, two_nodes
@@ -501,3 +503,19 @@ def test_a_purge_clears_the_parts_of_a_forgotten_job_unless_it_may_be_foreign(
     monkeypatch.setattr(JobRecords, "read", read_but_missing)
     jobs.cluster.purge(second)
     assert left == len(list(tmp_path.glob("_temporary/*/*")))
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("has_record", [False, True])
+def test_a_job_whose_archive_is_missing_is_purged_by_its_name(jobs, run, has_record):
+    name = f"orphan@707:17fc5:{has_record:d}0"
+    storage = jobs.node.node.storage
+    jobs.node.do(storage.tags.record, JOB_TAG + name, [("blob:b3-" + "5" * 64,)], owner=name)
+    assert ["orphan"] == plain(run("job", "list"))
+    if has_record:
+        record = JobRecord(RecordState.DONE, (), b"")
+        jobs.node.do(JobRecords(storage.registers).create, name, record)
+        assert "its archive is missing; `job purge` removes it" in run("job", "show", name).output
+    assert "unknown job" in run("job", "purge", name[:-1]).output
+    assert ["orphan"] == plain(run("job", "purge", name))
+    assert [] == jobs.names()
