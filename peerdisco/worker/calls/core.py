@@ -413,6 +413,9 @@ class DispatcherCore:
             needed = in_flight + self._calls_for(window.waiting)
             self.permits.share = min(self.permits.share, needed)
         success_at = self._suspects.success_began_at
+        # At the limit, a task whose slice has ended fails its ready items, and so can finish. It
+        # cannot finish while its items wait for the calls of another task, which is stuck too.
+        can_finish = window.is_cut and bool(window.ready)
         request = CallRequest(
             step=self._limits.step,
             number=next(self._request_numbers),
@@ -427,7 +430,7 @@ class DispatcherCore:
             held=() if is_last else tuple(window.held),
             results=results,
             is_draining=not is_last and self._offer_slot(now),
-            is_stuck=self._is_spent and bool(window.waiting) and not window.is_cut,
+            is_stuck=self._is_spent and bool(window.waiting) and not can_finish,
             is_last=is_last,
             host_pauses=self._own_host_pauses.remaining(now),
             server_message=self._server_message,

@@ -200,3 +200,21 @@ def test_equal_items_get_the_answer_that_was_stored_first():
 def test_a_retry_waits_as_long_as_the_server_asks(cause):
     call = SimpleNamespace(refusals=0, retries=0)
     assert SKIPPING.count_failure(call, OSError(), Diagnosis(cause, retry_after_s=30.0)) == 30.0
+
+
+def test_a_task_that_waits_for_another_tasks_call_is_stuck_at_max_calls():
+    """Regression: after its slice had ended, the task kept the job from ever reaching its limit."""
+    core = DispatcherCore(CallLimits(remember="n", max_calls=1), SKIPPING, slice_s=1.0)
+    for call in (Call(tuple, key=b"other task's"), Call(tuple, key=b"own"), None):
+        core.add(call, 0.0)
+    exchange = core.next_request(0.0)
+    grant = CallGrant(share=1, permits=1, claims=bytes([Claim.WAIT, Claim.CALL]))
+    core.take_results(exchange, grant, 0.0)
+    core.take_permits(exchange, grant, 0.0)
+    core.call_returned(core.begin_call(0.0), [b""], 0.1)
+    core.take_results(
+        core.next_request(0.1), CallGrant(is_spent=True, claims=bytes([Claim.WAIT])), 0.1
+    )
+    request = core.next_request(0.2).request
+    assert core.window.is_cut
+    assert request.is_stuck
