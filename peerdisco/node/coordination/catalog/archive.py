@@ -41,7 +41,7 @@ from peerdisco_common.urls import (
     blob_id,
     blob_url,
 )
-from peerdisco_dht import Blobs, Tags, Unavailable
+from peerdisco_dht import BadName, Blobs, Tags, Unavailable
 
 OOB = OOB_TAG.removeprefix(JOB_TAG)
 """The part after `JOB_TAG` that marks the tag in which Disco's `save_oob` stores values."""
@@ -122,7 +122,9 @@ class Archive:
 
     async def has_tag(self, name: str) -> bool:
         """Return True if a job's tag exists, whether or not the archived job can be read."""
-        return await self._tags.exists(JOB_TAG + name)
+        with suppress(BadName):
+            return await self._tags.exists(JOB_TAG + name)
+        return False
 
     def clear(self) -> None:
         """Empty the caches."""
