@@ -350,6 +350,20 @@ async def test_a_tag_whose_entries_are_lost_is_reported(cluster):
     assert checked.losses["long"].first == segments(head)[0]
 
 
+@in_cluster(1, config=UNSCANNED)
+async def test_a_search_is_incomplete_if_the_files_cannot_be_checked(cluster, monkeypatch):
+    (blob,) = await fill(cluster, 1)
+    storage = cluster[0].storage
+    await storage.tags.append("orders", [[f"blob:{blob}"]])
+    assert (await storage.lost_blobs.check_page("", "", 10)).is_complete
+
+    async def fail(_):
+        raise OSError("the disk has failed")
+
+    monkeypatch.setattr(cluster[0].disk, "sizes", fail)
+    assert not (await storage.lost_blobs.check_page("", "", 10)).is_complete
+
+
 @in_cluster(6, config=UNSCANNED)
 async def test_copies_are_counted_and_sent_although_some_replicas_missed_the_raised_number(cluster):
     blobs = await fill(cluster, 12)

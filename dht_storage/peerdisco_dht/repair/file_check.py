@@ -66,7 +66,7 @@ class FileCheck:
                 after, differs = await self._check_page(after)
 
     async def check(self, blobs: Iterable[str]) -> None:
-        """Check the files of up to BATCH_MAX blobs now."""
+        """Check the files of up to BATCH_MAX blobs now. Raises OSError if that fails."""
         await self._check_rows((blob, row) for blob in blobs if (row := self._blob_store.row(blob)))
 
     def _note_missing(self, blob: str) -> None:
@@ -90,7 +90,11 @@ class FileCheck:
         index had to be corrected.
         """
         rows = self._blob_store.scan(after, BATCH_MAX)
-        differs = await self._check_rows(rows)
+        try:
+            differs = await self._check_rows(rows)
+        except OSError as error:  # A later pass tries again.
+            logger.warning(f"event=files_not_checked {error=}")
+            differs = False
         await asyncio.sleep(0)
         return rows[-1][0] if rows and self._has_more(rows[-1][0]) else "", differs
 
@@ -98,17 +102,13 @@ class FileCheck:
         """Compare rows of the index with their files. Return True if any had to be corrected."""
         files = {blob: row for blob, row in rows if row.where is Where.FILE or row.awaits_file}
         differing: list[str] = []
-        try:
-            sizes = await self._context.disk.sizes([*map(file_path, files)]) if files else []
-            for (blob, row), size in zip(files.items(), sizes, strict=True):
-                if (size == row.size) == row.awaits_file:
-                    differing.append(blob)
-                elif row.awaits_file and not self.is_done:
-                    self._blob_store.report_lost(blob)  # The request was lost in the restart.
-            await each(differing, self._correct, BATCH_MAX)
-        except OSError as error:  # A later pass tries again.
-            logger.warning(f"event=files_not_checked {error=}")
-            return False
+        sizes = await self._context.disk.sizes([*map(file_path, files)]) if files else []
+        for (blob, row), size in zip(files.items(), sizes, strict=True):
+            if (size == row.size) == row.awaits_file:
+                differing.append(blob)
+            elif row.awaits_file and not self.is_done:
+                self._blob_store.report_lost(blob)  # The request was lost in the restart.
+        await each(differing, self._correct, BATCH_MAX)
         return bool(differing)
 
     def _has_more(self, after: str) -> bool:
