@@ -69,11 +69,13 @@ class DirectoryWatch:
         key = await self._disk.read(KEY_PATH)
         if key.strip().lower() != self._identity.private_key.hex().encode():
             raise self._build_error("was replaced by the directory of another node", OtherDirectory)
-        for path in DATABASES:
-            if await self._disk.size(path) is None:
-                raise self._build_error(f"has lost its database {path}")
         expected = self._stamp_bytes
-        if expected is not None and await self._disk.size(STAMP_PATH) != expected:
+        # One call is cheaper than three, but cannot tell a missing file from an error.
+        *sizes, stamp_bytes = await self._disk.sizes([*DATABASES, STAMP_PATH])
+        for path, size in zip(DATABASES, sizes, strict=True):
+            if size is None and await self._disk.size(path) is None:
+                raise self._build_error(f"has lost its database {path}")
+        if expected not in (None, stamp_bytes) and await self._disk.size(STAMP_PATH) != expected:
             raise self._build_error("was replaced by a copy")
 
     def _build_error(self, change: str, kind: type[LostDirectory] = LostDirectory) -> LostDirectory:
