@@ -5,12 +5,12 @@ import pytest
 from peerdisco_sim.measure import operations
 
 SMALL_JOB = {
-    "messages": 50.5,
+    "messages": 52.5,
     "own_calls": 10,
     "raft_entries": 1.2,
-    "hand_overs": 35,
+    "hand_overs": 36,
     "syncs": 30.5,
-    "files": 5,
+    "files": 5.5,
     "folders": 4,
     "processes": 1,
 }
