@@ -123,6 +123,8 @@ class Archive:
     async def has_tag(self, name: str) -> bool:
         """Return True if a job's tag exists, whether or not the archived job can be read."""
         with suppress(BadName):
+            if name.startswith(AMBIGUOUS):
+                return await self._read_owner(name) == name
             return await self._tags.exists(JOB_TAG + name)
         return False
 
