@@ -32,6 +32,7 @@ nav:
   - Contents: docs/README.md
   - Jobs and functions:
       - docs/jobs.md
+      - docs/how-jobs-run.md
       - docs/functions.md
       - docs/paid-calls.md
       - docs/models.md
@@ -56,6 +57,7 @@ nav:
       - docs/schedules.md
       - docs/nightly-report.md
       - docs/simulate-jobs.md
+      - docs/simulate-one-job.md
   - Compatibility:
       - docs/from-disco.md
       - docs/shell-commands.md
@@ -78,6 +80,7 @@ nav:
       - docs/reference/call-limits.md
       - docs/reference/map-and-executor.md
       - docs/reference/checks.md
+      - docs/reference/tested.md
       - docs/reference/commands.md
       - docs/reference/csv.md
       - docs/reference/databases.md
@@ -100,6 +103,7 @@ nav:
       - docs/reference/web-ui.md
       - docs/reference/python.md
       - docs/reference/reuse-rules.md
+      - docs/reference/schedule-rules.md
       - docs/reference/scheduling.md
       - docs/reference/settings.md
       - docs/reference/shell-jobs.md
