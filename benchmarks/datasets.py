@@ -43,8 +43,8 @@ part with its figures. "A / B" is the cost of A divided by the cost of B.
     small      small_files_x_few        A group-by over a million rows in a tag of 1,000 parts /
                                         the same rows in 8 parts.
                small_files_x_few_wall   The same ratio in wall time.
-    cold       cold_query_x_before      A program that runs the README's query without a cluster /
-                                        the same program with release 0.5.0.
+    cold       cold_query_cpu_s         The CPU seconds of a program that runs the README's query
+                                        without a cluster.
     worst      worst_order_x_best       The worst join order / a good join order, for queries 5
                                         and 9. The larger ratio is reported.
     tiny       tiny_query_x_job         The README's query on three rows / a word count of one
@@ -82,7 +82,6 @@ from common_parts import peers
 from common_parts.comparison import OURS, Runs, compare, compute_ratio, run_and_check
 from common_parts.options import add_list_option, among, build_comparison_parser
 from common_parts.reference import print_machine, reference_s
-from common_parts.releases import check_out
 from common_parts.session import summary
 from common_parts.system import WORK_S_MAX, System, SystemFailed
 from common_parts.usage import Usage
@@ -128,11 +127,10 @@ KEYS += ("worst_order_x_best", "tiny_query_x_job", "tiny_query_requests")
 KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb", "window_x_duckdb")
 KEYS += ("upsert_x_rewrite", "upsert_random_x_rewrite", "pruned_join_x_filter")
 KEYS += ("tpch_sql_equal", "tpcds_sql_equal", "tpcds_x_sail", "tpcds_worst_x_sail")
-KEYS += ("tpcds_compared", "tpch_growth", "cold_query_x_before")
+KEYS += ("tpcds_compared", "tpch_growth", "cold_query_cpu_s")
 KEYS += ("small_files_x_few", "small_files_x_few_wall")
 KEYS += ("slow_rows_x_map", "tpch22_x_sail_wall", "tpcds_x_sail_wall")
 KEYS += ("tpch22_x_duckdb", "tpch22_x_duckdb_wall", "tpcds_x_duckdb", "tpcds_x_duckdb_wall")
-RELEASE_BEFORE = "c203593d"
 Figures = dict[str, Any]
 
 
@@ -231,21 +229,13 @@ def measure_small_files(options: Any) -> Figures:
 
 
 def measure_cold_start(options: Any) -> Figures:
-    """Run a program without a cluster, with this release and with an earlier release in turn."""
+    """Time a program that runs a small query without a cluster."""
     folder = options.inputs / "three-orders"
     make_once(folder, make_three_orders, 1)
-    ratios = []
-    with tempfile.TemporaryDirectory() as directory:
-        earlier = check_out(RELEASE_BEFORE, Path(directory))
-        if not earlier:
-            return {}
-        time_program(folder, earlier)  # The first run compiles the modules.
-        for _ in range(options.rounds):
-            now = time_program(folder, [])
-            before = time_program(folder, earlier)
-            print(f"{'cold':20}{now:.2f} CPU s, and {before:.2f} with {RELEASE_BEFORE}", flush=True)
-            ratios.append(now / before)
-    return {"cold_query_x_before": round(median(ratios), 2)}
+    time_program(folder)  # The first run compiles the modules.
+    cpu_s = median(time_program(folder) for _ in range(options.rounds))
+    print(f"{'cold':20}{cpu_s:.2f} CPU s", flush=True)
+    return {"cold_query_cpu_s": round(cpu_s, 2)}
 
 
 def measure_word_count(options: Any) -> Figures:
@@ -423,15 +413,11 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="repetitions of each workload")
     parser.add_argument("--inputs", type=Path, help="a folder that caches the generated inputs")
     add_list_option(parser, "--setups", [setup.name for setup in SETUPS], "where the suites run")
-    parser.add_argument("--commit", help="run the suites with this commit of peerdisco")
     options = parser.parse_args()
     before = print_machine()
     figures: Figures = dict.fromkeys(KEYS)
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         options.inputs = options.inputs or Path(directory)
-        options.paths = check_out(options.commit, Path(directory)) if options.commit else []
-        if options.commit and not options.paths:
-            parser.error(f"cannot check out {options.commit}")
         for part in options.only:
             figures |= parts[part](options)
     print(json.dumps(figures | {"reference_s": [before, reference_s()]}))

@@ -1,13 +1,18 @@
 """Compares jobs with the same workloads on Ray, Dask and Spark, and in a plain Python loop.
 
-    make bench NAME=jobs                                  everything, up to an hour
+    make bench NAME=jobs                                  everything, up to three hours
     make bench NAME=jobs ARGS="--size 0.1 --rounds 1"     a quick run
     make bench NAME=jobs ARGS="--only sort,join --peers ray"
 
-Every system runs in its own process, with two workers on this machine; peerdisco has three
-daemons. The systems take turns for each workload, and their results must be equal. The cost is the
-CPU time of all processes of a system, from the call until the result has arrived and the system is
-idle again. The inputs are generated, and peerdisco stores its inputs before anything is measured.
+Every system runs in its own process. The peers have two workers on this machine, and peerdisco has
+three daemons with one slot each. The systems take turns for each workload, and their results must
+be equal. The cost is the CPU time of all processes of a system, from the call until the result has
+arrived and the system is idle again. The inputs are generated, and peerdisco stores its inputs
+before anything is measured.
+
+The programs do equal work in four partitions. The exception is `wordcount`, which compares the
+README's program with the peers' program that combines. Each input takes the plain loop about ten
+seconds, except that of `small`, which is a short `groupby_combiner`.
 
 A workload is repeated until its ratios are precise to within 5 %, or at most `--rounds` times.
 Other systems (peers) that are clearly not the best are not repeated.
@@ -16,6 +21,7 @@ The last line of output is a JSON object, with null for what was not measured:
 
     ..._x_loop      Our CPU time for a workload, divided by the plain loop's.
     ..._x_peer      Our CPU time for a workload, divided by the best peer's.
+    ..._x_peer_wall The same ratio of wall times.
     ..._range       A ratio's confidence interval. Its `known` is false if the rounds ran out.
     worker_mb_500   The peak memory of a worker that runs the README's word count on 500 MB.
 
@@ -46,6 +52,7 @@ WORKS = {
     "wordcount_combiner": "wordcount",
     "groupby": "groupby",
     "groupby_combiner": "groupby",
+    "small": "small",
     "sort": "sort",
     "join": "join",
     "pagerank": "pagerank",
@@ -54,9 +61,13 @@ WORKS = {
 MEMORY = "memory"
 COLUMNS = "columns"
 QUESTIONS = {
-    f"{work}_x_{word}": Question(work, others)
+    key: question
     for work in WORKS
-    for word, others in ((LOOP, [LOOP]), ("peer", PEERS))
+    for key, question in {
+        f"{work}_x_loop": Question(work, [LOOP]),
+        f"{work}_x_peer": Question(work, PEERS),
+        f"{work}_x_peer_wall": Question(work, PEERS, "seconds"),
+    }.items()
 }
 
 
@@ -73,8 +84,8 @@ def main() -> None:
     others = peers.available(options.peers)
     figures: dict[str, Any] = dict.fromkeys(("worker_mb_500", *columns.KEYS))
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
-        folder = (options.inputs or Path(directory)) / f"inputs-{options.size:g}"
-        data.make_once(folder, data.make, options.size)
+        folder = (options.inputs or Path(directory)) / f"jobs-{options.size:g}"
+        data.make_once(folder, data.make_enlarged, options.size)
         works = {work: WORKS[work] for work in WORKS if work in chosen}
         names = (LOOP, OURS, *others)
         runs = compare(
@@ -88,7 +99,7 @@ def main() -> None:
         )
         figures = answers(runs, QUESTIONS) | figures
         if MEMORY in chosen:
-            peak = round(worker_memory.measure(folder))
+            peak = round(worker_memory.measure(options.size))
             print(f"peak memory of a worker: {peak} MB", flush=True)
             figures["worker_mb_500"] = peak if options.size == 1 else None
         if COLUMNS in chosen:

@@ -1,16 +1,16 @@
 """Models how much faster six machines with eight cores each are than one core.
 
-    make bench NAME=scaling                                  everything, about two hours
+    make bench NAME=scaling                                  everything, over an hour
     make bench NAME=scaling ARGS="--only queries --peers="   the part for tuning, 15 minutes
-    make bench NAME=scaling ARGS="--only queries --works tpch9 --before="
+    make bench NAME=scaling ARGS="--only queries --works tpch9"
+    make bench NAME=scaling ARGS="--only jobs,queries --before main"   compare with a commit
 
 Real jobs run on six daemons with eight slots each, which share this machine's cores. The benchmark
 records what each part costs, and `scaling_parts/model.py` computes the elapsed time if every slot
 had a core. These times are modelled, not measured. Jobs read tags. Queries read `file://` URLs, or
 plain paths with `--form path`. The first query warms up each system. With plain paths, every query
-does, so that uploads do not count. The jobs and the twelve queries also run on the release
-`--before`, which takes turns with this checkout. Run the benchmark as root, so that it can give the
-daemons priority over the 48 workers.
+does, so that uploads do not count. Run the benchmark as root, so that it can give the daemons
+priority over the 48 workers.
 
 The last line of output is a JSON object. Ratios are geometric means, and PART is `jobs`, `queries`
 (twelve queries at scale 5) or `large` (six at scale 20):
@@ -25,8 +25,11 @@ The last line of output is a JSON object. Ratios are geometric means, and PART i
     sleep_model_x_real     The same range for sleeping tasks, which do run on all slots at once.
     path_x_url             The CPU time of a repeated query on a plain path, over `file://`.
 
-These figures compare the twelve queries with the earlier release. For the jobs, they start with
-`jobs_`. The parts `shuffles`, `texts` and `idle` describe their figures in `scaling_parts/`.
+The parts `shuffles`, `texts` and `idle` describe their figures in `scaling_parts/`.
+
+With `--before`, the jobs and the twelve queries also run on that commit, which takes turns with
+this checkout. These figures are this checkout's over that commit's. For the jobs, they start with
+`jobs_`.
 
     elapsed_48_x_before    The full model's time at 10 Gbit/s.
     cpu_48_x_before        The measured CPU time.
@@ -49,14 +52,13 @@ from common_parts import peers
 from common_parts.comparison import OURS
 from common_parts.options import add_list_option, build_comparison_parser
 from common_parts.reference import print_machine, reference_s
-from common_parts.releases import check_out
 from datasets_parts.whole_queries import prepare_suite
 from jobs_parts.data import make_once
 from scaling_parts import data
+from scaling_parts.commits import check_out, compare_commits
 from scaling_parts.idle import measure_idle
 from scaling_parts.model import SLOTS, Trace, compute_critical_path, compute_elapsed
 from scaling_parts.paths import measure_paths
-from scaling_parts.releases import BEFORE, compare_releases
 from scaling_parts.running import Runs, Workloads
 from scaling_parts.shuffles import measure_shuffles
 from scaling_parts.texts import measure_texts
@@ -79,7 +81,7 @@ def main() -> None:
     parser = build_comparison_parser(__doc__, parts, ["spark"], WORK_S_MAX)
     add_list_option(parser, "--works", JOBS + TPCH + TPCDS, "the workloads to run")
     parser.add_argument("--form", choices=("url", "path"), default="url", help="of queries' inputs")
-    parser.add_argument("--before", default=BEFORE, help="the commit to compare with (%(default)s)")
+    parser.add_argument("--before", help="a commit to compare this checkout with")
     parser.add_argument("--rounds", type=int, default=2, help="of that comparison (%(default)s)")
     parser.add_argument("--inputs", type=Path, help="a folder that caches the generated inputs")
     options = parser.parse_args()
@@ -91,12 +93,11 @@ def main() -> None:
         for part in filter(options.only.__contains__, WORKS):
             figures |= _measure(part, options, () if part == "large" else earlier)
         if "shuffles" in options.only:
-            figures |= measure_shuffles(earlier)
-        if "texts" in options.only and earlier:
-            figures |= measure_texts(options, earlier)
+            figures |= measure_shuffles()
+        if "texts" in options.only:
+            figures |= measure_texts(options)
         if "idle" in options.only and (queries := _prepare("queries", options)).requests:
             figures |= measure_idle(queries)
-            figures |= {"idle_before": measure_idle(queries, earlier)} if earlier else {}
         if "sleep" in options.only:
             figures["sleep_model_x_real"] = _check_with_sleeping_tasks(options)
         if "paths" in options.only:
@@ -130,7 +131,7 @@ def _measure(part: str, options: Any, earlier: Sequence[Path]) -> Figures:
     before = None
     ratios: Figures = {}
     if earlier:
-        ours, before, ratios = compare_releases(workloads, single, earlier, options.rounds)
+        ours, before, ratios = compare_commits(workloads, single, earlier, options.rounds)
     else:
         ours = workloads.run(OURS, single)
     if len(ours.traces) < len(single.answers):

@@ -14,7 +14,6 @@ The last line of output is a JSON object:
     read_x_written    The shuffle's bytes that were read over those written, for the worst query.
     cpu_x_spark       The CPU time of all processes over Spark's, as a geometric mean.
     elapsed_x_spark   The same for the modelled time.
-    sort_x_before     The CPU time of the sort with even keys, over that of the commit `--before`.
 """
 
 from __future__ import annotations
@@ -30,15 +29,12 @@ from common_parts import peers
 from common_parts.comparison import OURS
 from common_parts.options import add_list_option, build_comparison_parser
 from common_parts.reference import print_machine, reference_s
-from common_parts.releases import check_out
 from jobs_parts.data import make_once
 from scaling_parts.model import Trace, compute_elapsed
-from scaling_parts.releases import BEFORE, compare_cpu_time
 from scaling_parts.running import Runs, Workloads
 from uneven_parts import shop
 
 WORK_S_MAX = 600
-SORT = "sort even"
 
 
 def main() -> None:
@@ -46,8 +42,6 @@ def main() -> None:
     parser = build_comparison_parser(__doc__, shop.QUERIES, ["spark"], WORK_S_MAX)
     add_list_option(parser, "--forms", shop.FORMS, "the forms of the sales")
     parser.add_argument("--inputs", type=Path, help="a folder that caches the generated inputs")
-    parser.add_argument("--before", default=BEFORE, help="the commit to compare with (%(default)s)")
-    parser.add_argument("--rounds", type=int, default=2, help="of that comparison (%(default)s)")
     options = parser.parse_args()
     reference_before = print_machine()
     requests = {
@@ -61,13 +55,8 @@ def main() -> None:
         expected = workloads.run_on_one_core()
         ours = workloads.run(OURS, expected)
         spark = workloads.run("spark", expected) if peers.available(options.peers) else Runs()
-        sort_ratio = None
-        if options.before and SORT in requests:
-            earlier = check_out(options.before, Path(directory))
-            sort_ratio = compare_cpu_time(workloads, SORT, expected, earlier, options.rounds)
     figures = {
         "failed_queries": len(requests) - len(ours.traces),
-        "sort_x_before": sort_ratio,
         "skew_x_even": _compare_with_even(ours, shop.DIVISIBLE),
         "whole_x_even": _compare_with_even(ours, shop.QUERIES.keys() - shop.DIVISIBLE.keys()),
         "read_x_written": max(map(_compare_bytes, ours.traces.values()), default=None),

@@ -10,8 +10,7 @@
     words   The README's word count runs over 5 GB, with automatic partitions.
     table   180 million Parquet rows are grouped by 60 million keys and written. Also run on all
             other systems.
-    feed    The large sort and the group-by, from storing the input to writing a tag. Also run on
-            release 0.3.0.
+    feed    The large sort and the group-by, from storing the input to writing a tag.
     sim     80,000 map tasks and 20,000 reduce tasks run on 200 simulated machines, one of which is
             killed.
 
@@ -59,7 +58,7 @@ PARTS: dict[str, tuple[Callable[[Run], Figures], tuple[str, ...]]] = {
     "save": (lines.measure, ("save_client_mb",)),
     "words": (words.measure, ("words_5gb_worker_mb",)),
     "table": (table.measure, ("table_x_polars", "table_x_peer")),
-    "feed": (feed.measure, ("loop_cpu_x_before", "daemon_cpu_x_before")),
+    "feed": (feed.measure, ("loop_ms_per_task",)),
     "sim": (
         simulated.measure,
         ("sim_10tb_coordinator_mb", "sim_10tb_callback_ms_max", "sim_10tb_terms"),

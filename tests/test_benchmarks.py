@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from collections import Counter
@@ -20,11 +19,6 @@ from tests.minio import PROGRAMS
 
 BENCHMARKS = Path(__file__).parent.parent / "benchmarks"
 PATIENCE_S = 600
-
-
-def has_commit(commit):
-    asked = ["git", "-C", BENCHMARKS, "cat-file", "-e", commit]
-    return shutil.which("git") and not subprocess.run(asked, capture_output=True).returncode
 
 
 @pytest.mark.slow
@@ -62,12 +56,6 @@ def has_commit(commit):
         ),
         pytest.param("soak", "", ("purged", "memory_mb"), marks=pytest.mark.slow),
         ("large", "--only cost", ("job_cpu_ms_1",)),
-        pytest.param(
-            "scale",
-            "--only fixed_costs",
-            ("small_job_x_before", "task_x_before"),
-            marks=pytest.mark.skipif(not has_commit("1054cf1e"), reason="needs the git history"),
-        ),
         ("scale", "--only operations", ()),
         (
             "raft",
@@ -78,7 +66,7 @@ def has_commit(commit):
         (
             "jobs",
             # With less, the loop may take under one tick of the CPU clock.
-            "--only wordcount,sort,pagerank --peers= --size 0.05 --rounds 1",
+            "--only wordcount,sort,pagerank --peers= --size 0.02 --rounds 1",
             ("wordcount_x_loop", "sort_x_loop", "pagerank_x_loop"),
         ),
         pytest.param(
@@ -128,11 +116,11 @@ def test_datasets_are_measured():
 @pytest.mark.timeout(620)
 @pytest.mark.skipif(not find_spec("duckdb"), reason="needs duckdb")
 def test_scaling_and_uneven_keys_are_measured():
-    options = "--only jobs,shuffles,texts,sleep --peers= --size 0.1 --rounds 1"
-    keys = ["jobs_speedup_48", "jobs_cpu_48_x_before", "boundary_x_before", "text_split_speedup"]
+    options = "--only jobs,shuffles,texts,sleep --peers= --size 0.1 --rounds 1 --before HEAD"
+    keys = ["jobs_speedup_48", "jobs_cpu_48_x_before", "boundary_ms"]
     test_a_benchmark_measures("scaling", options, keys)
-    options = "--only left,sort --peers= --size 0.001 --rounds 1"
-    test_a_benchmark_measures("uneven", options, ["skew_x_even", "sort_x_before"])
+    options = "--only left,sort --peers= --size 0.001"
+    test_a_benchmark_measures("uneven", options, ["skew_x_even"])
 
 
 @pytest.mark.quick

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -32,10 +31,10 @@ print(os.times().children_user + os.times().children_system)
 """
 
 
-def time_program(data: Path, paths: Sequence[Path]) -> float:
-    """Run the program with `paths` as its module path, and return the CPU time of all processes."""
+def time_program(data: Path) -> float:
+    """Run the program, and return the CPU time of all processes."""
     variables = {key: value for key, value in os.environ.items() if key != "PEERDISCO"}
-    variables |= build_environment() | {"PYTHONPATH": os.pathsep.join(map(str, paths))}
+    variables |= build_environment() | {"PYTHONPATH": ""}
     with TemporaryDirectory() as folder:
         Path(folder, "program.py").write_text(PROGRAM.format(data=data))
         printed = subprocess.check_output(

@@ -256,5 +256,4 @@ def prepare_suite(options: Any, suite: str, scale: float, *, has_floats: bool = 
 
 
 def _start(name: str, folder: Path, options: Any) -> closing[System]:
-    paths = options.paths if name in (OURS, ONE_DAEMON.system) else ()
-    return closing(System(PACKAGE, name, folder, options.limit, paths))
+    return closing(System(PACKAGE, name, folder, options.limit))

@@ -5,9 +5,10 @@ from __future__ import annotations
 import random
 import shutil
 import string
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import accumulate
 from pathlib import Path
+from types import MappingProxyType
 
 from common_parts.trial import usually
 
@@ -33,6 +34,9 @@ SALES = 2_000_000
 PRODUCTS = 100_000
 CATEGORIES = 1000
 
+ENLARGED = {"words": 4.5, "hits": 18, "lines": 7, "links": 2.2, "sales": 7}
+"""With each input multiplied by this factor, the plain loop takes about ten seconds."""
+
 
 def make_once(folder: Path, write: Callable[[Path, float], None], size: float) -> None:
     """Call `write` to create an input folder, unless the folder already exists.
@@ -46,17 +50,27 @@ def make_once(folder: Path, write: Callable[[Path, float], None], size: float) -
         unfinished.rename(folder)
 
 
-def make(folder: Path, size: float) -> None:
-    """Write all inputs, with their default sizes multiplied by `size`."""
-    make_words(folder, size)
+def make(folder: Path, size: float, factors: Mapping[str, float] = MappingProxyType({})) -> None:
+    """Write all inputs, with their default sizes multiplied by `size` and by their `factors`."""
+
+    def scale(count: int, name: str) -> int:
+        return round(count * size * factors.get(name, 1))
+
+    make_words(folder, size * factors.get("words", 1))
     for name, lines in {
-        "hits": log_lines(round(HITS * size)),
-        "lines": _generate_sort_lines(round(LINES * size)),
-        "links": _generate_links(round(LINKS * size), round(PAGES * size)),
-        "sales": _generate_sales(round(SALES * size), round(PRODUCTS * size)),
-        "products": _generate_products(round(PRODUCTS * size)),
+        "hits": log_lines(scale(HITS, "hits")),
+        "lines": _generate_sort_lines(scale(LINES, "lines")),
+        "links": _generate_links(scale(LINKS, "links"), scale(PAGES, "links")),
+        "sales": _generate_sales(scale(SALES, "sales"), scale(PRODUCTS, "products")),
+        "products": _generate_products(scale(PRODUCTS, "products")),
     }.items():
         _write(folder / name, lines)
+
+
+def make_enlarged(folder: Path, size: float) -> None:
+    """Write the inputs of the `jobs` benchmark, including the short log for its small job."""
+    make(folder, size, ENLARGED)
+    _write(folder / "few_hits", log_lines(round(HITS * size)))
 
 
 def make_words(folder: Path, size: float) -> None:

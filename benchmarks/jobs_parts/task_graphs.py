@@ -92,6 +92,7 @@ def works(graph: Graph, data: Path, target: Path) -> Mapping[str, Work]:
         "wordcount": partial(count, _partition_sums, words, "words"),
         "groupby": partial(count, _partition_records, parse_hit, "hits"),
         "groupby_combiner": partial(count, _partition_sums, parse_hit, "hits"),
+        "small": partial(count, _partition_sums, parse_hit, "few_hits"),
         "sort": sort,
         "join": join,
         "pagerank": pagerank,

@@ -1,4 +1,4 @@
-"""Minimal workloads. They use only the client API, so that earlier releases can run them too."""
+"""Minimal workloads, which use only the client API."""
 
 from __future__ import annotations
 

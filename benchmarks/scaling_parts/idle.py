@@ -8,20 +8,23 @@ paused_x_warm      The CPU time of the last query after that pause, over its tim
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
-from contextlib import closing
-from pathlib import Path
+from contextlib import closing, suppress
 
+import psutil
 from common_parts.comparison import OURS
+from common_parts.process_tree import descendants
 from common_parts.system import System
-from scaling_parts.releases import PAUSE_S, measure_memory
+from common_parts.trial import usually
 from scaling_parts.running import PACKAGE, Workloads
 
+PAUSE_S = usually(70, trial=0)
+"""The time that a person takes to write the next query."""
 
-def measure_idle(workloads: Workloads, earlier: Sequence[Path] = ()) -> dict[str, float]:
+
+def measure_idle(workloads: Workloads) -> dict[str, float]:
     """Run each query by stages, wait, and run the last query again."""
     requests = list(workloads.requests.values())
-    with closing(System(PACKAGE, OURS, workloads.folder, workloads.limit_s, earlier)) as system:
+    with closing(System(PACKAGE, OURS, workloads.folder, workloads.limit_s)) as system:
         for request in requests:
             system.do(request)
         warm_s = system.do(requests[-1])["cpu_s"]
@@ -34,3 +37,12 @@ def measure_idle(workloads: Workloads, earlier: Sequence[Path] = ()) -> dict[str
         "warm_gb": round(warm_bytes / 1e9, 2),
         "paused_x_warm": round(paused_s / warm_s, 2),
     }
+
+
+def measure_memory(system: System) -> int:
+    """Return the bytes of a cluster's daemons and workers. Shared pages count once."""
+    size = 0
+    for pid in set(descendants(system.pid())) - {system.pid()}:
+        with suppress(psutil.Error):
+            size += psutil.Process(pid).memory_full_info().pss
+    return size

@@ -7,18 +7,15 @@
                             the next stage's first task, on an otherwise idle cluster.
     boundary_all_ms         The same until all of the next stage's tasks have started. This mostly
                             shows CPU time, unless the machine has a core for every task.
-    boundary_x_before       `boundary_ms` over that of the earlier release; also `_all_x_before`.
 
-The earlier release's own figures end in `_before`. Both clusters run at the same time, and take
-turns. All figures are medians.
+All figures are medians.
 """
 
 from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Sequence
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 from statistics import median
 
@@ -31,31 +28,18 @@ WARM_JOBS = usually(2, trial=1)
 BOUNDARY_ROUNDS = usually(3, trial=1)
 
 
-def measure_shuffles(earlier: Sequence[Path] = ()) -> dict[str, float]:
-    """Return the figures. `earlier` has the import paths of the release to compare with, if any."""
-    releases = {"": (), "_before": earlier} if earlier else {"": ()}
+def measure_shuffles() -> dict[str, float]:
+    """Return the figures."""
     samples: dict[str, list[float]] = defaultdict(list)
-    with ExitStack() as stack:
-        systems = {
-            suffix: stack.enter_context(
-                closing(System("scaling_parts", "shuffles", Path(), paths=paths))
-            )
-            for suffix, paths in releases.items()
-        }
-        for system in systems.values():
-            system.do("shuffle")
+    with closing(System("scaling_parts", "shuffles", Path())) as system:
+        system.do("shuffle")
         for _ in range(BOUNDARY_ROUNDS):
-            for suffix, system in systems.items():
-                for first_ms, all_ms in system.do("boundaries")["summary"]:
-                    samples[f"boundary_ms{suffix}"].append(first_ms)
-                    samples[f"boundary_all_ms{suffix}"].append(all_ms)
+            for first_ms, all_ms in system.do("boundaries")["summary"]:
+                samples["boundary_ms"].append(first_ms)
+                samples["boundary_all_ms"].append(all_ms)
         for _ in range(COLD_ROUNDS):
             time.sleep(PAUSE_S)
-            for suffix, system in systems.items():
-                cold_s, *warm = (system.do("shuffle")["summary"][0] for _ in range(1 + WARM_JOBS))
-                samples[f"cold_shuffle_x_warm{suffix}"].append(cold_s / median(warm))
-                samples[f"warm_shuffle_loops_s{suffix}"] += warm
-    figures = {key: median(values) for key, values in samples.items()}
-    for name in ("boundary", "boundary_all") if earlier else ():
-        figures[f"{name}_x_before"] = figures[f"{name}_ms"] / figures[f"{name}_ms_before"]
-    return {key: round(value, 2) for key, value in sorted(figures.items())}
+            cold_s, *warm = (system.do("shuffle")["summary"][0] for _ in range(1 + WARM_JOBS))
+            samples["cold_shuffle_x_warm"].append(cold_s / median(warm))
+            samples["warm_shuffle_loops_s"] += warm
+    return {key: round(median(values), 2) for key, values in sorted(samples.items())}

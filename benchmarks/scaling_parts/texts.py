@@ -1,9 +1,9 @@
-"""Compares a group-by over one large text file at `file://` with an earlier release.
+"""Compares a group-by over one large text file at `file://` with DuckDB on one core.
 
-The figures are those of the worse format, CSV or JSON Lines. No schema is declared.
+Each figure has a value for CSV and for JSON Lines. No schema is declared.
 
-    text_split_speedup       The earlier release's modelled time at 10 Gbit/s, over ours.
-    text_split_cpu_x_before  Our measured CPU time, over that release's.
+    text_speedup_10gbit    DuckDB's time, over our modelled time at 10 Gbit/s.
+    text_cpu_x_one_core    Our measured CPU time, over DuckDB's.
 """
 
 from __future__ import annotations
@@ -12,20 +12,14 @@ import csv
 import io
 import json
 import random
-from collections.abc import Sequence
-from contextlib import closing
 from pathlib import Path
-from statistics import median
 from typing import Any
 
-from common_parts.comparison import OURS, are_equal
-from common_parts.ratios import in_turn
-from common_parts.system import System
+from common_parts.comparison import OURS
 from common_parts.trial import usually
 from jobs_parts.data import make_once
-from scaling_parts.model import Trace, compute_elapsed
-from scaling_parts.releases import Pair
-from scaling_parts.running import PACKAGE, Workloads, describe
+from scaling_parts.model import compute_elapsed
+from scaling_parts.running import Workloads
 
 FILE_BYTES = usually(2_000_000_000, trial=50_000_000)
 FILES = ("orders.csv", "orders.jsonl")
@@ -34,45 +28,23 @@ DISTINCT_ROWS = 50_000
 NOTES = ("", "gift", "leave at the door", "call first, then ring", 'marked "fragile"', "two\nlines")
 
 
-def measure_texts(options: Any, earlier: Sequence[Path]) -> dict[str, Any]:
-    """Return the figures. Each cluster first runs the query on the CSV file to warm up."""
+def measure_texts(options: Any) -> dict[str, Any]:
+    """Return the figures. Each system first runs the query on the CSV file to warm up."""
     folder = options.inputs / f"texts-{options.size:g}"
     make_once(folder, _make_files, options.size)
-    workloads = Workloads(folder, {file: f"group_text {file}" for file in FILES}, options.limit)
-    expected = workloads.run_on_one_core().answers
-    with (
-        closing(System(PACKAGE, OURS, folder, options.limit)) as ours,
-        closing(System(PACKAGE, OURS, folder, options.limit, earlier)) as before,
-    ):
-        systems = {"ours": ours, "before": before}
-
-        def run(file: str, turn: int, remark: str = "") -> Pair:
-            traces = {}
-            for name in in_turn(list(systems), turn):
-                answer = systems[name].do(workloads.requests[file])
-                if not are_equal(expected[file]["summary"], answer["summary"]):
-                    raise SystemExit(f"{file} has returned a wrong result on {name}")
-                traces[name] = Trace.from_json(*systems[name].do("trace")["summary"])
-                print(f"{file + remark:22}{name:10}{describe(traces[name])}", flush=True)
-            return Pair(**traces)
-
-        run(FILES[0], 0, ", first")
-        pairs = {file: [run(file, turn) for turn in range(options.rounds)] for file in FILES}
-    speedups = {file: round(median(map(_compute_speedup, pairs[file])), 2) for file in FILES}
-    costs = {
-        file: round(median(pair.ours.cpu_s / pair.before.cpu_s for pair in pairs[file]), 2)
-        for file in FILES
-    }
-    return {
-        "text_split_speedup": min(speedups.values()),
-        "text_split_cpu_x_before": max(costs.values()),
-        "text_split_speedups": speedups,
-        "text_split_cpus_x_before": costs,
-    }
-
-
-def _compute_speedup(pair: Pair) -> float:
-    return compute_elapsed(pair.before, 10) / compute_elapsed(pair.ours, 10)
+    requests = {file: f"group_text {file}" for file in FILES}
+    workloads = Workloads(folder, requests, options.limit, warm_up=FILES[:1])
+    single = workloads.run_on_one_core()
+    traces = workloads.run(OURS, single).traces
+    if len(traces) < len(FILES):
+        raise SystemExit("a query of a text file failed, or returned a wrong result")
+    speedups = {}
+    costs = {}
+    for file, trace in traces.items():
+        single_s = single.answers[file]["cpu_s"]
+        speedups[file] = round(single_s / compute_elapsed(trace, 10), 2)
+        costs[file] = round(trace.cpu_s / single_s, 2)
+    return {"text_speedup_10gbit": speedups, "text_cpu_x_one_core": costs}
 
 
 def _make_files(folder: Path, size: float) -> None:

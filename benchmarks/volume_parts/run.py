@@ -60,9 +60,9 @@ class Run:
         self.input.mkdir(exist_ok=True)
         return self.input / f"{number:03}{suffix}"
 
-    def system(self, name: str = "peerdisco", paths: Sequence[Path] = ()) -> closing[System]:
+    def system(self, name: str = "peerdisco") -> closing[System]:
         """Return a context manager for a new cluster, whose data is deleted when it closes."""
-        return closing(System("volume_parts", name, self.folder, self.limit_s, paths))
+        return closing(System("volume_parts", name, self.folder, self.limit_s))
 
     def measure(
         self,

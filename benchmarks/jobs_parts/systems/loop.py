@@ -35,9 +35,9 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
                 counts[word] = counts.get(word, 0) + count
         return counts
 
-    def groupby() -> dict[str, int]:
+    def groupby(name: str = "hits") -> dict[str, int]:
         sums: dict[str, int] = {}
-        for line in read_all(files(data, "hits")):
+        for line in read_all(files(data, name)):
             for key, value in parse_hit(line, None):
                 sums[key] = sums.get(key, 0) + value
         return sums
@@ -78,6 +78,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         yield {
             "wordcount": wordcount,
             "groupby": groupby,
+            "small": lambda: groupby("few_hits"),
             "sort": sort,
             "join": join,
             "pagerank": pagerank,

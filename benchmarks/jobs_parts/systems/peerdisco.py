@@ -28,13 +28,15 @@ from peerdisco import DDFS, Job, Stage
 from peerdisco.functions import sum_combiner
 
 PARTS = 4
+ONE_SLOT = ("--slots", "1")
+"""Three daemons then run three tasks at once, which is closest to the peers' two processes."""
 Links = dict[int, list[int]]
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """Start this system, and yield its workloads by name for `common_parts.session`."""
-    with peerdisco_cluster() as nodes:
+    with peerdisco_cluster(*ONE_SLOT) as nodes:
         peers = ",".join(node.http for node in nodes)
         storage = DDFS(peers)
         for folder in sorted(data.iterdir()):
@@ -48,7 +50,7 @@ def table_jobs(data: Path, reader: Callable[..., Any]) -> Iterator[Callable[...,
 
     That function takes the names of the tables, and returns the job's result as an Arrow table.
     """
-    with peerdisco_cluster() as nodes:
+    with peerdisco_cluster(*ONE_SLOT) as nodes:
         peers = ",".join(node.http for node in nodes)
         for name in ("orders", "customers"):
             DDFS(peers).push(f"bench:{name}", sorted((data / name).iterdir()))
@@ -101,14 +103,14 @@ def _works(peers: str, data: Path) -> Mapping[str, Work]:
         job.purge()
         return ranks
 
-    sums: dict[str, Any] = {"map": parse_hit, "reduce": _add_up, "partitions": PARTS}
+    plain: dict[str, Any] = {"reduce": _add_up, "partitions": PARTS}
+    combining = {**plain, "combiner": sum_combiner}
     return {
-        "wordcount": partial(count, "words", map=map, reduce=reduce),
-        "wordcount_combiner": partial(
-            count, "words", map=map, reduce=reduce, combiner=sum_combiner
-        ),
-        "groupby": partial(count, "hits", **sums),
-        "groupby_combiner": partial(count, "hits", **sums, combiner=sum_combiner),
+        "wordcount": partial(count, "words", map=map, reduce=reduce, partitions="auto"),
+        "wordcount_combiner": partial(count, "words", map=map, **combining),
+        "groupby": partial(count, "hits", map=parse_hit, **plain),
+        "groupby_combiner": partial(count, "hits", map=parse_hit, **combining),
+        "small": partial(count, "few_hits", map=parse_hit, **combining),
         "sort": sort,
         "join": join,
         "pagerank": pagerank,

@@ -34,8 +34,8 @@ def build_works(context: SparkContext, data: Path, target: Path, parts: int) -> 
     def wordcount() -> dict[str, int]:
         return dict(read("words").flatMap(words).reduceByKey(add, parts).collect())
 
-    def groupby() -> dict[str, int]:
-        return dict(read("hits").flatMap(parse_hit).reduceByKey(add, parts).collect())
+    def groupby(name: str = "hits") -> dict[str, int]:
+        return dict(read(name).flatMap(parse_hit).reduceByKey(add, parts).collect())
 
     def sort() -> Iterable[bytes]:
         folder = target / f"sorted-{len(list(target.iterdir()))}"
@@ -76,6 +76,7 @@ def build_works(context: SparkContext, data: Path, target: Path, parts: int) -> 
         "wordcount": wordcount,
         "groupby": groupby,
         "groupby_combiner": groupby,
+        "small": lambda: groupby("few_hits"),
         "sort": sort,
         "join": join,
         "pagerank": pagerank,

@@ -1,42 +1,53 @@
-"""Compares this checkout with an earlier release, on two clusters that take turns."""
+"""Compares this checkout with another commit, on two clusters that take turns."""
 
 from __future__ import annotations
 
+import runpy
+import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from statistics import geometric_mean
 from typing import Any, NamedTuple
 
-import psutil
 from common_parts.comparison import OURS, are_equal
-from common_parts.process_tree import descendants
 from common_parts.ratios import in_turn
 from common_parts.system import System
-from common_parts.trial import usually
+from scaling_parts.idle import PAUSE_S, measure_memory
 from scaling_parts.model import Trace, compute_elapsed
 from scaling_parts.running import PACKAGE, Runs, Workloads, describe
 
-BEFORE = "8faf9927"
-PAUSE_S = usually(70, trial=0)
-"""The time that a person takes to write the next query."""
+SOURCES = (".", "common", "gossip", "dht_storage", "election", "webui")
 AFTER_PAUSE = "tpch21"
 LARGE_PLANS = ("tpcds4", "tpcds14", "tpcds64")
 
 
 class Pair(NamedTuple):
-    """The traces of one workload, on this checkout and on the earlier release."""
+    """The traces of one workload, on this checkout and on the other commit."""
 
     ours: Trace
     before: Trace
 
 
-def compare_releases(
+def check_out(commit: str, parent: Path) -> list[Path]:
+    """Extract and build a commit in a folder below `parent`, and return its import paths."""
+    archive = subprocess.check_output(["git", "archive", commit], cwd=Path(__file__).parents[2])
+    folder = parent / "before"
+    folder.mkdir()
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    native = folder / "peerdisco/native"
+    build = runpy.run_path(str(native / "build.py"))
+    if failure := build["compile_loops"](native, native / build["LIBRARY"]):
+        print(f"{commit} runs without its compiled module: {failure}", flush=True)
+    return [folder / source for source in SOURCES]
+
+
+def compare_commits(
     workloads: Workloads, expected: Runs, earlier: Sequence[Path], rounds: int
 ) -> tuple[Runs, Runs, dict[str, Any]]:
-    """Return the first round of this checkout and of the earlier release, and their ratios."""
+    """Return the first round of this checkout and of the other commit, and their ratios."""
     works = list(workloads.requests)
     with _start_both(workloads, earlier) as systems:
         run = partial(_run_on_both, systems, workloads, expected)
@@ -59,15 +70,6 @@ def compare_releases(
     figures |= _compare("first_", warm_ups[:1]) | _compare("paused_", [paused])
     our_runs = Runs(traces={work: pair.ours for work, pair in first.items()})
     return our_runs, Runs(traces={work: pair.before for work, pair in first.items()}), figures
-
-
-def compare_cpu_time(
-    workloads: Workloads, work: str, expected: Runs, earlier: Sequence[Path], rounds: int
-) -> float:
-    """Return the CPU time of one workload over the earlier release's, in alternating rounds."""
-    with _start_both(workloads, earlier) as systems:
-        run = partial(_run_on_both, systems, workloads, expected)
-        return _divide([run(work, turn) for turn in range(rounds)], lambda trace: trace.cpu_s)
 
 
 @contextmanager
@@ -114,12 +116,3 @@ def _measure_memory(state: str, systems: dict[str, System]) -> dict[str, Any]:
     """Return the megabytes of each cluster's daemons and workers."""
     sizes = {name: round(measure_memory(system) / 1e6) for name, system in systems.items()}
     return {f"{state}_cluster_mb": sizes}
-
-
-def measure_memory(system: System) -> int:
-    """Return the bytes of a cluster's daemons and workers. Shared pages count once."""
-    size = 0
-    for pid in set(descendants(system.pid())) - {system.pid()}:
-        with suppress(psutil.Error):
-            size += psutil.Process(pid).memory_full_info().pss
-    return size
