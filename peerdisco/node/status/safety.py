@@ -297,7 +297,16 @@ def _list_pending_repairs(
             weak = (*weak, LAYOUT_GROUP)  # No node reports it during an election.
         if weak:
             named = [group for group in weak if group != KEPT_OUTPUTS] or weak
-            yield Lack(what=f"too few Raft voters for {few(named)}", can_lose=spare)
+            what = f"too few running nodes hold a copy of {_describe_groups(named)}"
+            yield Lack(what=what, can_lose=spare)
+
+
+def _describe_groups(groups: Sequence[str]) -> str:
+    """Name what these Raft groups store, in words that need no knowledge of Raft."""
+    subjects = ["the cluster's list of nodes"] if LAYOUT_GROUP in groups else []
+    if jobs := [group for group in groups if group != LAYOUT_GROUP]:
+        subjects.append(few(jobs))
+    return " and of ".join(subjects)
 
 
 def _collect_groups(loads: Iterable[NodeLoad]) -> tuple[str, ...]:

@@ -56,7 +56,13 @@ def test_no_weakness_is_listed_if_all_nodes_report_none():
         (NodeLoad(), "does not report whether data is safe: bob", -1),
         (NodeLoad(since=SINCE - 1, safe_s=40), "still checking for missing file copies: bob", 40),
         (NodeLoad(since=SINCE, copies=1, safe_s=15), "some files have copies on one node only", 15),
-        (NodeLoad(since=SINCE, groups=("job/x",)), "too few Raft voters for job/x", -1),
+        (
+            NodeLoad(since=SINCE, groups=("job/x",)),
+            "too few running nodes hold a copy of job/x",
+            -1,
+        ),
+        (NodeLoad(since=SINCE, groups=("layout",)), "a copy of the cluster's list of nodes", -1),
+        (NodeLoad(since=SINCE, groups=("job/x", "layout")), "list of nodes and of job/x", -1),
     ],
 )
 def test_a_problem_of_one_node_is_reported_by_all(load, what, seconds):
@@ -71,7 +77,7 @@ def test_ended_jobs_are_not_named_but_still_limit_the_tolerance():
 
     nodes = cluster(ada=report("job/new", "job/old"), bob=report("job/old"))
     assert [lack.what for lack in list_weaknesses(LAYOUT, nodes, LONG_AGO)] == [
-        "too few Raft voters for job/new"
+        "too few running nodes hold a copy of job/new"
     ]
     (lack,) = list_weaknesses(LAYOUT, cluster(bob=report("job/old")), LONG_AGO)
     assert lack.can_lose == 0
