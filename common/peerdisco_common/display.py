@@ -180,7 +180,9 @@ def describe_loss(loss: LossView, job: JobSummary) -> str:
         cost = f"Of {tasks} whose work was lost, {many(loss.reruns)} ran again"
     else:
         cost = f"{tasks} must run again ({many(loss.reruns)} started so far)"
-    return f"{cause}. {cost}."
+    if not loss.discarded_s:
+        return f"{cause}. {cost}."
+    return f"{cause}. {cost}. The discarded attempts took {span(loss.discarded_s)} in total."
 
 
 def rate(per_s: float) -> str:

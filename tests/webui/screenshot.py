@@ -49,12 +49,14 @@ def main(path):
             input=days, map=per_process(load_visits), reduce=total, partitions=18
         )
         cluster.session.close()
-        browser.emulate(1280, 894)
+        browser.emulate(1280, 950)
         browser.call("Emulation.setScrollbarsHidden", hidden=True)
         browser.visit(f"http://{nodes[0].http}/jobs/{job.name}")
         time.sleep(4)
         nodes[2].kill()
         browser.until(r"/\b([6-9]|1[0-2]) of 18 tasks done/.test(document.body.innerHTML)")
+        # A progress bar that is still growing would disagree with its numbers.
+        browser.until("document.getAnimations().length === 0")
         browser.screenshot(path, whole=False)
 
 

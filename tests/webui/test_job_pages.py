@@ -133,16 +133,27 @@ def test_a_timeline_has_a_row_for_each_node_and_marks_what_went_wrong():
 
 @pytest.mark.ci
 async def test_the_page_shows_what_a_lost_node_has_cost(web, job):
-    loss = LossView(node=HOSTILE, lost_at=104.0, interrupted=1, tasks=2, reruns=2)
+    loss = LossView(node=HOSTILE, lost_at=104.0, interrupted=1, tasks=2, reruns=2, discarded_s=75)
     job.view = msgspec.structs.replace(JOB, name="lossy", losses=(loss,))
     page = await read(web, "/jobs/lossy")
     assert "which interrupted 1 running task. 2 finished tasks ran again." in page
+    assert "The discarded attempts took 1 min 15 s in total." in page
     assert HOSTILE not in page
     rerun = msgspec.structs.replace(TIMES.spans[2], reruns=2)
     timeline = build_timeline(msgspec.structs.replace(TIMES, spans=(rerun,)), job.view)
     marks = {row.name: row.marks for row in timeline.rows}
     assert marks[HOSTILE] == (Mark(4.0, Look.FAILED, "node lost"),)
     assert [mark.look for mark in marks["bob"]] == [Look.REPEAT]
+
+
+@pytest.mark.ci
+def test_a_lost_attempt_is_not_marked_as_a_failure():
+    lost = msgspec.structs.replace(TIMES.spans[0], state=AttemptState.LOST)
+    view = msgspec.structs.replace(JOB, losses=(LossView(node="eve", lost_at=104.0),))
+    timeline = build_timeline(msgspec.structs.replace(TIMES, spans=(lost,)), view)
+    ada = timeline.rows[0]
+    assert ([bar.look for bar in ada.bars], ada.marks) == ([Look.WARNING], ())
+    assert timeline.signs[Look.FAILED] == "lost node"
 
 
 @pytest.mark.ci

@@ -78,6 +78,9 @@ def build_timeline(times: JobTimeline, job: JobView) -> Timeline:
             marks[loss.node].append(Mark(_round_time(at), Look.FAILED, "node lost"))
     shown = {bar.look for row in bars.values() for bar in row}
     signs = {mark.look for row in marks.values() for mark in row}
+    sign_texts = dict(SIGNS)
+    if lost:
+        sign_texts[Look.FAILED] = "failure or lost node" if Look.FAILED in shown else "lost node"
     return Timeline(
         end=_round_time(end),
         rows=tuple(
@@ -85,7 +88,7 @@ def build_timeline(times: JobTimeline, job: JobView) -> Timeline:
             for node in bars
         ),
         legend={look: text for look, text in LEGEND.items() if look in shown},
-        signs={look: text for look, text in SIGNS.items() if look in signs},
+        signs={look: text for look, text in sign_texts.items() if look in signs},
         phases=tuple(
             (_round_time(max(stage.started_at - start, 0.0)), stage.name)
             for stage in times.stages
@@ -118,11 +121,12 @@ def _describe_phases(span: SpanView, length_s: float) -> tuple[tuple[int, ...], 
 
 
 def _build_label(span: SpanView) -> str:
-    """Return a bar's label, such as `map 3` or `map 3 and 45 more, 2 failed: ValueError: ...`."""
+    """Return a bar's label, such as `map 3` or `map 3 and 45 more, 2 lost: node lost`."""
     text = f"{span.stage} {span.task}"
     if span.attempts > 1:
         text += f" and {span.attempts - 1} more"
-        return f"{text}, {span.failed} failed: {span.reason}" if span.failed else text
+        ending = "lost" if span.state is AttemptState.LOST else "failed or lost"
+        return f"{text}, {span.failed} {ending}: {span.reason}" if span.failed else text
     if span.backup:
         text = f"backup of {text}"
     elif span.reruns:
@@ -141,6 +145,7 @@ def _build_marks(span: SpanView, began: float, ended: float) -> list[Mark]:
         marks.append(Mark(began, Look.REPEAT, f"{repeated} ran again, because outputs were lost"))
     if span.backup:
         marks.append(Mark(began, Look.QUIET, f"backup of {name}"))
-    if span.failed:
+    # A lost attempt is not a failure of its task or node, and the stages do not count it as one.
+    if span.state is AttemptState.FAILED:
         marks.append(Mark(ended, Look.FAILED, _build_label(span)))
     return marks

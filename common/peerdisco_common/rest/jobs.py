@@ -169,6 +169,28 @@ class ErrorView(View, frozen=True, kw_only=True):
     steps: tuple[int, ...] = ()
 
 
+class LossView(View, frozen=True, kw_only=True):
+    """What the loss of one node, or of intermediate outputs on that node, has cost a job.
+
+    Attributes:
+        node: The node's name. After 20 nodes, one entry without a name sums up all further nodes.
+        lost_at: When the job last lost the node; 0 if only outputs on the node were lost.
+        interrupted: How many tasks were running on the node when it was lost.
+        tasks: How many finished tasks had to run again. This includes tasks of later stages whose
+            inputs changed when they were recomputed.
+        reruns: How many of those tasks have started again.
+        discarded_s: The total duration of the attempts whose work was discarded. Attempts run in
+            parallel, so this is not the delay of the job. Nodes before 0.10.0 record 0.
+    """
+
+    node: str
+    lost_at: float = 0.0
+    interrupted: int = 0
+    tasks: int = 0
+    reruns: int = 0
+    discarded_s: float = 0.0
+
+
 class JobSummary(View, frozen=True, kw_only=True):
     """The summary of a job, as it appears in job listings.
 
@@ -195,6 +217,8 @@ class JobSummary(View, frozen=True, kw_only=True):
         commands_failed: Items of `peerdisco map` that have exited with a code other than 0. They
             have a result, and so are not among `items_failed`.
         bad_records: How many records the job has skipped, as `max_bad_records` allows.
+        losses: What each lost node has cost the job. Nodes before 0.9.0 record no losses, and nodes
+            before 0.10.0 omit them from job listings.
     """
 
     name: str
@@ -217,6 +241,7 @@ class JobSummary(View, frozen=True, kw_only=True):
     bad_records: int = 0
     subject: str = ""
     query: str = ""
+    losses: tuple[LossView, ...] = ()
 
 
 class CallsView(View, frozen=True, kw_only=True):
@@ -261,25 +286,6 @@ class CallsView(View, frozen=True, kw_only=True):
     equal: int = 0
 
 
-class LossView(View, frozen=True, kw_only=True):
-    """What the loss of one node, or of intermediate outputs on that node, has cost a job.
-
-    Attributes:
-        node: The node's name. After 20 nodes, one entry without a name sums up all further nodes.
-        lost_at: When the job last lost the node; 0 if only outputs on the node were lost.
-        interrupted: How many tasks were running on the node when it was lost.
-        tasks: How many finished tasks had to run again. This includes tasks of later stages whose
-            inputs changed when they were recomputed.
-        reruns: How many of those tasks have started again.
-    """
-
-    node: str
-    lost_at: float = 0.0
-    interrupted: int = 0
-    tasks: int = 0
-    reruns: int = 0
-
-
 class JobView(JobSummary, frozen=True, kw_only=True):
     """The full status of a job.
 
@@ -320,7 +326,6 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         appends: Whether the job appends rows to a table, so that a rerun would add them again.
         task_warnings: The warnings that the tasks of an ended job have issued, such as those of
             readers. Nodes before 0.7.0 send null.
-        losses: What each lost node has cost the job. Nodes before 0.9.0 record no losses.
     """
 
     version: int = 0
@@ -350,7 +355,6 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     parent_run: str = ""
     appends: bool = False
     task_warnings: tuple[str, ...] | None = None
-    losses: tuple[LossView, ...] = ()
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

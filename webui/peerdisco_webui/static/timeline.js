@@ -175,7 +175,9 @@ class TimeLine extends HTMLElement {
       add(text, "path", { d: SHAPES[look] ?? SHAPES[""], transform: "translate(7 6)", class: `mark ${look}` });
     }
     this.shadowRoot.querySelector("[data-key=m]").hidden = !this.data.links.length;
-    this.shadowRoot.querySelector("[data-key=f]").hidden = !this.marks.some((mark) => mark.look === "failed");
+    const first = this.shadowRoot.querySelector("[data-key=f]");
+    first.textContent = `First ${this.data.signs.failed ?? "failure"}`;
+    first.hidden = !this.marks.some((mark) => mark.look === "failed");
   }
 
   // -- drawing ------------------------------------------------------------------------------------

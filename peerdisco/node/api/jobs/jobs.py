@@ -514,6 +514,7 @@ class JobsApi:
             outcome=OUTCOMES[job.status],
             reason=mask_credentials(job.reason),
             bytes=size,
+            losses=tuple(map(self._describe_loss, job.losses)),
         )
 
     def _describe_job(self, job: JobStatus, mask: Mask) -> JobView:
@@ -561,7 +562,6 @@ class JobsApi:
             parent_run=job.parent_run,
             appends=job.appends,
             task_warnings=tuple(map(mask, _list_task_warnings(job))),
-            losses=tuple(map(self._describe_loss, job.losses)),
         )
 
     def _describe_loss(self, loss: Loss) -> LossView:
@@ -571,6 +571,7 @@ class JobsApi:
             interrupted=loss.interrupted,
             tasks=loss.tasks,
             reruns=loss.reruns,
+            discarded_s=loss.discarded_s,
         )
 
 

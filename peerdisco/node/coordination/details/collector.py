@@ -23,7 +23,7 @@ from peerdisco.node.coordination.details.messages import (
     Spread,
     StageStatistics,
 )
-from peerdisco.node.coordination.details.tasks import describe_running
+from peerdisco.node.coordination.details.tasks import describe_running, mark_lost_outputs
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import Attempt, JobTask
@@ -66,6 +66,7 @@ class StatisticsCollector:
     """Collects the statistics of one job incrementally."""
 
     def __init__(self) -> None:
+        self._discarded_tasks = 0
         self._reset()
 
     def _reset(self) -> None:
@@ -107,8 +108,11 @@ class StatisticsCollector:
             (state.stage_name(number), stage.opened_at) for number, stage in enumerate(stages)
         ]
         # If the stages were replaced, as happens after sampling, what was seen is obsolete.
-        if known != current[: len(known)]:
+        # A loss likewise changes attempts that are already in the timeline.
+        discarded_tasks = sum(loss.tasks for loss in state.history.losses)
+        if known != current[: len(known)] or discarded_tasks != self._discarded_tasks:
             self._reset()
+        self._discarded_tasks = discarded_tasks
         for number in range(len(self._stages), len(stages)):
             self._stages.append(_StageCollector(number, *current[number]))
         keeps_all_spans = sum(len(stage.tasks) for stage in stages) <= TASKS_MAX
@@ -195,11 +199,11 @@ class _StageCollector:
         `successes`.
         """
         has_failed = False
-        for attempt in task.past:
+        for attempt, shown in zip(task.past, mark_lost_outputs(task), strict=True):
             if attempt not in seen:
                 self._count_time(attempt)
                 spans.append(
-                    _make_span(self._number, number, attempt, task.records_in, is_retry=has_failed)
+                    _make_span(self._number, number, shown, task.records_in, is_retry=has_failed)
                 )
                 if attempt.state is AttemptState.DONE and not task.made_by:
                     successes.append(self._measure(number, task, attempt))

@@ -156,14 +156,15 @@ class _StageAnalysis:
         """Estimate the time that a stage has lost by waiting instead of computing.
 
         Returns the seconds and a description, but only if most finished tasks waited. Running tasks
-        are ignored, because their CPU time is not known yet.
+        are ignored, because their CPU time is not known yet. Discarded attempts are ignored, as in
+        the stage's totals, which users see beside the description.
         """
         waiting_attempts = 0
         other_attempts = 0
         elapsed_us = 0
         cpu_us = 0
         for span in self._good_spans:
-            if not span.until or not span.timing:
+            if span.state is not AttemptState.DONE or not span.timing:
                 continue
             # Only the first stage fetches from outside. Later stages fetch from the job's own
             # tasks.
@@ -209,9 +210,11 @@ class _StageAnalysis:
             advice = stage.advice
         elif self._number:
             advice = "give it more `partitions`"
+        # Quote the same duration as the report of slot usage. Earlier releases did not record it.
+        took_s = stage.elapsed_s or self._wall_s
         text = (
             f"Stage {stage.name} has only {plural(stage.tasks, 'task')} where {stage.room:,} could "
-            f"run at once, and took {duration(self._wall_s)}{': ' if advice else ''}{advice}."
+            f"run at once, and took {duration(took_s)}{': ' if advice else ''}{advice}."
         )
         return Finding(Cause.FEW_TASKS, lost_s, text)
 

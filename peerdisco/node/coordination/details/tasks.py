@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from msgspec.structs import replace
+
 from peerdisco.node.coordination.details.messages import (
     JobStatistics,
     TaskDetail,
@@ -70,7 +72,7 @@ def describe_task(state: JobState, stage: int, number: int) -> TaskDetail:
         records_out=task.records_out,
         cpu_s=task.cpu_s,
         tries=task.attempts,
-        attempts=(*task.past, *running),
+        attempts=(*mark_lost_outputs(task), *running),
         results=tuple(results[:RESULTS_SHOWN_MAX]),
         outputs=sum(output.count or 1 for output in task.outputs),
         bytes_out=task.bytes_out,
@@ -138,3 +140,15 @@ def _describe_inputs(state: JobState, stage: int, task: JobTask) -> tuple[str, i
         index, shares = task.share
         part = f"share {index + 1}/{shares} of {part}"
     return f"{part} {previous_name}", count
+
+
+def mark_lost_outputs(task: JobTask) -> list[TaskAttempt]:
+    """Return a task's ended attempts, with each success whose outputs were lost shown as lost."""
+    successes = [attempt for attempt in task.past if attempt.state is AttemptState.DONE]
+    # A task succeeds again only after a loss, so at most its latest success is still in use.
+    discarded = successes[:-1] if task.done else successes
+    attempts = list(task.past)
+    for attempt in discarded:
+        lost = replace(attempt, state=AttemptState.LOST, reason="its outputs were lost")
+        attempts[attempts.index(attempt)] = lost
+    return attempts

@@ -128,7 +128,15 @@ class JobHistory:
             kept.append(self.events[-1])
             del kept[:-limit]
 
-    def add_loss(self, node: str, *, at: float = 0.0, interrupted: int = 0, tasks: int = 0) -> str:
+    def add_loss(
+        self,
+        node: str,
+        *,
+        at: float = 0.0,
+        interrupted: int = 0,
+        tasks: int = 0,
+        discarded_s: float = 0.0,
+    ) -> str:
         """Add to the cost of a node's loss, and return the `Loss.node` under which it is listed."""
         by_node = {loss.node: loss for loss in self.losses}
         if node not in by_node and len(by_node) >= LOSSES_SHOWN_MAX:
@@ -139,6 +147,7 @@ class JobHistory:
             at=at or earlier.at,
             interrupted=earlier.interrupted + interrupted,
             tasks=earlier.tasks + tasks,
+            discarded_s=earlier.discarded_s + discarded_s,
         )
         self.losses = [*by_node.values(), loss]
         return node

@@ -141,6 +141,7 @@ class Loss(Message, frozen=True, array_like=True):
         interrupted: The number of attempts that were running on the node when it was lost.
         tasks: The number of finished tasks that had to run again.
         reruns: How many of those tasks have started again.
+        discarded_s: The total duration of the attempts whose work was discarded.
     """
 
     node: str
@@ -148,6 +149,7 @@ class Loss(Message, frozen=True, array_like=True):
     interrupted: int = 0
     tasks: int = 0
     reruns: int = 0
+    discarded_s: float = 0.0
 
 
 class ResultSource(Message, frozen=True, array_like=True):
@@ -350,6 +352,7 @@ class ListedJob(Message, frozen=True, array_like=True, gc=False):
     commands_failed: int = 0
     subject: str = ""
     query: str = ""
+    losses: tuple[Loss, ...] = ()
 
 
 class JobChange(Message, frozen=True, array_like=True):

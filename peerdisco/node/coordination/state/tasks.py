@@ -241,6 +241,14 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return not (self.done or self.failures or self.losses or self.starved)
 
     @property
+    def success_s(self) -> float:
+        """The duration of the latest successful attempt, or 0 if none is recorded."""
+        for attempt in reversed(self.past):
+            if attempt.state is AttemptState.DONE:
+                return max(0.0, attempt.until - attempt.since)
+        return 0.0
+
+    @property
     def is_lost_too_often(self) -> bool:
         """True if the task has been lost too often to be retried.
 

@@ -166,6 +166,7 @@ def job_summary(status: JobStatus) -> ListedJob:
         subject=status.subject,
         query=status.query,
         commands_failed=status.commands_failed,
+        losses=status.losses,
     )
 
 

@@ -1,6 +1,7 @@
 """What the command line reports after a real node was killed under a job."""
 
 import time
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -47,6 +48,8 @@ def test_the_cost_is_shown_and_ended_jobs_are_not(tmp_path, peerdisco, connect_t
         assert sum(count for _, count in job.result()) == 30
         (loss,) = job.status().losses
         shown = peerdisco("job", "show", job.name, peer=nodes[0].http).stderr
+        with urllib.request.urlopen(f"http://{nodes[0].http}/jobs") as response:
+            assert response.read().decode().count(">lost node-3</small>") == 1
     assert loss.reruns == loss.tasks > 1
     assert "Node node-3 was lost at" in shown
     assert f"{loss.tasks} finished tasks ran again." in shown

@@ -477,6 +477,10 @@ def _on_inputs_lost(state: JobState, attempt: Attempt, outcome: InputsLost, at: 
     # report the same unreachable node.
     if outcome.producers or not state.reads_bundles(attempt.stage):
         reopen_lost(state, at)
+    if outcome.producers and state.history.losses:
+        # The report does not name the node that held the inputs, so the latest loss is charged.
+        discarded_s = max(0.0, at - attempt.at)
+        state.history.add_loss(state.history.losses[-1].node, discarded_s=discarded_s)
 
 
 def on_lost(state: JobState, event: AttemptLost) -> None:
@@ -494,7 +498,10 @@ def on_lost(state: JobState, event: AttemptLost) -> None:
 def on_node_lost(state: JobState, event: NodeLost) -> None:
     running = list(state.attempts_on.get(event.node, ()))
     state.history.add_incident(event.at, event.node, "WARNING: node lost")
-    state.history.add_loss(event.node, at=event.at, interrupted=len(running))
+    discarded_s = sum(max(0.0, event.at - state.attempts[number].at) for number in running)
+    state.history.add_loss(
+        event.node, at=event.at, interrupted=len(running), discarded_s=discarded_s
+    )
     for number in running:
         on_lost(state, AttemptLost(attempt=number, why="node lost", at=event.at))
     lose_outputs_on_node(state, event.node, event.at)

@@ -106,7 +106,7 @@ def reopen_task(state: JobState, stage: int, number: int) -> None:
         outputs=(),
         holder="",
         lost_bytes=task.bytes_out,
-        lost_with=state.history.add_loss(task.holder, tasks=1),
+        lost_with=state.history.add_loss(task.holder, tasks=1, discarded_s=task.success_s),
     )
     state.stages[stage].done -= 1
     state.idle[stage].put_back(number)

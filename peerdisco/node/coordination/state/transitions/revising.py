@@ -127,7 +127,8 @@ def _charge_to_latest_loss(state: JobState, key: TaskKey) -> None:
     """Count a finished task that must run again because its recomputed inputs differ."""
     task = state.task(key)
     if task.done and not task.is_void and state.history.losses:
-        node = state.history.add_loss(state.history.losses[-1].node, tasks=1)
+        latest = state.history.losses[-1]
+        node = state.history.add_loss(latest.node, tasks=1, discarded_s=task.success_s)
         change_task(state, *key, lost_with=node)
 
 
