@@ -34,7 +34,7 @@ SALES = 2_000_000
 PRODUCTS = 100_000
 CATEGORIES = 1000
 
-ENLARGED = {"words": 4.5, "hits": 18, "lines": 7, "links": 2.2, "sales": 7}
+ENLARGED = {"words": 9, "hits": 34, "lines": 9, "links": 3.2, "sales": 19}
 """With each input multiplied by this factor, the plain loop takes about ten seconds."""
 
 
