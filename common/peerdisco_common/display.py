@@ -182,7 +182,7 @@ def describe_loss(loss: LossView, job: JobSummary) -> str:
         cost = f"{tasks} must run again ({many(loss.reruns)} started so far)"
     if not loss.discarded_s:
         return f"{cause}. {cost}."
-    return f"{cause}. {cost}. The discarded attempts took {span(loss.discarded_s)} in total."
+    return f"{cause}. {cost}. The discarded attempts took about {span(loss.discarded_s)} in total."
 
 
 def rate(per_s: float) -> str:

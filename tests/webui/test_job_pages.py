@@ -137,7 +137,7 @@ async def test_the_page_shows_what_a_lost_node_has_cost(web, job):
     job.view = msgspec.structs.replace(JOB, name="lossy", losses=(loss,))
     page = await read(web, "/jobs/lossy")
     assert "which interrupted 1 running task. 2 finished tasks ran again." in page
-    assert "The discarded attempts took 1 min 15 s in total." in page
+    assert "The discarded attempts took about 1 min 15 s in total." in page
     assert HOSTILE not in page
     rerun = msgspec.structs.replace(TIMES.spans[2], reruns=2)
     timeline = build_timeline(msgspec.structs.replace(TIMES, spans=(rerun,)), job.view)

@@ -27,7 +27,7 @@ from peerdisco_common.display import (
     with_failures,
 )
 from peerdisco_common.plural import plural
-from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, StageView
+from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, LossView, StageView
 from peerdisco_common.rest.messages import MemberState
 from peerdisco_common.rest.tasks import AttemptState, TaskState, TaskView
 from peerdisco_common.units import UNKNOWN, brief_span, size, span
@@ -37,6 +37,8 @@ PIECE_MIN = 8
 """The minimum width of a segment of a progress bar, which keeps small counts visible."""
 HUES = 6
 """The number of stage colours, `--stage-0` and so on in `static/stages.css`."""
+LOSSES_NAMED_MAX = 3
+"""The number of lost nodes that a row of the job list names."""
 
 _SYMBOLS = {
     MemberState.ALIVE: "●",
@@ -52,7 +54,7 @@ _SYMBOLS = {
     TaskState.RUNNING: "▶",
     TaskState.DONE: "✓",
     AttemptState.FAILED: "✕",
-    AttemptState.LOST: "✕",
+    AttemptState.LOST: "▲",
     AttemptState.STOPPED: "\N{FIGURE DASH}",
 }
 
@@ -181,6 +183,16 @@ def tally(stage: StageView) -> str:
     return ", ".join([*phrases, *row_progress(stage)])
 
 
+def name_losses(losses: Sequence[LossView]) -> str:
+    """Name what a job has lost, as in `ada, outputs on bob and more`."""
+    names = []
+    for loss in losses[:LOSSES_NAMED_MAX]:
+        node = loss.node or "further nodes"
+        names.append(node if loss.lost_at else f"outputs on {node}")
+    text = ", ".join(names)
+    return f"{text} and more" if len(losses) > LOSSES_NAMED_MAX else text
+
+
 def place(error: ErrorView) -> str:
     """Format the known location of an error, as in `map task 17 on grace at record 48213`.
 
@@ -238,6 +250,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "item_tally": item_tally,
     "call_facts": call_facts,
     "describe_loss": describe_loss,
+    "name_losses": name_losses,
     "call_limits": call_limits,
     "percent": percent,
     "place": place,

@@ -23,7 +23,7 @@ from peerdisco.node.coordination.details.messages import (
     Spread,
     StageStatistics,
 )
-from peerdisco.node.coordination.details.tasks import describe_running, mark_lost_outputs
+from peerdisco.node.coordination.details.tasks import describe_ended, describe_running
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import Attempt, JobTask
@@ -199,7 +199,7 @@ class _StageCollector:
         `successes`.
         """
         has_failed = False
-        for attempt, shown in zip(task.past, mark_lost_outputs(task), strict=True):
+        for attempt, shown in zip(task.past, describe_ended(task), strict=True):
             if attempt not in seen:
                 self._count_time(attempt)
                 spans.append(

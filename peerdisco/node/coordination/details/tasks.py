@@ -72,7 +72,7 @@ def describe_task(state: JobState, stage: int, number: int) -> TaskDetail:
         records_out=task.records_out,
         cpu_s=task.cpu_s,
         tries=task.attempts,
-        attempts=(*mark_lost_outputs(task), *running),
+        attempts=(*describe_ended(task), *running),
         results=tuple(results[:RESULTS_SHOWN_MAX]),
         outputs=sum(output.count or 1 for output in task.outputs),
         bytes_out=task.bytes_out,
@@ -142,7 +142,7 @@ def _describe_inputs(state: JobState, stage: int, task: JobTask) -> tuple[str, i
     return f"{part} {previous_name}", count
 
 
-def mark_lost_outputs(task: JobTask) -> list[TaskAttempt]:
+def describe_ended(task: JobTask) -> list[TaskAttempt]:
     """Return a task's ended attempts, with each success whose outputs were lost shown as lost."""
     successes = [attempt for attempt in task.past if attempt.state is AttemptState.DONE]
     # A task succeeds again only after a loss, so at most its latest success is still in use.

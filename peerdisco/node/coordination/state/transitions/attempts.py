@@ -166,7 +166,7 @@ def on_ended(state: JobState, event: AttemptEnded) -> None:
             _on_failure(state, attempt, error, event.at)
         case InputsLost():
             if outcome not in HANDED_BACK:
-                _on_inputs_lost(state, attempt, outcome, event.at)
+                _on_inputs_lost(state, attempt, outcome, event)
         case _:
             assert_never(outcome)
 
@@ -451,8 +451,11 @@ def _skip_input(state: JobState, attempt: Attempt, error: TaskError, at: float) 
 # Loss of inputs, attempts and nodes.
 
 
-def _on_inputs_lost(state: JobState, attempt: Attempt, outcome: InputsLost, at: float) -> None:
+def _on_inputs_lost(
+    state: JobState, attempt: Attempt, outcome: InputsLost, event: AttemptEnded
+) -> None:
     """Handle an attempt that could not read its inputs, and recompute those inputs if needed."""
+    at = event.at
     name = state.task_name(attempt.stage, attempt.task)
     # This job cannot recompute its own inputs, so their loss counts as a failure of the task.
     if state.reads_job_inputs(attempt.task_key) and outcome != RECOMPUTING:
@@ -479,7 +482,7 @@ def _on_inputs_lost(state: JobState, attempt: Attempt, outcome: InputsLost, at: 
         reopen_lost(state, at)
     if outcome.producers and state.history.losses:
         # The report does not name the node that held the inputs, so the latest loss is charged.
-        discarded_s = max(0.0, at - attempt.at)
+        discarded_s = max(0.0, (event.until or at) - (event.since or attempt.at))
         state.history.add_loss(state.history.losses[-1].node, discarded_s=discarded_s)
 
 

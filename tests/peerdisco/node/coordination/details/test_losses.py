@@ -109,7 +109,7 @@ async def test_the_lost_bars_of_the_timeline_add_up_to_the_cost_of_the_loss():
     reader = job.begin(0, "ada", 3.0, stage=1)
     details = LiveDetails()
     await details.collect_statistics(job.state, 4.0)
-    job.tell(AttemptEnded(reader, InputsLost((1,)), 7.0))
+    job.tell(AttemptEnded(reader, InputsLost((1,)), 7.0, since=3.5, until=6.5))
     job.tell(NodeLost("bob", 8.0))
     run(job, 1, "ada", 9.0)
     spans = (await details.collect_statistics(job.state, 60.0)).spans
@@ -117,7 +117,7 @@ async def test_the_lost_bars_of_the_timeline_add_up_to_the_cost_of_the_loss():
     assert len(spans) == 4
     assert [(span.node, span.stage) for span in lost] == [("ada", 1), ("bob", 0)]
     (loss,) = status_of(job).losses
-    assert loss.discarded_s == sum(span.until - span.since for span in lost) == 5.0
+    assert loss.discarded_s == sum(span.until - span.since for span in lost) == 4.0
     attempts = (await job.tasks()).tasks[1].attempts
     assert [attempt.state for attempt in attempts] == [AttemptState.LOST, AttemptState.DONE]
 
