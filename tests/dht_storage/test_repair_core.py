@@ -162,7 +162,23 @@ def test_a_full_table_still_records_a_last_copy(monkeypatch):
     check(core, "y", b=HELD)
     check(core, "z")
     progress = report(core)
-    assert (1, ("z", "x"), True) == (progress.fewest, progress.scarce, progress.is_counting)
+    assert (1, ("z",), True) == (progress.fewest, progress.scarce, progress.is_counting)
+
+
+def test_all_risks_share_one_limit_and_the_least_risk_is_displaced(monkeypatch):
+    monkeypatch.setattr(core_module, "RECORDS_MAX", 2)
+    monkeypatch.setattr(core_module, "PENDING_MAX", 2)
+    core = RepairCore(make_view())
+    check(core, "x", replicas="abcd", b=HELD, c=HELD)
+    check(core, "y", replicas="abcd", b=HELD)
+    check(core, "z", replicas="abcd")
+    core.schedule("w", Action.CHECK)
+    assert [blob for blob in "wxyz" if blob in core] == ["w", "y", "z"]
+    assert report(core).is_counting
+    assert not core.observe(core.view, 0.0), "a scan would only drop x again"
+    core.forget("y")
+    core.forget("z")
+    assert core.observe(core.view, 0.0)
 
 
 def test_the_risk_of_a_dropped_blob_is_reported_until_a_later_scan_has_ended(monkeypatch):
@@ -214,6 +230,7 @@ def test_the_derived_figures_match_a_recount_of_the_latest_checks(events, limit)
             else:
                 core.take_due(argument)
             compare(report(core), copies, sum(counted.values()))
+            assert core.count_lacking() <= limit
     # Every record is in exactly one queue.
     queued = [*core.list_polled(ALL), *core.list_waiting(ALL), *core.take_due(ALL)]
     assert sorted(queued) == [blob for blob in "stuvwxyz" if blob in core]

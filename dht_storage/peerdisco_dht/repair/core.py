@@ -30,9 +30,9 @@ from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.rules import UNKNOWN, Action, Check, Priority, Redundancy, Remedy, View
 
 RECORDS_MAX = 100_000
-"""Maximum number of records of each priority, so that lesser risks never displace greater ones."""
+"""Maximum number of records of blobs that need repair. A greater risk displaces a lesser one."""
 PENDING_MAX = 10_000
-"""Replaces RECORDS_MAX for the blobs that are not known to lack a copy."""
+"""Maximum number of records of complete blobs, and also of blobs that have not been checked."""
 ABSENCE_S = 10.0
 """A node that is down for less than this, as for an upgrade, causes no scan on the other nodes."""
 NAMED_MAX = 3
@@ -117,7 +117,7 @@ class RepairCore:
                 self._scan_at[node] = None
                 needs_scan = True
         # Dropped blobs are searched for once there is room for them.
-        has_room = any(self._sizes[each.priority] < PENDING_MAX // 2 for each in self._dropped)
+        has_room = any(self._count_rivals(each) < PENDING_MAX // 2 for each in self._dropped)
         return needs_scan or (has_room and self._scan is None)
 
     def schedule(self, blob: str, action: Action) -> None:
@@ -302,16 +302,33 @@ class RepairCore:
     def _put(self, blob: str, record: Record) -> None:
         self._remove(blob)
         redundancy = record.group.redundancy
-        priority = redundancy.priority
-        if self._sizes[priority] >= (RECORDS_MAX if redundancy.needs_repair else PENDING_MAX):
+        limit = RECORDS_MAX if redundancy.needs_repair else PENDING_MAX
+        if self._count_rivals(redundancy) >= limit:
             self._dropped[redundancy] = None
             return
+        if redundancy.needs_repair and self._count_up_to(Priority.LOW) >= limit:
+            self._drop_least_risk()
         blobs = self._groups.setdefault(record.group, {})
         if blobs:  # Sharing one object for the group saves over a third of the memory.
             record = replace(record, group=self._records[next(reversed(blobs))].group)
         self._records[blob] = record
         blobs[blob] = None
-        self._sizes[priority] += 1
+        self._sizes[redundancy.priority] += 1
+
+    def _count_rivals(self, redundancy: Redundancy) -> int:
+        """Count the records that share a limit with such a blob, and that it cannot displace."""
+        if redundancy.needs_repair:
+            return self._count_up_to(redundancy.priority)
+        return self._sizes[redundancy.priority]
+
+    def _count_up_to(self, lowest: Priority) -> int:
+        return sum(size for priority, size in self._sizes.items() if priority <= lowest)
+
+    def _drop_least_risk(self) -> None:
+        groups = (group for group in self._groups if group.redundancy.needs_repair)
+        least = max(groups, key=lambda group: group.redundancy.priority)
+        self._dropped[least.redundancy] = None
+        self._remove(next(reversed(self._groups[least])))
 
     def _remove(self, blob: str) -> None:
         if record := self._records.pop(blob, None):

@@ -54,7 +54,7 @@ class Remedy(enum.Enum):
     """The copy is misplaced, and there are enough others (`excess.py`)."""
 
 
-class Priority(enum.Enum):
+class Priority(enum.IntEnum):
     """How close a blob is to being lost, closest first."""
 
     LAST_COPY = enum.auto()
