@@ -32,6 +32,15 @@ def dns_name(host: str) -> str:
         return ""
 
 
+def is_ip_address(host: str) -> bool:
+    """Return True if a host is an IPv4 or IPv6 address, and False if it is a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
 def is_loopback(host: str) -> bool:
     """Return True for a loopback address or `localhost`. Other names are not resolved."""
     try:

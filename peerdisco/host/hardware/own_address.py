@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 from peerdisco.config import ALL_INTERFACES, LOOPBACK
 from peerdisco.errors import ConfigurationError
 from peerdisco.security.tokens import parse_address
-from peerdisco_common.addresses import Address, is_loopback
+from peerdisco_common.addresses import Address, is_ip_address, is_loopback
 
 logger = logging.getLogger(__name__)
 
@@ -127,7 +127,7 @@ def own_host(previous: str, first: str = "", saved: Iterable[Address] = ()) -> s
     `saved` has the addresses that the node knew at its start, including its own earlier addresses.
     Such an address takes precedence, because its interface may have come up after the node.
     """
-    numeric = [address for address in saved if _is_ip_address(address[0])]
+    numeric = [address for address in saved if is_ip_address(address[0])]
     usual = outward_host(numeric) if numeric else LOOPBACK
     if not is_loopback(usual) and any(host == usual for host, _ in numeric):
         return usual
@@ -152,18 +152,10 @@ def outward_host(others: Iterable[Address] = ()) -> str:
     """
     targets = list(dict.fromkeys(host for host, _ in others))
     # Names are a last resort, because a node must restart promptly while DNS is down.
-    targets = [target for target in targets if _is_ip_address(target)] or targets
+    targets = [target for target in targets if is_ip_address(target)] or targets
     sources = list(filter(None, map(find_source_host, targets)))
     own = [source for source in sources if source in targets]
     return max(own or sources or list_default_hosts(), key=sources.count, default=LOOPBACK)
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def list_default_hosts() -> list[str]:

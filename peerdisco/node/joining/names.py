@@ -10,26 +10,17 @@ import ipaddress
 import socket
 from collections.abc import Iterable
 
-from peerdisco_common.addresses import Address
+from peerdisco_common.addresses import Address, is_ip_address
 
 ADDRESSES_PER_NAME_MAX = 16
 RESOLVE_TIMEOUT_S = 6.0
 """This leaves the resolver enough time to give up on one name server, and to try the next."""
 
 
-def is_name(host: str) -> bool:
-    """Return True if a host is a DNS name, and False if it is an IP address."""
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return True
-    return False
-
-
 async def resolve(seed: Address) -> list[Address]:
     """Return the IP addresses of a seed. Raises OSError if the name cannot be resolved."""
     host, port = seed
-    if not is_name(host):
+    if is_ip_address(host):
         return [(str(ipaddress.ip_address(host)), port)]
     try:
         async with asyncio.timeout(RESOLVE_TIMEOUT_S):

@@ -17,9 +17,9 @@ from peerdisco.errors import JoinFailed
 from peerdisco.machine import Disk
 from peerdisco.node.joining.forgotten import ForgottenAddresses
 from peerdisco.node.joining.joining import JOIN_TIMEOUT_S
-from peerdisco.node.joining.names import is_name, resolve_all
+from peerdisco.node.joining.names import resolve_all
 from peerdisco.node.joining.reachability import Reachability
-from peerdisco_common.addresses import Address, format_address
+from peerdisco_common.addresses import Address, format_address, is_ip_address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_gossip import Membership, MemberState, addresses_in
 
@@ -150,7 +150,7 @@ class SeedJoiner:
         If the seeds include DNS names, all resolved addresses are contacted at once. Some of them
         may be stale, and others may belong to nodes that have not found each other yet.
         """
-        if not any(is_name(host) for host, _ in seeds):
+        if all(is_ip_address(host) for host, _ in seeds):
             await self._membership.join(seeds)
             return
         addresses = await resolve_all(seeds)

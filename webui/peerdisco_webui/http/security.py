@@ -31,6 +31,7 @@ from weakref import WeakKeyDictionary
 
 from aiohttp import hdrs, web
 
+from peerdisco_common.addresses import is_ip_address
 from peerdisco_common.rest.errors import Forbidden, Unauthorized, WrongMediaType
 
 WRITE_HEADER = "X-Peerdisco"
@@ -176,14 +177,6 @@ def check_exposure(host: str, *, tls: bool, authorize: Policy) -> None:
         raise InsecureListener(f"HTTP on {host or 'all interfaces'} requires tokens")
 
 
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
 def is_loopback(host: str) -> bool:
     """Return True if the host is a loopback address, which only this machine can reach."""
     if host in LOOPBACK_HOSTS:
@@ -261,7 +254,7 @@ class Guard:
         hosts = request.headers.getall(hdrs.HOST, [])
         own_hosts = LOOPBACK_HOSTS | {host.lower().strip("[]") for host in self._hosts}
         host = host_of(f"//{hosts[0]}") if len(hosts) == 1 else None
-        if host not in own_hosts and not (host and request.secure and _is_ip_address(host)):
+        if host not in own_hosts and not (host and request.secure and is_ip_address(host)):
             raise Forbidden(
                 "unknown host name in the Host header: use the node's address, or start the "
                 "node with --advertise"
