@@ -241,5 +241,10 @@ def test_an_idle_worker_returns_the_memory_of_a_smaller_query_later(node, tmp_pa
 
 
 def test_memory_is_released_without_glibc(monkeypatch):
+    steps = []
+    pool = SimpleNamespace(release_unused=lambda: steps.append("Arrow's pool"))
     monkeypatch.setattr("ctypes.CDLL", lambda _: SimpleNamespace())
+    monkeypatch.setattr(pa, "default_memory_pool", lambda: pool)
+    monkeypatch.setattr("peerdisco.worker.process.sharing.reset_peak", lambda: steps.append("peak"))
     release_free_memory()
+    assert steps == ["Arrow's pool", "peak"]
