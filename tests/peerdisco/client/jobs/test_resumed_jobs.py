@@ -119,9 +119,9 @@ def test_resume_runs_only_a_changed_input_regardless_of_input_order(run):
 def test_a_resume_waits_for_entries_that_are_written_late(run, monkeypatch):
     keep = FinishedWork.keep
 
-    async def late(self, state):
+    async def late(*arguments):
         await asyncio.sleep(0.3)
-        await keep(self, state)
+        await keep(*arguments)
 
     monkeypatch.setattr(FinishedWork, "keep", late)
     assert dict(run(resume=run.failed()).result()) == COUNTS
