@@ -131,6 +131,12 @@ def _sentences(view: JobView, timeline: JobTimeline) -> Iterator[str]:
     if (duration_s := _duration_s(view, timeline)) is not None:
         yield f"{'took' if view.state.is_final else 'running for'} {brief_span(duration_s)}"
     yield from (describe_loss(loss, view) for loss in view.losses)
+    if skipped := sum(stage.skipped for stage in view.stages):
+        yield (
+            f"The results are incomplete: the job skipped the input of "
+            f"{plural(skipped, 'failed task')}, as max_failed_inputs allows. The table counts such "
+            "tasks as done."
+        )
     for stage in view.stages:
         if (stage.description or stage.decided) and stage.done:
             yield f"{stage.name} made {plural(stage.records_out, 'record')}"

@@ -1,4 +1,4 @@
-"""What the command line reports after a real node was killed under a job."""
+"""What the command line reports about a job that has lost a real node or an input."""
 
 import time
 import urllib.request
@@ -53,3 +53,16 @@ def test_the_cost_is_shown_and_ended_jobs_are_not(tmp_path, peerdisco, connect_t
     assert loss.reruns == loss.tasks > 1
     assert "Node node-3 was lost at" in shown
     assert f"{loss.tasks} finished tasks ran again." in shown
+
+
+def fail_on_b(line, params):
+    if line == "b":
+        raise ValueError("no")
+    yield line, 1
+
+
+def test_a_job_that_has_skipped_an_input_is_shown_as_incomplete(three, peerdisco, connect_to):
+    job = Job("skipping", connect_to(three[0]))
+    job.run(input=["raw://a", "raw://b"], map=fail_on_b, max_failed_inputs=0.5, retries=0).wait()
+    shown = peerdisco("job", "show", job.name, peer=three[0].http).stderr
+    assert "The results are incomplete: the job skipped the input of 1 failed task," in shown
