@@ -166,7 +166,8 @@ def describe_loss(loss: LossView, job: JobSummary) -> str:
     """Return the sentences that say which node a job has lost, and how much work that has cost."""
     if loss.lost_at:
         subject = f"Node {loss.node} was" if loss.node else "Further nodes were"
-        cause = f"{subject} lost at {moment(loss.lost_at)} UTC"
+        times = f" {many(loss.repeats + 1)} times, most recently" if loss.repeats else ""
+        cause = f"{subject} lost{times} at {moment(loss.lost_at)} UTC"
     else:
         cause = f"Outputs on {f'node {loss.node}' if loss.node else 'further nodes'} were lost"
     if loss.interrupted:

@@ -167,6 +167,12 @@ def test_tasks_are_not_said_to_have_run_again_before_they_have():
 
 
 @pytest.mark.ci
+def test_the_totals_of_several_losses_are_not_ascribed_to_the_last_loss():
+    loss = LossView(node="bob", lost_at=104.0, interrupted=4, repeats=1)
+    assert describe_loss(loss, JOB).startswith("Node bob was lost 2 times, most recently at 1970")
+
+
+@pytest.mark.ci
 def test_only_the_picture_of_a_pipeline_has_arrows():
     assert all(box.output for box in build_picture(JOB).boxes)
     stages = tuple(msgspec.structs.replace(stage, description="read") for stage in JOB.stages)

@@ -181,6 +181,8 @@ class LossView(View, frozen=True, kw_only=True):
         reruns: How many of those tasks have started again.
         discarded_s: The total duration of the attempts whose work was discarded. Attempts run in
             parallel, so this is not the delay of the job. Nodes before 0.10.0 record 0.
+        repeats: How many times the job lost the node again after the first time. The other numbers
+            are the totals of all these losses.
     """
 
     node: str
@@ -189,6 +191,7 @@ class LossView(View, frozen=True, kw_only=True):
     tasks: int = 0
     reruns: int = 0
     discarded_s: float = 0.0
+    repeats: int = 0
 
 
 class JobSummary(View, frozen=True, kw_only=True):

@@ -572,6 +572,7 @@ class JobsApi:
             tasks=loss.tasks,
             reruns=loss.reruns,
             discarded_s=loss.discarded_s,
+            repeats=loss.repeats,
         )
 
 

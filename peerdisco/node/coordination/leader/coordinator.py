@@ -493,6 +493,7 @@ class Coordinator:
             config=self._config,
             now=_now(),
             name_of=self._ports.members.name_of,
+            capacities=self._ports.members.capacities,
         )
         if is_new:
             core.record_first_election(self._make_election_event())

@@ -65,6 +65,7 @@ from peerdisco.node.coordination.scheduling.heartbeats import HeartbeatQueue
 from peerdisco.node.coordination.scheduling.input_recorder import InputRecorder
 from peerdisco.node.coordination.scheduling.liveness import Liveness
 from peerdisco.node.coordination.scheduling.output_requests import OutputRequests
+from peerdisco.node.coordination.scheduling.placement import Capacities
 from peerdisco.node.coordination.scheduling.progress import advance_job
 from peerdisco.node.coordination.scheduling.reports import ReportProcessor
 from peerdisco.node.coordination.scheduling.stranding import Stranding
@@ -88,8 +89,9 @@ from peerdisco.spec.reports.warning_texts import SLOW_STEP_ADVICE
 class CoordinatorCore:
     """Coordinates one job, until this node loses the leadership or a commit fails.
 
-    `locate` returns the nodes that hold an input, and `name_of` returns a node's display name. In
-    all methods, `now` is the time used for timeouts, and `wall` is the timestamp for events.
+    `locate` returns the nodes that hold an input, `name_of` returns a node's display name, and
+    `capacities` returns the nodes' resources. In all methods, `now` is the time used for timeouts,
+    and `wall` is the timestamp for events.
 
     Methods that record an event change `draft` immediately. A later scheduling step (`turn`)
     commits the event.
@@ -110,12 +112,13 @@ class CoordinatorCore:
         config: CoordinationConfig,
         now: float,
         name_of: Callable[[str], str] = str,
+        capacities: Callable[[], Capacities] = dict,
     ) -> None:
         context = Context(job, draft, locate, config, name_of)
         self._slow_steps: set[str] = set()
         self._context = context
         self._heartbeats = HeartbeatQueue(context.peers)
-        self._liveness = Liveness(context, now)
+        self._liveness = Liveness(context, now, capacities)
         self._stranding = Stranding(context, self._liveness)
         self._reports = ReportProcessor(context, now)
         self.draft = draft

@@ -6,12 +6,14 @@ attempts or holds outputs of the job, so that those tasks can run elsewhere.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from peerdisco.node.coordination.scheduling.absences import Absences
 from peerdisco.node.coordination.scheduling.context import Context
+from peerdisco.node.coordination.scheduling.placement import Capacities
 from peerdisco.node.coordination.state.log_events import NodeLost, StandbyAdopted
 from peerdisco.spec.messages.task_messages import Finished
+from peerdisco.spec.resources import tasks_at_once
 
 
 class Liveness:
@@ -23,8 +25,9 @@ class Liveness:
         absences: Tracks how long the nodes that store temporary results have been absent.
     """
 
-    def __init__(self, context: Context, now: float) -> None:
+    def __init__(self, context: Context, now: float, capacities: Callable[[], Capacities]) -> None:
         self._context = context
+        self._capacities = capacities
         self._began_at = now
         self._ever_alive: dict[str, None] = {}
         self.alive: dict[str, None] = {}
@@ -54,7 +57,16 @@ class Liveness:
             return
         for node in context.draft.holders():
             if self.is_dead(node) or (node not in alive_now and self._is_silent(node, now)):
-                context.record(NodeLost(node=node, at=context.wall))
+                context.record(NodeLost(node=node, at=context.wall, room=self._compute_room(node)))
+
+    def _compute_room(self, node: str) -> int:
+        """Return how many of its assigned attempts a node can run at once, or 0 if unknown."""
+        draft = self._context.draft
+        capacity = self._capacities().get(node)
+        if capacity is None:
+            return 0
+        stages = {draft.attempts[number].stage for number in draft.attempts_on.get(node, ())}
+        return max((tasks_at_once(draft.resources(stage), capacity) for stage in stages), default=0)
 
     def settle_standbys(self, now: float) -> list[str]:
         """Adopt or cancel the attempts that were started for suspected nodes (`standbys.py`).

@@ -148,6 +148,7 @@ class JobHistory:
             interrupted=earlier.interrupted + interrupted,
             tasks=earlier.tasks + tasks,
             discarded_s=earlier.discarded_s + discarded_s,
+            repeats=earlier.repeats + bool(node and at and earlier.at),
         )
         self.losses = [*by_node.values(), loss]
         return node

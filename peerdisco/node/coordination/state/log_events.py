@@ -269,10 +269,16 @@ class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
 
 
 class NodeLost(Message, frozen=True, array_like=True, tag="node_lost"):
-    """Log event: a node is dead, so its running attempts and intermediate outputs are lost."""
+    """Log event: a node is dead, so its running attempts and intermediate outputs are lost.
+
+    Attributes:
+        room: How many of the job's attempts the node could run at once, or 0 if that is unknown.
+            Any later attempts were still waiting for a slot on the node.
+    """
 
     node: str
     at: float
+    room: int = 0
 
 
 class NodesPaused(Message, frozen=True, array_like=True, tag="nodes_paused"):

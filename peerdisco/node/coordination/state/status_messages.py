@@ -142,6 +142,7 @@ class Loss(Message, frozen=True, array_like=True):
         tasks: The number of finished tasks that had to run again.
         reruns: How many of those tasks have started again.
         discarded_s: The total duration of the attempts whose work was discarded.
+        repeats: How many times the node was lost again after its first loss.
     """
 
     node: str
@@ -150,6 +151,7 @@ class Loss(Message, frozen=True, array_like=True):
     tasks: int = 0
     reruns: int = 0
     discarded_s: float = 0.0
+    repeats: int = 0
 
 
 class ResultSource(Message, frozen=True, array_like=True):

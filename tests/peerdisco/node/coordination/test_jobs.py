@@ -312,6 +312,24 @@ async def test_a_node_that_dies_while_it_maps_costs_only_its_attempts(world, pac
     assert await world.counts(status) == {f"w{n}": 1 for n in range(8)}
 
 
+@pytest.mark.ci
+async def test_attempts_that_are_queued_on_a_dead_node_do_not_count_as_interrupted(world, pack):
+    await world.start("n0", "n1", "n2", "n3", slots=1)
+    world.gates["map"] = asyncio.Event()
+    # After these short tasks, each node requests several attempts for its slot.
+    world.gates |= {f"map:{task}": world.open_gate for task in range(40)}
+    await submit(world, "n0", pack(inputs=[f"raw://w{n}" for n in range(200)]))
+    await asyncio.sleep(1.0)
+    assigned = world.replica().state.attempts_on
+    victim = max(assigned, key=lambda node: len(assigned[node]))
+    assert len(assigned[victim]) > 1
+    await world.crash(victim)
+    await asyncio.sleep(5.0)
+    world.gates["map"].set()
+    (loss,) = (await world.ended(world.leader(), "job@1")).losses
+    assert loss.interrupted == 1
+
+
 async def test_a_job_survives_its_coordinator_and_attempts_outlive_it(world, pack):
     await world.start("n0", "n1", "n2", "n3", slots=1)
     world.gates["map"] = asyncio.Event()

@@ -486,8 +486,11 @@ def _on_inputs_lost(
         state.history.add_loss(state.history.losses[-1].node, discarded_s=discarded_s)
 
 
-def on_lost(state: JobState, event: AttemptLost) -> None:
-    attempt = retire_attempt(state, event.attempt, event.at, AttemptState.LOST, event.why)
+def on_lost(state: JobState, event: AttemptLost, *, has_started: bool = True) -> None:
+    since = 0.0 if has_started else event.at
+    attempt = retire_attempt(
+        state, event.attempt, event.at, AttemptState.LOST, event.why, since=since
+    )
     if attempt is None:
         return
     _add_lost(state, event.attempt, attempt)
@@ -499,14 +502,16 @@ def on_lost(state: JobState, event: AttemptLost) -> None:
 
 
 def on_node_lost(state: JobState, event: NodeLost) -> None:
-    running = list(state.attempts_on.get(event.node, ()))
+    assigned = list(state.attempts_on.get(event.node, ()))
+    running = assigned[: event.room or len(assigned)]
     state.history.add_incident(event.at, event.node, "WARNING: node lost")
     discarded_s = sum(max(0.0, event.at - state.attempts[number].at) for number in running)
     state.history.add_loss(
         event.node, at=event.at, interrupted=len(running), discarded_s=discarded_s
     )
-    for number in running:
-        on_lost(state, AttemptLost(attempt=number, why="node lost", at=event.at))
+    for position, number in enumerate(assigned):
+        lost = AttemptLost(attempt=number, why="node lost", at=event.at)
+        on_lost(state, lost, has_started=position < len(running))
     lose_outputs_on_node(state, event.node, event.at)
 
 

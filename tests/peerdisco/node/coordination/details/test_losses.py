@@ -77,6 +77,25 @@ def test_outputs_that_are_missed_before_their_node_count_for_that_node():
     assert status_of(job).losses == (Loss("bob", 5.0, tasks=2, discarded_s=2.0),)
 
 
+async def test_attempts_that_waited_for_a_slot_on_the_lost_node_cost_nothing():
+    job = Job(5)
+    for task in range(5):
+        job.begin(task, "bob", 1.0)
+    job.tell(NodeLost("bob", 4.0, room=2))
+    assert status_of(job).losses == (Loss("bob", 4.0, interrupted=2, discarded_s=6.0),)
+    assert status_of(job).stages[0].waiting == 5
+    assert (await job.survey(5.0)).stages[0].busy_s == 6.0
+
+
+def test_a_node_that_is_lost_again_has_one_entry_with_the_totals():
+    job = Job(1)
+    for at in (1.0, 10.0):
+        job.begin(0, "bob", at)
+        job.tell(NodeLost("bob", at + 2))
+    loss = Loss("bob", 12.0, interrupted=2, discarded_s=4.0, repeats=1)
+    assert status_of(job).losses == (loss,)
+
+
 def test_further_lost_nodes_share_one_entry():
     job = Job(1)
     for number in range(LOSSES_SHOWN_MAX + 3):
