@@ -19,6 +19,8 @@ from tests.minio import PROGRAMS
 
 BENCHMARKS = Path(__file__).parent.parent / "benchmarks"
 PATIENCE_S = 600
+DIFFERENCES = ("full_query_extra_s",)
+"""These figures subtract one time from another, so noise can make them zero or negative."""
 
 
 @pytest.mark.slow
@@ -93,7 +95,9 @@ def test_a_benchmark_measures(name, options, measured):
     done = subprocess.run(command, capture_output=True, text=True, env=trial, timeout=PATIENCE_S)
     assert done.returncode == 0, done.stdout + done.stderr
     figures = json.loads(done.stdout.splitlines()[-1])
-    assert all(figures[key] > 0 for key in measured)
+    for key in measured:
+        lower_bound = -PATIENCE_S if key in DIFFERENCES else 0
+        assert figures[key] > lower_bound, key
     assert figures
 
 
