@@ -43,8 +43,8 @@ class Health:
     """Monitors the cluster's storage, and runs this node's scrubbing and cache eviction.
 
     Attributes:
-        news: An event that is set when this node's condition suddenly gets worse. The task that
-            waits for it must clear it.
+        news: An event that is set when this node's condition suddenly changes, because a blob is
+            lost, or the disk has filled up or has space again. The waiting task must clear it.
     """
 
     def __init__(
@@ -74,6 +74,7 @@ class Health:
             context.config.lease_s,
         )
         self.news = repair.missing.news
+        disk_space.on_change(self.news.set)
         context.serve(CONDITION, self._serve)
         context.serve(SCRUB, self._begin_scrub)
         context.serve(SCAN, self._begin_repair)

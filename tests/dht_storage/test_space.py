@@ -212,6 +212,23 @@ async def test_a_read_only_node_refuses_puts_but_serves_reads_and_deletes(cluste
     assert (await cluster[1].storage.blobs.put_bytes(b"elsewhere")).copies == 2
 
 
+@in_cluster(1)
+async def test_a_disk_that_fills_up_or_has_space_again_is_reported_at_once(cluster):
+    node = cluster[0]
+    health = node.storage.health
+
+    async def measure():
+        health.news.clear()
+        await asyncio.sleep(2)
+        return (await health.space()).state, health.news.is_set()
+
+    fill_up(node, MIB)
+    assert await measure() == (SpaceState.READ_ONLY, True)
+    assert await measure() == (SpaceState.READ_ONLY, False)
+    make_room(node)
+    assert await measure() == (SpaceState.OK, True)
+
+
 def test_room_is_made_within_hours_of_a_deletion(world):
     """And only where it is needed: elsewhere the trash is kept."""
     day_s = 86400.0

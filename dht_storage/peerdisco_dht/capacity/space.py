@@ -84,7 +84,12 @@ class DiskSpace:
         self._asked_at = -AGE_S
         self._requests = 0
         self._where = ""
+        self._change_listeners: list[Callable[[], None]] = []
         self.space = Space()
+
+    def on_change(self, listener: Callable[[], None]) -> None:
+        """Call `listener` whenever a measurement finds the disk in another `SpaceState`."""
+        self._change_listeners.append(listener)
 
     @property
     def usable_bytes(self) -> int:
@@ -107,10 +112,13 @@ class DiskSpace:
                 logger.warning(f"event=disk_space_unknown error={error}")
                 return self.space
             state = state_of(found.free_bytes, found.total_bytes, self._config)
-            if state is not self.space.state:
-                logger.warning(f"event=disk_space state={state} free={found.free_bytes}")
+            has_changed = state is not self.space.state
             self._where = found.where
             self.space = Space(found.total_bytes, found.free_bytes, state)
+            if has_changed:
+                logger.warning(f"event=disk_space state={state} free={found.free_bytes}")
+                for listener in self._change_listeners:
+                    listener()
         return self.space
 
     async def measure_again(self) -> None:

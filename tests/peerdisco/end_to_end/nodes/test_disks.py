@@ -131,18 +131,21 @@ def test_a_full_disk_loses_no_acknowledged_data(
 
 @pytest.mark.slow
 def test_a_disk_that_small_files_have_filled_can_be_emptied(
-    small_disk, nodes, connect_to, peerdisco
+    small_disk, nodes, connect_to, until, peerdisco
 ):
     node = nodes("full")
-    ddfs = DDFS(connect_to(node))
+    cluster = connect_to(node)
+    ddfs = DDFS(cluster)
 
     def push(count):
         ddfs.push("small", [(BytesIO(os.urandom(50_000)), f"f{n}") for n in range(count)])
 
     with pytest.raises(PeerdiscoError, match="gc --now"):
         push(SIZE_MB * 25)
+    until(lambda: not cluster.status().facts.can_store, "the status reports the full disk")
     peerdisco("ddfs", "rm", "--now", "small", peer=node.http)
     peerdisco("ddfs", "gc", "--now", peer=node.http)
+    assert cluster.status().facts.can_store
     push(SIZE_MB * 10)
     peerdisco("status", "--check", peer=node.http)
 
