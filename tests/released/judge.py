@@ -12,6 +12,7 @@ A full run also fails if no test has passed, or if that file lists a test that d
 import argparse
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -62,6 +63,8 @@ def main():
     parser.add_argument("--release", action="append", choices=RELEASES, help="only this one")
     parser.add_argument("--sample", action="store_true", help=f"only one test in {SAMPLE}")
     chosen, options = parser.parse_known_args()
+    # A script's background job ignores SIGINT, and so would the programs that old tests interrupt.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     failed = False
     for version in chosen.release or RELEASES:
         with tempfile.TemporaryDirectory(prefix="peerdisco-release-") as folder:
