@@ -20,11 +20,11 @@ from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.process.usage import reset_peak
 
 WARM_S = 10.0
-"""How long a process keeps its free memory for the next query. Releasing it takes about 40 ms."""
-LARGE_WARM_S = 1.0
-LARGE_BYTES = 192 << 20
-"""A larger process keeps its free memory only for a query that follows at once. Releasing it after
-every query would cost a series of short queries a tenth more CPU time."""
+"""How long a process keeps its free memory for the next query.
+
+A shorter time would slow down a series of queries, because a process also idles while the first
+stages of the next query run elsewhere. Its next task must then allocate every page again.
+"""
 KEPT_BYTES_MAX = 384 << 20
 """A process that still has more resident memory after a job exits. This also bounds any leak."""
 
@@ -48,11 +48,6 @@ def reset_process() -> bool:
     if sessions and reset_peak() > KEPT_BYTES_MAX:
         release_free_memory()
     return reset_peak() <= KEPT_BYTES_MAX
-
-
-def choose_warm_s() -> float:
-    """Return how long this process, which has just been reset, keeps its free memory."""
-    return LARGE_WARM_S if reset_peak() > LARGE_BYTES else WARM_S
 
 
 def release_free_memory() -> None:

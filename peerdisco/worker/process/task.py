@@ -73,7 +73,7 @@ from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.program import is_in_environment
 from peerdisco.worker.process.search_path import SearchPath
 from peerdisco.worker.process.settings import process_settings
-from peerdisco.worker.process.sharing import choose_warm_s, release_free_memory, reset_process
+from peerdisco.worker.process.sharing import WARM_S, release_free_memory, reset_process
 from peerdisco.worker.process.stacks import serve_stacks
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.process.usage import time_imports, usage
@@ -302,7 +302,7 @@ class _TaskProcess:
             if not reset_process():
                 return None
             self._is_between_jobs = True
-            if not self._has_frame_within(choose_warm_s()):
+            if not self._has_frame_within(WARM_S):
                 release_free_memory()
         with self._talking:
             self._exit_if_outdated()

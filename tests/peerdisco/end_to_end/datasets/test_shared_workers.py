@@ -208,6 +208,7 @@ def test_idle_processes_end_with_an_installation_and_with_the_node(end, tmp_path
         nodes.stop()
 
 
+@pytest.mark.slow
 def test_an_idle_worker_returns_the_memory_of_a_large_query(node, tmp_path):
     worker = node.warm_up()
 
@@ -225,7 +226,7 @@ def test_an_idle_worker_returns_the_memory_of_a_large_query(node, tmp_path):
 
 
 @pytest.mark.slow
-def test_an_idle_worker_returns_the_memory_of_a_smaller_query_later(node, tmp_path):
+def test_an_idle_worker_returns_the_memory_of_a_query_by_stages(node, tmp_path):
     parquet.write_table(pa.table({"key": range(200_000)}), tmp_path / "keys.parquet")
     distinct = node.read((tmp_path / "keys.parquet").as_uri()).group_by("key").count()
     distinct.agg(n="sum(count)").collect(single_task=False)
