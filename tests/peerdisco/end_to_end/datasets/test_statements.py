@@ -34,7 +34,8 @@ GIVES_WAY = "the query runs by stages instead of as one statement, because "
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     nodes = Nodes(tmp_path_factory.mktemp("statements"))
-    yield nodes("node", "--slots", str(SLOTS))
+    # With an extra slot, a query could finish while a test expects it to wait for a full node.
+    yield nodes("node", "--slots", str(SLOTS), "--set", "coordination.extra_slots_level=0")
     nodes.stop()
 
 
@@ -245,8 +246,8 @@ def test_resume_keeps_the_kind_of_plan(numbers, cluster, start, monkeypatch, sin
     start(counts, numbers, name="killed", single_task=single_task)
     killed = find_job(cluster, "killed")
     killed.kill()
-    busy.kill()
     wait_until(lambda: killed.status().state.is_final, "the job has ended")
+    busy.kill()
     if single_task:  # By its size, the query would now have stages.
         monkeypatch.setattr(statement_planning, "THREAD_BYTES", 1 << 20)
     with pytest.warns(UserWarning, match="has finished no task"):
