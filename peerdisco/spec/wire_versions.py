@@ -119,6 +119,12 @@ class Feature(enum.Enum):
     STATEMENTS = 10, "One task may run a whole query as one SQL statement, with several slots."
     PROBES = 10, "Nodes probe their disks and each other's TCP ports, and gossip lasting faults."
 
+    CHECKED_READS = 11, "Tasks refuse a file whose rows or values are ambiguous."
+
+    RUN_FILES = 11, "The files that a run leaves are kept with its job."
+
+    TASK_CHECKS = 11, "A task fails if it would lose a file, a line or a record."
+
     def __init__(self, since: int, _description: str) -> None:
         self.since = since
 

@@ -33,6 +33,7 @@ RELEASES = {
     "0.7.0": Release("8a60ee84", 7),
     "0.8.0": Release("8faf9927", 8),
     "0.9.0": Release("4864e9bf", 9),
+    "0.10.0": Release("b77a7b1c", 10),
 }
 RELEASE = RELEASES["0.1.0"].commit
 """The first one: whose clusters, data and programs every later commit must go on with."""

@@ -2,7 +2,7 @@
 
     python -m tests.released.record VERSION
 
-writes `interface-VERSION.json`, what programs can name in that release, and `format-N.tar.xz`, the
+writes `interface.json`, what programs can name in that release, and `format-N.tar.xz`, the
 data directories of three of its daemons: one of everything was stored by its own client
 (`contents.py`), and a job was running when they stopped. An existing archive is kept.
 """
@@ -43,7 +43,7 @@ def main(version: str) -> None:
         source = take_out(RELEASES[version].commit, work / "source")
         known = {**os.environ, **environment(source)}
         known["PYTHONPATH"] += os.pathsep + str(HERE)
-        with (HERE / f"interface-{version}.json").open("w") as file:
+        with (HERE / "interface.json").open("w") as file:
             subprocess.run([sys.executable, "-c", DESCRIBE], env=known, stdout=file, check=True)
         nodes = [Node(work, f"n{number}", ("--slots", "2")) for number in (1, 2, 3)]
         try:

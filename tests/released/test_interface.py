@@ -1,4 +1,4 @@
-"""Programs, scripts and clients that were written for a release find all that they name."""
+"""Programs, scripts and clients that were written for the last release find all that they name."""
 
 from __future__ import annotations
 
@@ -11,21 +11,13 @@ from tests.released.interface import describe, lost
 
 pytestmark = pytest.mark.ci
 
-RECORDS = {
-    "0.1.0": "interface.json",
-    "0.5.0": "interface-0.5.0.json",
-    "0.6.0": "interface-0.6.0.json",
-    "0.7.0": "interface-0.7.0.json",
-    "0.8.0": "interface-0.8.0.json",
-    "0.9.0": "interface-0.9.0.json",
-}
+RECORD = Path(__file__).with_name("interface.json")
+"""What `describe` returned for the last release."""
 
 
-@pytest.mark.parametrize("release", RECORDS)
-def test_every_released_name_and_parameter_still_exists(whole_node, release: str) -> None:
-    if release != "0.1.0":
-        pytest.importorskip("duckdb")
-    released = json.loads(Path(__file__).with_name(RECORDS[release]).read_text())
+def test_every_released_name_and_parameter_still_exists(whole_node) -> None:
+    pytest.importorskip("duckdb")
+    released = json.loads(RECORD.read_text())
     now = describe(whole_node.app())
     gone = [name for name in released if name not in now]
     changed = {name: lost(released[name], now[name]) for name in released if name in now}

@@ -115,7 +115,7 @@ print(json.dumps(missing))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.2.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("version", ["0.2.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
 def test_a_release_and_this_code_load_each_others_pickles_of_public_names(source_of, version):
     release = source_of(version)
 

@@ -169,7 +169,7 @@ class Load:
         assert sorted(file_of(n) for n in range(self.done["file"])) == found
 
 
-@pytest.mark.ci("0.9.0")
+@pytest.mark.ci("0.10.0")
 @pytest.mark.parametrize("release", [FIRST, LATER[-1]], indirect=True)
 def test_a_cluster_is_upgraded_node_by_node_under_load(
     cluster: list[Node], release: str, released: Path
