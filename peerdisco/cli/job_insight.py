@@ -199,6 +199,8 @@ def show_run(view: JobView, cluster: Cluster) -> None:
         from peerdisco.client.runs.run import Run
 
         click.echo(f"program: {escape_line(view.program)}")
-        for name in Run(view.name, cluster).details().jobs:
+        details = Run(view.name, cluster).details()
+        for name in details.jobs:
             click.echo(f"submitted {escape_line(name)}")
-        click.echo(f"To print its output: peerdisco run --attach {view.name}")
+        fetching = f" and fetch its {plural(details.files, 'file')}" if details.files else ""
+        click.echo(f"To print its output{fetching}: peerdisco run --attach {view.name}")

@@ -8,6 +8,8 @@ import signal
 import sys
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from http import HTTPStatus
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,6 +18,7 @@ from peerdisco.cli.disco_run import RunOrSubmit
 from peerdisco.cli.job import given_options, job_flags, resolve_job
 from peerdisco.cli.output import Printer, client_command, warnings_printed
 from peerdisco.spec.job_options import RUN_OPTIONS
+from peerdisco_common.plural import plural
 
 if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
@@ -72,7 +75,7 @@ def program_options(flags: Mapping[str, Any]) -> dict[str, Any]:
 @click.argument("arguments", nargs=-1, metavar="[-- ARGUMENT...]")
 @click.option("-n", "--name", help="Prefix of the run's name.  [default: the program's name]")
 @click.option("--detach", is_flag=True, help="Print the run's name instead of waiting for it.")
-@click.option("--attach", metavar="RUN", help="Print the output of an existing run from its start.")
+@click.option("--attach", metavar="RUN", help="Print a run's output, and fetch its files.")
 @click.option("--timestamps", is_flag=True, help="Begin each line of output with its time in UTC.")
 @click.option(
     "--since",
@@ -110,6 +113,9 @@ def run_command(
 
     If the program's node fails, the program starts again on another node. Its jobs and its changes
     to tags are not repeated, but its other side effects are, unless it uses `peerdisco.once`.
+
+    The files that the program leaves in its working directory are fetched into a new folder that is
+    named after the run. For a detached or scheduled run, fetch them with --attach.
 
     The run continues if you press Ctrl-C. Stop it with `peerdisco job kill`.
 
@@ -166,11 +172,28 @@ def _follow(run: Run, output: Printer, *, timestamps: bool) -> int:
             data = _add_times(data, chunk.time, is_at_line_start=is_at_line_start[stream])
             is_at_line_start[stream] = data.endswith((b"\n", b"\r"))
         click.echo(data, nl=False, err=stream == "stderr")
-    status = Outages(run.name, is_known=True).retry(run.details).exit_status
-    output.value({"name": run.name, "exit_status": status})
-    if not status:
+    details = Outages(run.name, is_known=True).retry(run.details)
+    fetched = _fetch_files(run, details.files) if details.files else {}
+    output.value({"name": run.name, "exit_status": details.exit_status, **fetched})
+    if not details.exit_status:
         run.wait(show=False)
-    return status or 0
+    return details.exit_status or 0
+
+
+def _fetch_files(run: Run, count: int) -> dict[str, str]:
+    """Download a run's files, print where they are, and return the field for JSON output."""
+    from peerdisco.client.errors import Refused
+
+    left = f"peerdisco: the run has left {plural(count, 'file')}"
+    try:
+        folder = run.fetch_files(Path.cwd())
+    except Refused as error:
+        if error.status != HTTPStatus.FORBIDDEN:
+            raise
+        click.echo(f"{left}, which a read-only token cannot fetch", err=True)
+        return {}
+    click.echo(f"{left} in {folder}", err=True)
+    return {"files": str(folder)}
 
 
 def _add_times(data: bytes, time: int, *, is_at_line_start: bool) -> bytes:

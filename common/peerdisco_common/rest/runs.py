@@ -26,12 +26,14 @@ class RunView(View, frozen=True, kw_only=True):
         exit_status: The program's exit status. It is null if the program is running or was killed.
         jobs: The names of the jobs that the program has submitted, oldest first.
         purged_jobs: Summaries of the submitted jobs that were deleted at the end of the run.
+        files: The number of files that the program has left, and that are kept with the run.
     """
 
     attempts: int = 0
     exit_status: int | None = None
     jobs: tuple[str, ...] = ()
     purged_jobs: tuple[PurgedJob, ...] = ()
+    files: int = 0
 
 
 class OutputChunkView(View, frozen=True, kw_only=True):

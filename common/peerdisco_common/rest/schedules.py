@@ -145,7 +145,8 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
         error: Why the run has failed. Only the newest failed run keeps its error.
         is_backfill: Whether the run covers a past interval. Such a run does not affect where the
             next regular interval starts.
-        is_accepted: Whether a person has accepted the failed run's interval as done.
+        is_accepted: Whether the failed run's interval counts as done, because a person has
+            accepted it, or because only the program's files were lost.
         version: The version of the scheduled program. Nodes of peerdisco 0.6.0 record 0.
         duration: The seconds from the run's submission to its end, or 0 if they are unknown.
         loads: The number of completed writes that have replaced the rows of the interval.

@@ -1,15 +1,13 @@
-"""Finds the files that a program leaves in its temporary folder, where they will be lost."""
+"""Finds the files that a program creates or modifies in its temporary folder."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import islice
 
 from peerdisco.client.runs.current import MARKER_FILES
 
-LISTED_FILES_MAX = 20_000
 NAMES_SHOWN_MAX = 5
 
 
@@ -24,17 +22,16 @@ class FolderWatch:
         """Return the relative paths of the files that are new or have been modified."""
         return sorted(name for name, *_ in set(self._list_files()) - self._before)
 
-    def _list_files(self) -> Iterator[tuple[str, int, int]]:
-        return islice(self._walk(), LISTED_FILES_MAX)
-
-    def _walk(self) -> Iterator[tuple[str, int, int]]:
+    def _list_files(self) -> Iterator[tuple[str, int, int, int]]:
         for parent, folders, names in os.walk(self._folder):
             folders[:] = sorted(set(folders) - {"__pycache__"})
-            for name in sorted(set(names) - set(MARKER_FILES.values())):
+            links = (name for name in folders if os.path.islink(os.path.join(parent, name)))
+            for name in {*names, *links} - set(MARKER_FILES.values()):
                 path = os.path.join(parent, name)
                 with suppress(OSError):  # Another thread may have removed the file.
                     status = os.lstat(path)
-                    yield path[len(self._folder) + 1 :], status.st_size, status.st_mtime_ns
+                    relative = path[len(self._folder) + 1 :]
+                    yield relative, status.st_size, status.st_mtime_ns, status.st_ino
 
 
 def list_names(names: Sequence[str]) -> str:

@@ -11,15 +11,18 @@ import shutil
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from urllib.parse import quote, unquote
 
 import msgspec
 
 from peerdisco import jobpack
+from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NoCluster, Refused, Unavailable
 from peerdisco.client.resolve import connect
 from peerdisco.client.runs.current import RUN_VARIABLE, Attempt
 from peerdisco.client.runs.fenced_log import FencedLog, Interrupted
-from peerdisco.client.runs.folder import FolderWatch, list_names
+from peerdisco.client.runs.folder import FolderWatch
+from peerdisco.client.runs.kept_files import keep_files
 from peerdisco.client.runs.output import OutputWriter
 from peerdisco.client.runs.process import ProgramProcess
 from peerdisco.client.runs.replay import ADVICE, DIVERGED
@@ -34,7 +37,7 @@ CHECK_DELAY_S = 1.0
 
 
 class ProgramFailed(Exception):
-    """The program of a run has exited with a status other than 0."""
+    """The program of a run has exited with a status other than 0, or has left too many files."""
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -52,7 +55,7 @@ class Settings(msgspec.Struct, frozen=True):
 def launch(command: Sequence[str], *arguments: object) -> None:
     """Run a run's program in the task's working directory.
 
-    Raises ProgramFailed if its exit status is not 0, and Interrupted if the attempt must stop.
+    Raises ProgramFailed, or Interrupted if the attempt must stop.
 
     The first of the `arguments` contains the `Settings` as JSON, except in packs of 0.6.0. The
     others belong to the stage. Nodes of 0.6.0 ignore all of them.
@@ -66,37 +69,47 @@ def launch(command: Sequence[str], *arguments: object) -> None:
     os.environ[RUN_VARIABLE] = msgspec.json.encode(attempt).decode()
     # Read-only users can see the output, so a printed environment must not reveal the access token.
     token = connect().session.target.token
-    Mask.current = Mask([token, *(os.environ[name] for name in attempt.secrets)])
+    secrets = [token, *(os.environ[name] for name in attempt.secrets)]
+    Mask.current = Mask(secrets)
     log = FencedLog(run_logs.output_tag(attempt.run), attempt)
     output = OutputWriter(log)
     if statuses := run_logs.find_markers(log.earlier, run_logs.EXIT):
         status = int(statuses[0])  # The node was lost just after the program had ended.
+        markers = log.earlier
     else:
         if log.earlier:
             output.note(f"the run was interrupted, and restarts on node {RUNNING.facts.host}")
+        watch = FolderWatch(attempt.folder)
         if settings.check_restart:
             status, output = _run_twice(command, attempt, output)
         else:
-            status = _run_program(command, attempt, output)
-        output.close(status)
+            status = ProgramProcess(attempt, output).run(command)
+        markers = _keep_files(log.cluster, attempt, watch, secrets, output)
+        output.close(status, *markers)
+    program = command[1] if command[0] == "-m" else command[0]
     if status:
         reason = _find_reason(output.error_tail.decode(errors="replace"))
-        program = command[1] if command[0] == "-m" else command[0]
         raise ProgramFailed(f"{program} exited with status {status}{reason and ': '}{reason}")
+    for error in run_logs.find_markers(markers, run_logs.FILES_LOST):
+        raise ProgramFailed(f"{program} has finished its work, but {unquote(error)}")
 
 
-def _run_program(command: Sequence[str], attempt: Attempt, output: OutputWriter) -> int:
-    """Run the program, warn about files that it leaves behind, and return its exit status."""
-    watch = FolderWatch(attempt.folder)
-    status = ProgramProcess(attempt, output).run(command)
-    if not status and (written := watch.find_written_files()):
-        output.end_lines()
-        output.note(
-            f"warning: the program has written {list_names(written)} in its temporary folder, "
-            "which is now deleted. The next run starts without these changes. Keep results and "
-            "state in a tag, an object store or a shared folder, and scratch files in tempfile."
-        )
-    return status
+def _keep_files(
+    cluster: Cluster, attempt: Attempt, watch: FolderWatch, secrets: list[str], output: OutputWriter
+) -> list[str]:
+    """Store the files that the program has left, and return the markers for its output log."""
+    if not (written := watch.find_written_files()):
+        return []
+    output.end_lines()
+    output.flush()  # The upload may take a while.
+    kept = keep_files(cluster, attempt.run, attempt.folder, written, secrets)
+    for note in kept.list_notes():
+        output.note(note)
+    markers = [f"{run_logs.FILES}{len(kept.names)}"]
+    if kept.error:
+        output.note(f"the program has ended, but {kept.error}")
+        markers.append(run_logs.FILES_LOST + quote(Mask.current.apply(kept.error)))
+    return markers
 
 
 def _run_twice(
@@ -109,7 +122,7 @@ def _run_twice(
     # As after a real restart, the replay starts with the original files, in another folder.
     replay = msgspec.structs.replace(attempt, folder=f"{attempt.folder}.replay", is_check=True)
     shutil.copytree(attempt.folder, replay.folder)
-    if status := _run_program(command, attempt, output):
+    if status := ProgramProcess(attempt, output).run(command):
         return status, output
     output.end_lines()
     output.note(

@@ -96,7 +96,8 @@ class OutputWriter:
 
     def note(self, text: str) -> None:
         """Buffer a message from peerdisco itself."""
-        self._pending.append(OutputChunk(True, f"peerdisco: {text}\n".encode(), _now()))
+        line = Mask.current.apply(f"peerdisco: {text}\n".encode())
+        self._pending.append(OutputChunk(True, line, _now()))
 
     def end_lines(self) -> None:
         """Buffer the program's last lines, even if they are incomplete."""
@@ -122,12 +123,12 @@ class OutputWriter:
         self._records += 1
         self._flush_at = time.monotonic() + FLUSH_S + FLUSH_S_PER_RECORD * self._records
 
-    def close(self, status: int) -> None:
-        """Store the remaining output and the program's exit status."""
+    def close(self, status: int, *markers: str) -> None:
+        """Store the remaining output, any marker entries and the program's exit status."""
         self.end_lines()
         if self._omitted_errors:
             self._pending.append(OutputChunk(True, self._omitted_errors, _now()))
-        self.flush(f"{run_logs.EXIT}{status}")
+        self.flush(*markers, f"{run_logs.EXIT}{status}")
 
 
 def _now() -> int:

@@ -11,7 +11,11 @@ from pathspec import GitIgnoreSpec
 from peerdisco.client.errors import BadJob
 from peerdisco.program.files import PACKAGE_BYTES_MAX, PACKAGE_FILES_MAX
 
-NEVER_SENT = GitIgnoreSpec.from_lines([".git", ".env", ".env.*", ".envrc", "__pycache__/"])
+FETCHED_FOLDER = f"*@*[:-]*[:-]{'[0-9a-f]' * 9}*/"
+"""Matches the folders with the files of earlier runs, which are named after their jobs."""
+NEVER_SENT = GitIgnoreSpec.from_lines(
+    [".git", ".env", ".env.*", ".envrc", "__pycache__/", FETCHED_FOLDER]
+)
 
 _Rules = tuple[tuple[Path, GitIgnoreSpec], ...]
 """Patterns, each with the folder that they are relative to. Later ones take precedence."""

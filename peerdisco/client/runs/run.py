@@ -8,6 +8,7 @@ import re
 import shlex
 import stat
 import time
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
@@ -22,7 +23,7 @@ from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
-from peerdisco.client.jobs.future import Outages
+from peerdisco.client.jobs.future import Outages, follow
 from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.names import default_owner, unique_job_name
 from peerdisco.client.packages.submitting import Packages
@@ -30,6 +31,7 @@ from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.runs.bundle import Bundle
 from peerdisco.client.runs.current import current_run
 from peerdisco.client.runs.fenced_log import Interrupted
+from peerdisco.client.runs.kept_files import fetch_files
 from peerdisco.client.runs.launcher import Settings, launch
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.client.transport.forking import PICKLING
@@ -60,8 +62,26 @@ class Run(Job):
     """
 
     def details(self) -> RunView:
-        """Return the run's `exit_status`, the number of its `attempts` and its `jobs`."""
+        """Return the run's `exit_status`, its `jobs`, and its numbers of `attempts` and `files`."""
         return self.cluster.session.call("GET", f"{self._path}/run", RunView)
+
+    def fetch_files(self, parent: str | Path = ".") -> Path | None:
+        """Wait for the run to end, and download the files that its program has left.
+
+        Args:
+            parent: The folder in which to create a new folder with the run's name.
+
+        Returns:
+            The new folder, or None if the run has no files.
+
+        Raises:
+            Refused: The token is read-only.
+        """
+        outages = Outages(self.name)
+        deque(follow(self.cluster, outages, each_change=False), maxlen=0)
+        if not outages.retry(self.details).files:
+            return None
+        return fetch_files(self.cluster, self.name, Path(parent))
 
     def printed(self, *, follow: bool = True) -> Iterator[tuple[str, bytes]]:
         """Yield what the program has printed, as pairs of `"stdout"` or `"stderr"` and bytes.

@@ -54,7 +54,7 @@ from peerdisco.node.coordination.state.messages import JobRequest, Kill, Over, S
 from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobHandle, JobStatus
 from peerdisco.node.output_cache.names import resume_tag
-from peerdisco.spec.reports.run_logs import journal_tag, output_tag
+from peerdisco.spec.reports.run_logs import files_tag, journal_tag, output_tag
 from peerdisco.spec.variables import MissingSecret
 from peerdisco.spec.wire_versions import (
     Feature,
@@ -503,7 +503,7 @@ class Jobs:
             await self._drop_finished(job.status)
             await self.folders.clear(job)
             if is_run:
-                for tag in (journal_tag(name), output_tag(name)):
+                for tag in (journal_tag(name), output_tag(name), files_tag(name)):
                     if await self._ports.tags.exists(tag):
                         await self._ports.tags.delete(tag, now=True)
             stages = range(len(job.status.stages) if job.status.resumable_until else 0)

@@ -46,6 +46,9 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
     await fence.write(partial(ports.tags.append, tag, [[run_logs.CLOSED]], unique=True, owner=run))
     entries = [urls[0] for urls in (await ports.tags.get(tag)).urls]
     purges: list[str] = []
+    has_succeeded = phase is JobPhase.READY or (
+        phase is JobPhase.DEAD and await has_program_succeeded(ports, run)
+    )
 
     async def end_job(job: str) -> None:
         record = await records.read(job)
@@ -54,7 +57,7 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
             record = await records.create(job, JobRecord(RecordState.PURGED, (), b""))
         if record.is_purge_due and record.state is not RecordState.PURGED:
             purges.append(job)
-        elif record.state is RecordState.ACTIVE and phase is not JobPhase.READY:
+        elif record.state is RecordState.ACTIVE and not has_succeeded:
             with suppress(NoSuchJob):
                 await jobs.kill(job, cause=f"because its run {run} has ended")
 
@@ -67,6 +70,15 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
             await jobs.purge_all(purges[start : start + PURGES_MAX], has_run_ended=True)
     except JobUnreachable as error:
         raise TimeoutError(f"cannot end the jobs of the run {run}: {error}") from error
+
+
+async def has_program_succeeded(ports: Ports, run: str) -> bool:
+    """Return True if a run's program has exited with status 0, and so has completed its work.
+
+    The run still fails if the program's files cannot be kept. Raises storage errors.
+    """
+    _, output = await ports.tags.entries(run_logs.output_tag(run))
+    return any(urls[0] == f"{run_logs.EXIT}0" for urls in output)
 
 
 async def _keep_summaries(

@@ -80,6 +80,7 @@ class Outcome(NamedTuple):
 
     Attributes:
         began_at: When the run was submitted.
+        is_accepted: Whether a failed run has completed its interval, and has only lost files.
         has_used_interval: Whether the program has called `run_interval`.
         appended_tables: The tables to which the run may have appended.
         doubled_tables: The tables that would contain duplicate rows if the run were repeated.
@@ -92,6 +93,7 @@ class Outcome(NamedTuple):
     error: str = ""
     began_at: float = 0.0
     duration_s: float = 0.0
+    is_accepted: bool = False
     has_used_interval: bool = False
     appended_tables: tuple[str, ...] = ()
     doubled_tables: tuple[str, ...] = ()
@@ -298,6 +300,7 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
     run = replace(
         schedule.runs[0],
         state=outcome.state,
+        is_accepted=outcome.is_accepted,
         error=error,
         duration_s=math.ceil(outcome.duration_s),
         appends=bool(outcome.doubled_tables),
@@ -314,7 +317,7 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
     if must_hold(schedule, outcome):
         return replace(ended, hold=_build_hold(run, outcome), is_triggered=False)
     # Somebody has decided to stop a killed run, so only a failed run is repeated.
-    may_repeat = run.state is RunState.FAILED and not run.is_backfill
+    may_repeat = run.state is RunState.FAILED and not (run.is_backfill or run.is_accepted)
     if (
         may_repeat
         and not outcome.appended_tables
@@ -337,7 +340,8 @@ def _join_reports(reports: tuple[str, ...]) -> str:
 def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
     """Return a failed run's error, with a warning if its appended rows may get duplicated."""
     warning = ""
-    if outcome.error and outcome.appended_tables and not must_hold(schedule, outcome):
+    is_repeated = not (outcome.is_accepted or must_hold(schedule, outcome))
+    if outcome.error and outcome.appended_tables and is_repeated:
         tables = few(outcome.appended_tables)[:TABLE_CHARACTERS_MAX]
         warning = f" (it had appended to {tables}: check that the next run skips those rows)"
     return outcome.error[: ERROR_CHARACTERS_MAX - len(warning)] + warning
@@ -395,7 +399,7 @@ def note_contents(schedule: Schedule, contents: Contents, authors: Authors, now:
 
 def must_hold(schedule: Schedule, outcome: Outcome) -> bool:
     """Return True if a failed run must stop its schedule, because a retry is not safe."""
-    if outcome.state is RunState.DONE:
+    if outcome.state is RunState.DONE or outcome.is_accepted:
         return False
     if outcome.shrinking_table and not schedule.runs[0].is_backfill:
         return True  # Even without a hold, every later run would be refused too.

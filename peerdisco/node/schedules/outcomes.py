@@ -13,6 +13,7 @@ from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.errors import NoSuchJob
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.runs import has_program_succeeded
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobStatus
@@ -45,13 +46,15 @@ async def find_outcome(
     ]
     has_used_interval = run_logs.INTERVAL_USED in entries
     appends = [append for append in appends if has_used_interval or not append.is_rewrite]
-    if state is not RunState.DONE:
+    is_accepted = state is RunState.FAILED and await has_program_succeeded(ports, run.name)
+    if state is not RunState.DONE and not is_accepted:
         records = JobRecords(ports.registers)
         appends = [append for append in appends if await _may_be_applied(records, jobs, append)]
     doubling = [append for append in appends if not append.is_repeatable]
     outcome = Outcome(
         state=state,
         error=error,
+        is_accepted=is_accepted,
         began_at=run.submitted,
         duration_s=max(run.ended - run.submitted, 0.0) if run.submitted else 0.0,
         has_used_interval=has_used_interval,

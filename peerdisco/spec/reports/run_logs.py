@@ -25,6 +25,10 @@ PURGED = "run-purged:"
 """Precedes an encoded summary of a job that is purged at the end of the run."""
 EXIT = "run-exit:"
 """Precedes the program's exit status."""
+FILES = "run-files:"
+"""Precedes the number of files that are kept in the tag `files_tag`."""
+FILES_LOST = "run-files-lost:"
+"""Precedes the percent-encoded error about the program's files that could not be kept."""
 INTERVAL_USED = "run-interval:true"
 """The program has asked for the interval that it is to process."""
 START_USED = "run-contains:true"
@@ -47,6 +51,9 @@ SHRUNK = "run-shrunk:"
 CLOSED = "run-closed:true"
 """The run has ended, so no attempt may add an entry."""
 INLINE = "run-data:"
+
+FILES_MAGIC = b"\x89PDFILES"
+"""The first bytes of the blob with a run's files."""
 
 STOP_GRACE_S = 10.0
 """How long a program may clean up after SIGTERM before it is killed."""
@@ -107,6 +114,11 @@ def journal_tag(run: str) -> str:
 def output_tag(run: str) -> str:
     """Return the name of the tag that holds a run's output."""
     return f"{RUN_TAG}output:{run}"
+
+
+def files_tag(run: str) -> str:
+    """Return the name of the tag that holds the files that a run's program has left."""
+    return f"{RUN_TAG}files:{run}"
 
 
 def appends_tag(run: str) -> str:

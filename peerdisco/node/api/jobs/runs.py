@@ -100,12 +100,12 @@ class RunsApi:
         """Describe a program that runs as a job: its child jobs, attempt count and exit status."""
         journal = await self._read_log(run_logs.journal_tag(name))
         output = await self._read_log(run_logs.output_tag(name))
-        statuses = filter(str.isdecimal, run_logs.find_markers(output, run_logs.EXIT))
         return RunView(
             attempts=len(run_logs.find_markers(output, run_logs.ATTEMPT)),
-            exit_status=next(map(int, statuses), None),
+            exit_status=_find_number(output, run_logs.EXIT),
             jobs=tuple(run_logs.find_markers(journal, run_logs.JOB)),
             purged_jobs=tuple(_find_purged_jobs(journal)),
+            files=_find_number(output, run_logs.FILES) or 0,
         )
 
     async def output_tail(self, name: str, size: int) -> str:
@@ -192,6 +192,10 @@ class RunsApi:
             return decode(data, list[OutputChunk])
         except (BadMessage, ValueError) as error:
             raise errors.Conflict(f"the tag with the run's output was modified: {error}") from None
+
+
+def _find_number(entries: list[str], marker: str) -> int | None:
+    return next(map(int, filter(str.isdecimal, run_logs.find_markers(entries, marker))), None)
 
 
 def _find_purged_jobs(journal: list[str]) -> Iterator[PurgedJob]:

@@ -1,4 +1,4 @@
-"""Recognizes blobs that contain a serialized job (a job pack).
+"""Recognizes blobs that contain a serialized job (a job pack) or the files of a run.
 
 The holder of a read-only token must not download such a blob.
 
@@ -12,6 +12,7 @@ import re
 from contextlib import suppress
 
 from peerdisco import jobpack
+from peerdisco.spec.reports.run_logs import FILES_MAGIC
 from peerdisco_common.urls import JOB_TAG, blob_url
 from peerdisco_dht import Storage
 
@@ -21,7 +22,7 @@ _ARCHIVE = re.compile(rb"[\x83-\x97](?:[\x83-\x97]|\x98.)([\x61-\x77]|\x78.)", r
 
 
 async def has_pack(storage: Storage, blob: str, size: int) -> bool:
-    """Return True if a blob is a serialized job, or a job archive that may contain one."""
+    """Return True if a blob is a job pack, a job archive that may contain one, or a run's files."""
     if size < len(jobpack.MAGIC):
         return False
     async with storage.blobs.get(blob, offset=0, size=min(size, HEAD_BYTES)) as pieces:
@@ -33,4 +34,4 @@ async def has_pack(storage: Storage, blob: str, size: int) -> bool:
         if jobpack.NAME.fullmatch(name):
             with suppress(LookupError, PermissionError):
                 return blob_url(blob) in (await storage.tags.get(JOB_TAG + name)).urls[0]
-    return head.startswith(jobpack.MAGIC[:-1])
+    return head.startswith((jobpack.MAGIC[:-1], FILES_MAGIC))

@@ -198,7 +198,7 @@ def test_a_module_runs_in_its_project_with_an_interval_and_times(cli, tmp_path):
         "TIME etl __main__ ['x'] 2026-01-01 00:00:00+01:00 2026-01-02 01:00:00+01:00\n"
         "TIME executed\n"
     )
-    assert "has written state.txt in its temporary folder" in result.stderr
+    assert [path.name for path in tmp_path.glob("*@*/*")] == ["state.txt"], result.stderr
 
 
 @pytest.mark.ci

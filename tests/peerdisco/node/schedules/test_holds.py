@@ -333,3 +333,13 @@ def test_the_kept_runs_of_all_schedules_are_limited(cluster, add, tmp_path):
         cluster.schedules.add(name, program, cron="0 0 29 2 *", keep_runs=1000)
     with pytest.raises(Refused, match="4,000 runs"):
         cluster.schedules.add("d", program, cron="0 0 29 2 *")
+
+
+@pytest.mark.ci
+def test_a_run_that_leaves_too_many_files_fails_without_repeating_its_interval(cluster, add):
+    add(f"{RAW}print(*peerdisco.run_interval())\nopen('huge', 'w').truncate(1 << 40)")
+    first = fail(cluster)
+    assert (first.state, first.held_run, first.runs[0].is_accepted) == ("failed", None, True)
+    assert "these are lost: huge" in first.runs[0].error
+    second = fail(cluster)
+    assert second.runs[0].since == first.runs[0].time
