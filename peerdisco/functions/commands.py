@@ -54,7 +54,8 @@ class Command:
 
     Attributes:
         line: The command line, which is run with `sh -c`.
-        ok_exit: The exit codes that mean success. Any other exit code fails the task.
+        ok_exit: The exit codes that mean success. Any other exit code of the line, or of a command
+            in one of its pipes, fails the task.
     """
 
     line: str
@@ -65,7 +66,7 @@ class Command:
 
         With `raw=True`, the command runs in the C locale, so that it accepts bytes in any encoding.
         """
-        variables = {"LC_ALL": "C"} if raw else {}  # else grep drops the lines that do not decode
+        variables = {"LC_ALL": "C"} if raw else {}
         if file := _mapped_file.get():
             variables[INPUT_VARIABLE] = file
         return records(RUNNING.pipe(self.line, blocks, self.ok_exit, variables))
@@ -77,6 +78,10 @@ class MapCommand:
     def __init__(self, command: Command, *, raw: bool = False) -> None:
         self._command = command
         self._raw = raw
+
+    @property
+    def line(self) -> str:
+        return self._command.line
 
     def __call__(self, file: BinaryIO, size: int, url: str) -> Iterator[Record]:
         del size

@@ -50,6 +50,7 @@ from peerdisco.worker.inputs.entries import Entries, EntryCounter
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.inputs.named_inputs import NamedInputs
 from peerdisco.worker.inputs.ordered_input import OrderedInput, unchanged
+from peerdisco.worker.inputs.part_headers import refuse_dropped_line
 from peerdisco.worker.inputs.reduce_input import ReadContext, ReduceInput
 from peerdisco.worker.inputs.remote_inputs import RemoteInputs
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions, StageOptions
@@ -290,6 +291,8 @@ class Task:
         function = self._map_function()
         collector = self._map_collector()
         self._initialize(self._options.map_init, self.entries.stream)
+        if self.entries.count == 1 and not self.has_reader:
+            refuse_dropped_line(self.entries.origin, "map_init")
         results = EntryCounter()
         while True:
             start = self.entries.count

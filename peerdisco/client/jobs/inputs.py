@@ -7,7 +7,9 @@ A list contains the replicas of one input.
 
 from __future__ import annotations
 
+import dataclasses
 import os
+import sys
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -25,10 +27,11 @@ from peerdisco.client.jobs.output import check_ended, is_external, only_committe
 from peerdisco.client.jobs.remote_files import remote_files
 from peerdisco.client.jobs.shared_files import match_shared, shared_url
 from peerdisco.client.local_files.in_place import may_grow
-from peerdisco.client.local_files.uploader import Uploader
+from peerdisco.client.local_files.uploader import Blobs, Uploader
 from peerdisco.client.results import Replicas
 from peerdisco.client.runs.current import current_run, read_recorded
 from peerdisco.client.runs.rewrites import note_reads
+from peerdisco.client.storage.chunks import chunk_sizes
 from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
 from peerdisco.client.storage.folders import local_table
 from peerdisco.client.storage.sources import is_plain
@@ -39,7 +42,7 @@ from peerdisco.client.warnings import did_you_mean
 from peerdisco.messages import Cut, Slice
 from peerdisco.spec.job_options import BYTES
 from peerdisco.spec.writing.table_folders import name_in_table
-from peerdisco.spec.writing.written_output import SUCCESS, WRITES, is_part
+from peerdisco.spec.writing.written_output import WRITES
 from peerdisco_common.local_paths import is_windows, with_slashes
 from peerdisco_common.rest.disco_urls import blob_of
 from peerdisco_common.rest.file_names import file_name, printable_name, readable
@@ -49,7 +52,6 @@ from peerdisco_common.urls import (
     FILE,
     READ_BY_NODES,
     TAG,
-    file_path,
     has_scheme,
     is_foreign,
 )
@@ -248,6 +250,7 @@ def push_inputs(
     cut: Cut = UNCUT,
     uploader: Uploader | None = None,
     in_place: Mapping[Path, str] = {},
+    stays_whole: Callable[[Path, int], bool] | None = None,
 ) -> PackInputs:
     """Upload a job's local input files, and return all inputs in their original order.
 
@@ -266,6 +269,7 @@ def push_inputs(
         uploader: The uploader that all inputs of the job share.
         in_place: The URLs of files that the node can read directly. Such a file is uploaded only
             if it is divided, or is a text file that may still grow.
+        stays_whole: Returns True if a file must be one chunk, given the smallest size of a chunk.
     """
     paths = [entry for entry in locations if isinstance(entry, Path)]
     if paths and split and cut.chunk_bytes is None:
@@ -278,7 +282,7 @@ def push_inputs(
         path for path in paths if chunking or path not in in_place or (split and may_grow(path))
     ]
     uploader = uploader or Uploader(cluster, job)
-    blobs = uploader.store(sent, chunking)
+    blobs = _store_files(uploader, sent, chunking, stays_whole)
     resolved: list[tuple[tuple[str, ...], str, Slice | None]] = []
     files: list[tuple[str, ...]] = []
     for entry in locations:
@@ -299,6 +303,21 @@ def push_inputs(
     inputs, origins, slices = zip(*resolved, strict=True) if resolved else ((), (), ())
     files += dict.fromkeys((place.url,) for place in slices if place)
     return PackInputs(inputs, origins if any(origins) else (), tuple(files), cut, slices)
+
+
+def _store_files(
+    uploader: Uploader,
+    paths: Sequence[Path],
+    chunking: Chunking | None,
+    stays_whole: Callable[[Path, int], bool] | None,
+) -> dict[Path, Blobs]:
+    if chunking is None or stays_whole is None:
+        return uploader.store(paths, chunking)
+    smallest = next(chunk_sizes(chunking.chunk_bytes, is_growing=chunking.is_growing))
+    whole = dict.fromkeys(path for path in paths if stays_whole(path, smallest))
+    undivided = dataclasses.replace(chunking, chunk_bytes=sys.maxsize, is_growing=False)
+    divided = [path for path in paths if path not in whole]
+    return uploader.store(divided, chunking) | uploader.store(list(whole), undivided)
 
 
 def _choose_chunk_bytes(cluster: Cluster, paths: Sequence[Path], *, has_rows: bool) -> int:
@@ -414,9 +433,6 @@ def _resolve_input(
 
 def _shared_files(url: str, in_table: OnTableFile) -> list[Location]:
     """Expand a `file://` URL by the same rules as a local path."""
-    is_output = os.path.isfile(f"{file_path(url)}/{SUCCESS}")
-    if is_output and (parts := sorted(filter(is_part, os.listdir(file_path(url))))):
-        return [(f"{url.rstrip('/')}/{name}",) for name in parts]
     matches = match_shared(url)
     if not matches:
         return [(url,)]

@@ -94,6 +94,7 @@ def build_pack(
         _find_source(cluster, key, input_plan, protected.append)
         for key, input_plan in plans.items()
     ]
+    _check_output_has_input(spec, plan, sources)
     spec = msgspec.structs.replace(spec, wire=max(spec.wire, *(source.wire for source in sources)))
     if packages is not None:
         _check_visible(spec, sources)
@@ -128,6 +129,25 @@ def build_pack(
         warn(message)
     _warn_about_inputs(plan, sources)
     return pack, files
+
+
+def _check_output_has_input(spec: JobSpec, plan: JobPlan, sources: Sequence[_Source]) -> None:
+    """Raise BadJob if a job would replace its output with nothing, because it has no input.
+
+    A dataset's write has its own checks, and the empty result of an earlier job is a real result.
+    """
+    if not spec.output or "sql_inputs" in plan.values or spec.output_change:
+        return
+    is_split = plan.stages[0].grouping is Grouping.SPLIT  # Other tasks may create their own data.
+    has_input = any(
+        source.locations or isinstance(source.plan.values.get("input"), ResultUrls)
+        for source in sources
+    )
+    if not has_input and (is_split or "pipeline" not in plan.values):
+        raise BadJob(
+            f"the job has no input, so it would only erase what is in {spec.output}. Check the "
+            "list or the pattern that `input` comes from, and skip the job if there is no data"
+        )
 
 
 def _warn_about_inputs(plan: JobPlan, sources: Sequence[_Source]) -> None:
@@ -354,6 +374,12 @@ def _push(
     in_place: Mapping[Path, str],
 ) -> PackInputs:
     plan = source.plan
+    stays_whole = None
+    is_dataset = "sql_inputs" in plan.values
+    if plan.splits and not is_dataset and any(isinstance(one, Path) for one in source.locations):
+        from peerdisco.client.jobs.table_headers import HeaderCheck  # slow to import
+
+        stays_whole = HeaderCheck(plan).must_stay_whole
     return push_inputs(
         cluster,
         job,
@@ -365,6 +391,7 @@ def _push(
         cut=_choose_cut(source, cuts),
         uploader=uploader,
         in_place=in_place,
+        stays_whole=stays_whole,
     )
 
 
@@ -520,7 +547,7 @@ def _choose_text_ranges(
             return [], pushed.cut, 0
         size = size or next((c.split_bytes for c in resumed.spec.cuts if c.name == source.name), 0)
     reader, encoding = source.plan.reader, values.get("encoding")
-    headers = table_headers.HeaderCheck(reader, encoding)
+    headers = table_headers.HeaderCheck(source.plan)
     may_split = None if "text_inputs" in values else headers.may_split
     splitter = text_splitting.TextSplitter(reader, encoding, size, may_split)
     candidates = [(url,) for url in groups.large] if groups else pushed.inputs

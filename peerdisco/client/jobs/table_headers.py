@@ -1,56 +1,77 @@
-"""Keeps a table with a header whole, if a MapReduce job would read its ranges as plain lines.
+"""Keeps a table with a header whole, if a MapReduce job would read its parts as plain lines.
 
-Only the first byte range has the header. Code that skips the first line of its input would lose a
-row of every other range. The header is a guess, so it decides only how many tasks read the file.
+Only the first part has the header. Code that skips the first line of its input would lose a row of
+every other part. The header is a guess, so it decides only how many tasks read the file.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 
+from peerdisco.client.decompression import decompressed, format_of
+from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.warnings import warn
+from peerdisco.dataflow.formats import PLAIN
 from peerdisco.dataflow.texts.csv_parts import Layout, is_table_name
+from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.functions.commands import feeds_command
+from peerdisco.functions.first_lines import drops_first_line, treats_lines_alike
+from peerdisco.program.bytecode import may_use_argument
 from peerdisco.spec.job_options import BYTES
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.plural import plural
 
+SAMPLE_BYTES = 64 << 10
+GROWTH_MAX = 3
+"""A text grows by at most this factor when it is converted to UTF-8."""
+
 
 class HeaderCheck:
-    """Examines the large files of one input, and warns about the tables among them."""
+    """Decides which files of one input may be divided among tasks."""
 
-    def __init__(self, reader: object, encoding: str | None) -> None:
-        self._is_command = feeds_command(reader)
-        self._reads_lines = reader is None or self._is_command
-        self._encoding = "utf-8" if encoding in (None, BYTES) else encoding
-        self._with_header: list[str] = []
-        self._without_header: list[str] = []
+    def __init__(self, plan: JobPlan) -> None:
+        reader = plan.reader
+        initializer = plan.functions.get("map_init")
+        encoding = plan.values.get("encoding")
+        reads_lines = reader is None or feeds_command(reader)
+        self._may_skip = reads_lines and not treats_lines_alike(reader)
+        self._skips = drops_first_line(reader) or (
+            reader is None and initializer is not None and may_use_argument(initializer, 0)
+        )
+        self._encoding = None if encoding == BYTES else encoding
+        self._whole: list[str] = []
 
     def may_split(self, url: str, start: bytes) -> bool:
-        """Return False if a file is read as lines, and its first bytes may contain a header."""
-        if not self._reads_lines:
-            return True
-        text = start[: start.rfind(b"\n") + 1].decode(self._encoding, "replace")
-        layout = Layout(text.removeprefix("\ufeff").encode())
-        if not (is_table_name(url) or layout.is_table()):
-            return True
-        has_header = layout.has_header()[0] or layout.notes > 0
-        (self._with_header if has_header else self._without_header).append(url)
-        return not has_header
+        """Return False if the job may take the first line of a file's `start` for a header."""
+        if self._skips or (self._may_skip and self._has_header(url, start)):
+            self._whole.append(url)
+            return False
+        return True
+
+    def must_stay_whole(self, path: Path, chunk_bytes: int) -> bool:
+        """Return True if a local file may not be divided into chunks, but could have several."""
+        if not self._may_skip or not path.is_file():  # A pipe can be read only once.
+            return self._skips
+        if path.stat().st_size * GROWTH_MAX < chunk_bytes and format_of(path) is PLAIN:
+            return False
+        with path.open("rb") as raw, decompressed(raw, str(path), archives=True) as file:
+            return not self.may_split(path.name, file.read(SAMPLE_BYTES))
 
     def warn(self) -> None:
-        """Report the tables that stay whole, and those whose first row a command may mistake."""
-        if self._with_header:
+        """Report the files that stay whole although the job has set `split_size`."""
+        if self._whole:
             warn(
-                f"split_size has no effect on {_name_files(self._with_header)}: the first line "
-                "looks like a header, which only the first byte range would have. To divide a "
-                "table among tasks, store it with `ddfs chunk`, or read it as a dataset"
+                f"split_size has no effect on {_name_files(self._whole)}: the first line may be "
+                "a header, which only the first byte range would have. To divide a table among "
+                "tasks, store it with `ddfs chunk`, or read it as a dataset"
             )
-        if self._without_header and self._is_command:
-            warn(
-                f"{_name_files(self._without_header)}: only the first byte range has the table's "
-                "first row, which is taken for data. If that row is a header, remove split_size"
-            )
+
+    def _has_header(self, name: str, start: bytes) -> bool:
+        text = start.decode(encoding_of(start[:MARK_BYTES], self._encoding), "replace")
+        layout = Layout(text[: text.rfind("\n") + 1].removeprefix("\ufeff").encode())
+        is_table = is_table_name(name) or layout.is_table()
+        return is_table and (layout.has_header()[0] or layout.notes > 0)
 
 
 def _name_files(urls: Sequence[str]) -> str:

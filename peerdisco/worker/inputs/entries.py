@@ -67,10 +67,9 @@ from peerdisco.dataflow.record_stream import (
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataflow.texts.byte_ranges import open_range, without_range
 from peerdisco.dataflow.texts.compression import is_damage, wants_compressed
-from peerdisco.dataflow.texts.csv_parts import header_of
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.streams import READ_BYTES, measure_size
-from peerdisco.functions.commands import feeds_command
+from peerdisco.functions.first_lines import drops_first_line
 from peerdisco.messages import Slice
 from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.input_versions import (
@@ -88,6 +87,7 @@ from peerdisco.worker.inputs.early_ends import watch_early_end
 from peerdisco.worker.inputs.gauge import Gauge
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.inputs.named_inputs import NamedInputs
+from peerdisco.worker.inputs.part_headers import choose_header, refuse_dropped_line
 from peerdisco.worker.inputs.position import Place, Position
 from peerdisco.worker.inputs.ranged_file import (
     InputError,
@@ -99,7 +99,6 @@ from peerdisco.worker.inputs.remote_inputs import RemoteInputs
 from peerdisco.worker.inputs.value_columns import ValueColumns
 from peerdisco.worker.inputs.versioned_file import reading_named_version
 from peerdisco.worker.messages import InputKind, LocalInput
-from peerdisco_common.plural import plural
 from peerdisco_common.range_file import reading_at
 from peerdisco_common.urls import FILE, FILE_VERSION
 
@@ -593,10 +592,19 @@ class Entries:
             return read(file, local.size)
         stored_size = _length(file)
         content = file
+        repeated = b""
+
+        def repeat_header(beginning: bytes) -> bytes:
+            nonlocal repeated
+            repeated = choose_header(reader, name, self.warn, beginning)
+            return repeated
+
         if form.is_compressed:
-            header = partial(self._header_of, reader, name) if kind is ReaderKind.FILES else None
+            header = repeat_header if kind is ReaderKind.FILES else None
             options = ReadOptions(name=name, archives=True, random_access=True, header_of=header)
             content = form.text(file, options)
+        if not repeated and drops_first_line(reader):
+            refuse_dropped_line(name, "the command")
         is_chunk = form is TEXT_CHUNK
         converts = self._encoding is not None and (is_chunk or identify(content, name)[0] is PLAIN)
         if not converts and (is_chunk or content is file):
@@ -613,29 +621,6 @@ class Entries:
             return read(text(), size)
         read_file = partial(read, file, stored_size)
         return _read_decompressed(partial(read, text(), size), read_file, file)
-
-    def _header_of(self, reader: Reader, name: str, beginning: bytes) -> bytes:
-        header, is_sure = header_of(beginning)
-        file = origin_of(name)[0]
-        if header and not is_sure:
-            self.warn(
-                f"{file}: each part of this table begins with what is taken for a header "
-                f"({plural(len(header.splitlines()), 'line')} from its top); if that is data, "
-                "store the file with `ddfs chunk --reader lines`"
-            )
-        elif header and feeds_command(reader):
-            self.warn(
-                f"{file}: each part of this table begins with its header, so the command reads "
-                "that once for each task; drop it with `tail -n +2`, or store the file with `ddfs "
-                "chunk --reader lines`"
-            )
-        elif not is_sure:
-            self.warn(
-                f"{file}: only the first part of this table has its first row, which is taken for "
-                "data; if it is a header, use `csv_reader`, or store the file whole with `ddfs "
-                "push`. If it is data, `ddfs chunk --reader lines` avoids this warning"
-            )
-        return header
 
     def warn(self, message: str) -> None:
         """Record a warning for the task, unless it already has too many."""

@@ -19,6 +19,7 @@ from typing import ClassVar, TypedDict
 
 from peerdisco.functions.task import Task
 from peerdisco.spec.reports.masking import Mask
+from peerdisco.worker.process.command_checks import SIGNALLED
 from peerdisco.worker.process.counter_lines import count_lines
 from peerdisco.worker.process.environment import given_variables
 from peerdisco.worker.process.subprocesses import (
@@ -29,8 +30,6 @@ from peerdisco.worker.process.subprocesses import (
 )
 from peerdisco_common.units import format_size
 
-SIGNALLED = 128
-"""Shells add this to the number of the signal that has ended a command."""
 OWN_GROUP = sys.platform == "linux"
 """Whether a command gets its own process group. Outside Linux it would outlive a killed task."""
 WAIT_S_MAX = 3600.0

@@ -16,8 +16,8 @@ import signal
 import stat
 import subprocess
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 
 from peerdisco.dataflow.texts.decoding import origin_of
@@ -25,6 +25,7 @@ from peerdisco.functions.commands import INPUT_VARIABLE
 from peerdisco.functions.task import Task
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.loading import BadFunctions
+from peerdisco.worker.process.command_checks import CommandChecks
 from peerdisco.worker.process.counter_lines import CounterLines
 from peerdisco.worker.process.environment import given_variables
 from peerdisco.worker.process.handover import OWNER_VARIABLE
@@ -118,7 +119,7 @@ def pipe(
 ) -> Iterator[bytes]:
     """Feed `source` to a shell command, and yield its standard output.
 
-    Raises ProgramFailed.
+    Raises ProgramFailed or BadRecord.
     """
     assert Task.unasked is not None
     if INPUT_VARIABLE not in variables or len(Task.unasked.inputs) == 1:
@@ -147,7 +148,28 @@ def _run_piped(
 ) -> Iterator[bytes]:
     programs = make_runnable(line)
     variables = environment(line, variables)
-    process = start_shell(line, variables, stderr=subprocess.PIPE, directory=directory)
+    with closing(CommandChecks(line, ok_exit)) as checks:
+        if variables["LC_ALL"] != "C":
+            source = checks.check_input(source)
+        process = start_shell(checks.script, variables, stderr=subprocess.PIPE, directory=directory)
+        status, stderr_tail = yield from _exchange(process, source, checks)
+        failed_writer = checks.find_failed_writer()
+    if stderr_tail:
+        for problem in filter(None, map(interpreter_problem, programs)):
+            stderr_tail += (line_bytes := os.fsencode(f"{problem}\n"))
+            os.write(2, line_bytes)
+    if status not in ok_exit:
+        raise ProgramFailed(_failure_message(f"`{line}`", status, stderr_tail, ok_exit))
+    if failed_writer is not None:
+        name = f"`{failed_writer[0]}` in `{line}`"
+        raise ProgramFailed(_failure_message(name, failed_writer[1], stderr_tail, ok_exit))
+    checks.check_output()
+
+
+def _exchange(
+    process: subprocess.Popen[bytes], source: Iterator[bytes], checks: CommandChecks
+) -> Generator[bytes, None, tuple[int, bytes]]:
+    """Feed a process and yield its output. Return its exit status and the end of its errors."""
     assert process.stdin
     assert process.stdout
     assert process.stderr
@@ -178,6 +200,7 @@ def _run_piped(
                         pipes.unregister(key.fileobj)
                     if key.fileobj is process.stderr:
                         os.write(2, data := counters.others(data))
+                        checks.note_stderr(data)
                         stderr_tail = (stderr_tail + data)[-OUTPUT_TAIL_BYTES:]
                     elif data:
                         yield data
@@ -187,12 +210,7 @@ def _run_piped(
         process.wait()
         for stream in (process.stdin, process.stdout, process.stderr):
             stream.close()
-    if stderr_tail:
-        for problem in filter(None, map(interpreter_problem, programs)):
-            stderr_tail += (line_bytes := os.fsencode(f"{problem}\n"))
-            os.write(2, line_bytes)
-    if status not in ok_exit:
-        raise ProgramFailed(_failure_message(line, status, stderr_tail))
+    return status, stderr_tail
 
 
 def make_runnable(line: str) -> list[str]:
@@ -249,16 +267,16 @@ def interpreter_problem(program: str) -> str:
     )
 
 
-def _failure_message(name: str, status: int, stderr_tail: bytes) -> str:
+def _failure_message(name: str, status: int, stderr_tail: bytes, ok_exit: Sequence[int]) -> str:
     how = f"exited with status {status}" if status >= 0 else f"was killed by {_signal(-status)}"
     detail = stderr_tail.decode(errors="backslashreplace").strip()
     if not detail:
         detail = "it printed no error"
         if status > 0:
-            detail += (
-                f"; if that is not a failure, pass --ok-exit 0,{status} or ok_exit=(0, {status})"
-            )
-    return f"`{name}` {how}: {detail}"
+            codes = (*ok_exit, status)
+            flag = ",".join(map(str, codes))
+            detail += f"; if that is not a failure, pass --ok-exit {flag} or ok_exit={codes}"
+    return f"{name} {how}: {detail}"
 
 
 def _signal(number: int) -> str:

@@ -1,11 +1,13 @@
 """Dividing or grouping an input does not change what a function or a command learns about it."""
 
+import gzip
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import peerdisco
-from peerdisco import Command, Job, JobError
+from peerdisco import DDFS, Command, Job, JobError
 from peerdisco.client.cluster import Cluster
 from peerdisco.functions import this_input_name, this_inputs
 
@@ -57,12 +59,62 @@ def test_code_that_skips_the_header_loses_no_row(cluster, name, table, options):
     assert (len(results) if "map_init" in options else sum(map(int, results))) == ROWS
 
 
-def test_a_table_without_a_header_is_split_and_its_command_is_warned(cluster):
-    url = store_table("a.csv", header="")
-    with pytest.warns(UserWarning, match="only the first byte range has the table's first row"):
-        job = Job(peer=cluster).run(input=[url], map=Command("wc -l"), **SPLIT)
+@pytest.mark.parametrize(
+    ("header", "line"), [("", "awk 'END {print NR}'"), ("a,b,c\n", "grep -c 1")]
+)
+def test_a_table_is_split_if_no_header_can_be_mistaken(cluster, header, line):
+    url = store_table("a.csv", header=header)
+    job = Job(peer=cluster).run(input=[url], map=Command(line), **SPLIT)
     assert sum(map(int, job.result())) == ROWS
     assert count_maps(job) > 1
+
+
+@pytest.mark.ci("a.csv")
+@pytest.mark.parametrize("name", ["a.csv", "a.csv.gz", "numbers.dat"])
+def test_a_local_file_stays_whole_for_code_that_skips_its_header(cluster, name, monkeypatch):
+    monkeypatch.setattr(type(cluster), "chunk_bytes", lambda *_: 1000)
+    store_table(name, header="1,2,3\n" if name == "numbers.dat" else "id,name,amount\n")
+    if name.endswith(".gz"):
+        Path(name).write_bytes(gzip.compress(Path(name).read_bytes()))
+    run = partial(Job(peer=cluster).run, input=[name])
+    assert sum(map(int, run(map=Command("tail -n +2 | wc -l")).result())) == ROWS
+    job = Job(peer=cluster).run(input=[name], map=lambda *_: [(1, 1)], map_init=skip_header)
+    assert len(list(job.result())) == ROWS
+
+
+def store_chunks(cluster, text, **options):
+    Path("stored.csv").write_text(text)
+    DDFS(cluster).delete("stored")
+    DDFS(cluster).chunk("stored", ["stored.csv"], chunk_size=len(text) // 3, **options)
+
+
+def count_lines(cluster, **options):
+    return len(list(Job(peer=cluster).run(input=["tag://stored"], **options).result()))
+
+
+def read_lines(file, size, url):
+    return file
+
+
+def read_rows(file, size, url):
+    next(file)
+    return file
+
+
+def test_the_first_row_of_a_stored_table_is_neither_repeated_nor_dropped(cluster):
+    emit = {"map": lambda line, _: [(line, 1)]}
+    store_chunks(cluster, "Ada,Oslo\n" * 30)
+    assert count_lines(cluster, map=Command("cat")) == 30
+    assert count_lines(cluster, map=Command("tail -n +2")) == 29
+    assert count_lines(cluster, map_reader=read_rows, **emit) == 29
+    for options in ({"map": Command("awk 1")}, {"map_reader": read_lines, **emit}):
+        with pytest.raises(Exception, match="may be a header or data: 'Ada,Oslo'"):
+            count_lines(cluster, **options)
+    store_chunks(cluster, "Ada,Oslo\n" * 30, reader="lines")
+    assert count_lines(cluster, map=Command("awk 1")) == 30
+    for options in ({"map": Command("tail -n +2")}, {"map_init": skip_header, **emit}):
+        with pytest.raises(Exception, match="begins a part without a header"):
+            count_lines(cluster, **options)
 
 
 def test_each_range_has_the_name_of_its_file(cluster):
