@@ -28,6 +28,7 @@ from joblib.parallel import (
 )
 
 import peerdisco  # the package imports lazily, so tasks do not load the client
+from peerdisco.program.decimals import describe_context
 from peerdisco.worker.process.main_shim import is_in_task
 
 NAME = "peerdisco"
@@ -127,7 +128,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         workers = self._workers
         self._workers = None
         if workers is not None and self._arguments.keys().isdisjoint(NOT_COMPARABLE):
-            _spare.append((workers, self._arguments))
+            _spare.append((workers, {**self._arguments, "decimal": describe_context()}))
         self.reset_batch_stats()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
@@ -171,7 +172,8 @@ def _get_executor(arguments: dict[str, Any]) -> peerdisco.Executor:
     """
     with suppress(IndexError):
         spare, spare_arguments = _spare.pop()
-        if arguments.keys().isdisjoint(NOT_COMPARABLE) and arguments == spare_arguments:
+        wanted = {**arguments, "decimal": describe_context()}
+        if arguments.keys().isdisjoint(NOT_COMPARABLE) and wanted == spare_arguments:
             return spare
     return peerdisco.Executor(**arguments)
 

@@ -33,6 +33,7 @@ from peerdisco.messages import (
 )
 from peerdisco.program.extras import STAGES, pickle_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
+from peerdisco.program.generators import refuse_in_job
 from peerdisco.program.libraries import Imports, imports_of, libraries_of, merge_imports
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import Contents, pickle_named
@@ -208,6 +209,7 @@ def build(
             packages=needed_packages(contents.own_functions(), warn),
         )
         if contents.generators:
+            refuse_in_job(code, functions.get("params"))
             warn(contents.generator_warning())
         if libraries := libraries_of(merge_imports(imports or {}, imports_of(contents)), functions):
             spec = msgspec.structs.replace(spec, libraries=libraries)

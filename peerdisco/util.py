@@ -7,13 +7,12 @@ depend on jobs or nodes.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sized
 from itertools import chain, groupby
 from operator import itemgetter
 from typing import IO, Any, TypeVar
 
-from peerdisco.dataflow.key_sample import KeySample
-from peerdisco.dataflow.nan_keys import check_together
+from peerdisco.dataflow.earlier_keys import EarlierKeys
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
@@ -24,39 +23,40 @@ _NO_KEY = object()
 
 
 def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
-    """Group consecutive pairs that have equal keys, and yield `(key, values)` for each group.
+    """Group pairs by their keys, and yield `(key, values)` for each group.
 
-    This function does not sort, so call `kvgroup(sorted(pairs))` or run the job with `sort=True`.
-    It warns once if it notices that a key returns after other keys.
+    If `pairs` is the input of a reduce function, it is first sorted by key, as with `sort=True`.
+    Any other iterable must already have equal keys next to each other.
     As with `itertools.groupby`, consume each group's values before you advance to the next group.
 
     Raises:
-        ValueError: `pairs` is a list in which NaN keys have caused `sorted` to separate equal keys.
+        ValueError: A key returns after other keys, so the pairs need to be sorted.
 
     Example:
         >>> from peerdisco.util import kvgroup
         >>> [(key, sum(values)) for key, values in kvgroup([("a", 1), ("a", 2), ("b", 5)])]
         [('a', 3), ('b', 5)]
     """
-    may_have_nan = isinstance(pairs, list) and pairs and not isinstance(pairs[0][0], str | bytes)
-    sample = KeySample()
+    if hasattr(type(pairs), "sorted_by_key"):
+        for key, group in groupby(pairs.sorted_by_key(), _first):  # type: ignore[attr-defined]
+            yield key, map(_second, group)
+        return
+    earlier = EarlierKeys(is_in_memory=isinstance(pairs, Sized))
+    keep = earlier.kept.append
     greatest: Any = _NO_KEY
-    gap = 0
+    room = 0
     for key, group in groupby(pairs, _first):
         try:  # A key that is greater than all earlier keys is new, so sorted input needs no lookup.
-            if greatest is _NO_KEY or greatest < key:
+            is_new = greatest is _NO_KEY or greatest < key
+            if is_new:
                 greatest = key
-                is_new = True
-            else:
-                is_new = False
         except Exception:  # keys need not have an order
             is_new = False
         if not is_new:
-            if may_have_nan:
-                check_together(list(map(_first, pairs)))
-                may_have_nan = False
-            sample.check(key)
-        gap = (gap or sample.add(key)) - 1
+            earlier.check(key)
+        if (room := room or earlier.make_room(key)) > 0:
+            keep(key)
+            room -= 1
         yield key, map(_second, group)
 
 

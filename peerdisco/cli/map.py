@@ -31,8 +31,9 @@ from peerdisco.client.resolve import VARIABLE, connect, find
 from peerdisco.dataflow.values.display import as_json
 from peerdisco.jobpack import is_named
 from peerdisco.spec.calls.call_options import CALL_OPTIONS
+from peerdisco.worker.process.command_checks import SIGNALLED
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
-from peerdisco.worker.process.shell import SIGNALLED, Outcome, Shell
+from peerdisco.worker.process.shell import Outcome, Shell
 from peerdisco_common.local_paths import is_windows
 from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import parse_size

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import fields, is_dataclass
 from functools import total_ordering
-from itertools import chain, groupby, pairwise
+from itertools import chain
 from numbers import Number
 from operator import ne
 from typing import Any
@@ -74,20 +74,3 @@ class _Last:
 
 
 _LAST = _Last()
-
-
-def check_together(keys: Sequence[Any]) -> None:
-    """Raise ValueError if the keys contain NaN and some equal keys are not adjacent."""
-    if not has_nan(keys):
-        return
-    try:
-        groups = sorted(key for key, _ in groupby(keys) if not has_nan([key]))
-    except TypeError:
-        return  # Keys without an order cannot have been sorted.
-    for key, following in pairwise(groups):
-        if key == following:
-            raise ValueError(
-                f"the records with the key {key!r:.100} are not adjacent, since `sorted` cannot "
-                "order the keys that are or contain NaN: filter or replace NaN before you yield "
-                "it, or run the job with sort=True and remove the call to `sorted`"
-            )

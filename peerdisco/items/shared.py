@@ -6,9 +6,11 @@ import io
 import operator
 import pickle
 import sys
-from typing import Any, TypeVar, cast
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar, cast
 
 from peerdisco.items.parcels import Parcel, Part, Trailer, trailer_of
+from peerdisco.items.shared_changes import copy_frame
 from peerdisco.program.pickling import Contents, new_pickler
 from peerdisco.program.survey import DEFINITIONS, has_data
 
@@ -23,7 +25,10 @@ def shared(value: T) -> T:
     original do not reach the calls.
 
     Each worker process loads the value once for all its calls, so calls must not modify it. Numeric
-    NumPy arrays are read-only. If the value cannot be pickled, that error propagates.
+    NumPy arrays are read-only, and a changed collection fails the job. A call may change a data
+    frame that it receives as an argument, because that is a copy which shares its data.
+
+    If the value cannot be pickled, that error propagates.
 
     Args:
         value: The object to share.
@@ -87,10 +92,20 @@ class Mapped:
     def __init__(self, content: Part) -> None:
         self.content = content
         self.loaded: tuple[tuple[object, ...], Any] | None = None
+        self.on_load: Callable[[Any], None] | None = None
 
 
-def _value(snapshot: Mapped, definitions: tuple[object, ...]) -> Any:
+class ForOneCall(NamedTuple):
+    """Marks a shared value that is among the arguments of a call, and so is not kept after it."""
+
+    snapshot: Mapped
+
+
+def _value(snapshot: Mapped | ForOneCall, definitions: tuple[object, ...]) -> Any:
     """Unpickle a shared value, reusing the cached value unless its classes or functions changed."""
+    if isinstance(snapshot, ForOneCall):
+        value = _value(snapshot.snapshot, definitions)
+        return value if (frame := copy_frame(value)) is None else frame
     if snapshot.loaded is None or not all(map(operator.is_, snapshot.loaded[0], definitions)):
         view = memoryview(snapshot.content).toreadonly()
         trailer = trailer_of(view)
@@ -103,6 +118,8 @@ def _value(snapshot: Mapped, definitions: tuple[object, ...]) -> Any:
         for member in unpickler.memo.copy().values() if array else ():
             if isinstance(member, array) and not member.dtype.hasobject:
                 member.flags.writeable = False  # strided arrays are copies, so writable
+        if snapshot.on_load is not None:
+            snapshot.on_load(snapshot.loaded[1])
     return snapshot.loaded[1]
 
 

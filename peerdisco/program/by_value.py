@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from peerdisco.program.extras import dump_with_extras
 from peerdisco.program.files import Package, needed_packages
+from peerdisco.program.generators import refuse_generators
 from peerdisco.program.libraries import Imports, imports_of, merge_imports, named_imports
 from peerdisco.program.modules import as_libraries, find_own_modules, own_modules_by_value
 from peerdisco.program.pickling import Contents, Namespaces, home_of
@@ -41,6 +42,7 @@ class ByValue:
         recent_imports: The modules that pickled definitions have needed since the caller last
             emptied this mapping.
         redefinitions: How many times a function was pickled with new code under a known name.
+        reassigned: The globals that an Executor's initializer replaces in each worker.
     """
 
     def __init__(
@@ -63,6 +65,7 @@ class ByValue:
         self.warnings: dict[str, None] = {}
         self.recent_imports: Imports = {}
         self.redefinitions = 0
+        self.reassigned: set[str] = set()
         self.is_active = False
 
     def imports(self) -> Imports:
@@ -117,6 +120,7 @@ class ByValue:
         """
         result = dump_with_extras(named, contents, self.warnings.setdefault, dump)
         if contents.generators:
+            refuse_generators(named.values(), self.reassigned)
             self.warnings[contents.generator_warning()] = None
         self.recent_imports = merge_imports(self.recent_imports, imports_of(contents))
         self._imports = merge_imports(self._imports, self.recent_imports)

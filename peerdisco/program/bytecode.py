@@ -145,6 +145,37 @@ def attributes_read(code: CodeType, variable: str) -> Iterator[str]:
                 yield following.argval
 
 
+def members_read(function: FunctionType, position: int) -> set[str] | None:
+    """Return the attributes and constant keys that a function reads from an argument.
+
+    Returns None if the function may use the argument in any other way.
+    """
+    code = function.__code__
+    if code.co_argcount <= position:
+        return None
+    variable = code.co_varnames[position]
+    names: set[str] = set()
+    for block in walk_code(code):
+        steps = _instructions(block)
+        for step, following, third in zip(steps, steps[1:], [*steps[2:], steps[-1]], strict=False):
+            is_load = step.opname.startswith(("LOAD_FAST", "LOAD_DEREF", "STORE_FAST_LOAD"))
+            if not is_load or variable not in _operands(step):
+                continue
+            is_key = following.opname == "LOAD_CONST" and (
+                third.opname == "BINARY_SUBSCR" or third.argrepr == "[]"
+            )
+            if _operands(step)[-1] != variable or not (is_key or _reads_attribute(following)):
+                return None
+            names.add(str(following.argval))
+    return names
+
+
+def globals_assigned(code: CodeType) -> list[str]:
+    """Return the names of the globals that `code`, or a function nested in it, assigns."""
+    steps = (step for block in walk_code(code) for step in _instructions(block))
+    return [step.argval for step in steps if step.opname == "STORE_GLOBAL"]
+
+
 def attributes_assigned(code: CodeType) -> list[str]:
     """Return the names of the attributes that `code` assigns, on any object."""
     return [step.argval for step in _instructions(code) if step.opname == "STORE_ATTR"]

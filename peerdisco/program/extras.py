@@ -63,7 +63,7 @@ def pickle_with_extras(
     try:
         return dump_with_extras(functions, contents, warn, partial(dumps, contents=contents))
     except Exception:
-        for name, function in _named_functions(functions):
+        for name, function in named_functions(functions):
             pickle_named(name, function)
         raise  # Each can be pickled alone, but not all together. This is rare.
 
@@ -118,11 +118,11 @@ def dump_with_extras(
     return result
 
 
-def _named_functions(functions: Mapping[str, object], prefix: str = "") -> Iterator[Any]:
+def named_functions(functions: Mapping[str, object], prefix: str = "") -> Iterator[Any]:
     """Yield (display name, function) for a job's functions, including those of its stages."""
     for name, value in functions.items():
         if isinstance(value, Mapping):
-            yield from _named_functions(value, "" if name == STAGES else f"{prefix}{name}.")
+            yield from named_functions(value, "" if name == STAGES else f"{prefix}{name}.")
         else:
             yield prefix + name, value
 

@@ -12,7 +12,7 @@ import copyreg
 import hashlib
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from types import FunctionType
 from typing import Any, ClassVar, NoReturn, ParamSpec
@@ -299,5 +299,6 @@ class _Once:
         if self.instance is None:
             with RUNNING.building(), self._lock:
                 if self.instance is None:
-                    self.instance = build()
+                    with RUNNING.facts.setting_up() if RUNNING.facts else nullcontext():
+                        self.instance = build()
         return self.instance

@@ -162,19 +162,10 @@ class Contents:
         ]
 
     def generator_warning(self) -> str:
-        """Return a warning that the job contains a random number generator, naming its variable."""
-        ids = dict.fromkeys(map(id, self.generators))
-        names = (
-            f"its {label}"
-            for function in self.own_functions()
-            for label, value in variables(function)
-            if id(value) in ids
-        )
-        name = next(names, f"a {type(self.generators[0]).__name__} object")
+        """Return a warning that an object of the job contains a random number generator."""
         return (
-            f"the job contains a random number generator ({name}). Each task gets a copy, "
-            "so all tasks draw the same numbers. Create the generator inside the function, for "
-            "example with the seed Task.taskid"
+            "the job contains a random number generator, within another object. If tasks draw from "
+            "it, they all draw the same numbers. In that case, create it inside the function"
         )
 
 

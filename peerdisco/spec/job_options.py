@@ -512,6 +512,20 @@ _TABLE = (
         internal=True,
     ),
     Option(
+        "scratch_files",
+        "Whether the function of a map or a dataset may leave files. Other jobs leave it unset.",
+        Destination.WORKER,
+        checks.boolean,
+        internal=True,
+    ),
+    Option(
+        "decimal_context",
+        "The settings of the program's `decimal` context, unless they are Python's defaults.",
+        Destination.WORKER,
+        wire=Feature.TASK_CHECKS.since,
+        internal=True,
+    ),
+    Option(
         "output_change",
         "How a dataset's write changes the table in `output`.",
         Destination.SPEC,

@@ -121,6 +121,7 @@ class TaskFacts:
     programs: dict[str, None] = field(default_factory=dict)
     warn: Callable[[str], None] = print  # for peerdisco's own readers
     file_name: Callable[[], str] = str  # returns the name of the file being read
+    setting_up: Callable[[], AbstractContextManager[None]] = nullcontext  # for `per_process`
     has_items: bool = False  # whether it belongs to a job over items
     counts: dict[str, int] = field(default_factory=dict)
     watcher: RowWatcher | None = None  # for `bad_records.py`

@@ -81,16 +81,13 @@ class BadRecords:
 
     def guarded(self, function: Function, take: Take, held_bytes_max: int) -> Function:
         """Wrap a map function so that a call's output is withheld until the call succeeds."""
-        warn = self._entries().warn
 
         def guarded_map(entry: Any, params: Any) -> Any:
             try:
                 returned = function(entry, params)
                 if type(returned) is list or not hasattr(returned, "__iter__"):
                     return returned  # it cannot fail any more, or is a mistake of the program
-                return _buffer_records(
-                    iter(watch_early_end(MAP, warn, returned)), take, held_bytes_max
-                )
+                return _buffer_records(iter(watch_early_end(MAP, returned)), take, held_bytes_max)
             except Exception as error:
                 if not is_fault_of_record(error, self._retry_on):
                     raise

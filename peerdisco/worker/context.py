@@ -6,10 +6,11 @@
 from __future__ import annotations
 
 import cProfile
+import decimal
 import importlib
 import os
-from collections.abc import Generator, Sequence
-from contextlib import nullcontext
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from typing import Any
 
@@ -17,6 +18,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
 from peerdisco.functions import counters
+from peerdisco.program import decimals
 from peerdisco.program.per_process import Objects
 from peerdisco.spec import bad_records
 from peerdisco.spec.inputs.findings import Findings
@@ -28,6 +30,7 @@ from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.worker.call_warnings import reported_in
 from peerdisco.worker.failure import hint_at_signature, note_missing_integer, note_pickled_image
 from peerdisco.worker.job_files import creating
+from peerdisco.worker.left_files import LeftFiles, Listing
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, Observed, RunTask
 from peerdisco.worker.tasks import Task
@@ -57,7 +60,13 @@ class TaskContext:
     """
 
     def __init__(
-        self, request: RunTask, functions: Functions, files: Files, *, has_files: bool = False
+        self,
+        request: RunTask,
+        functions: Functions,
+        files: Files,
+        listing: Listing,
+        *,
+        has_files: bool = False,
     ) -> None:
         self._request = request
         self._required_files = {} if has_files else functions.options.required_files
@@ -65,6 +74,9 @@ class TaskContext:
         self._classic = {"map": functions.options.map, "reduce": functions.options.reduce}
         self._scripts = functions.options.required_files.values()
         self._files = files
+        self._listing = listing if functions.options.scratch_files is False else None
+        self._decimal_settings = functions.options.decimal_context
+        self._kept = functions.kept
         self._profile = (
             cProfile.Profile() if functions.options.profile and not request.check else None
         )
@@ -117,6 +129,18 @@ class TaskContext:
     def steps(self, task: Task) -> Generator[None, None, list[Segment]]:
         """Run the task step by step, and return its output files (segments)."""
         self._write_required_files()
+        left_files = self._listing and LeftFiles(self._listing, self._request.work_directory)
+        if left_files:
+            self._facts = replace(self._facts, setting_up=left_files.ignoring)
+        settings = self._decimal_settings
+        with decimals.applied_to_new_threads(settings) if settings else nullcontext():
+            segments = yield from self._steps(task)
+        # Failed calls may have had no chance to clean up, and report their own errors.
+        if left_files and (task.records_out or not self._facts.has_items):
+            left_files.refuse()
+        return segments
+
+    def _steps(self, task: Task) -> Generator[None, None, list[Segment]]:
         self._facts = replace(
             self._facts,
             input_name=lambda: task.named.current,
@@ -208,12 +232,26 @@ class TaskContext:
     def _step(self, steps: Generator[None, None, list[Segment]], task: Task) -> None:
         reporting = reported_in(task.entries.warnings) if self._facts.has_items else nullcontext()
         try:
-            with RUNNING.step(self._facts), reporting, self._profile or nullcontext():
+            rounding = self._use_decimal_context() if self._decimal_settings else nullcontext()
+            with RUNNING.step(self._facts), reporting, rounding, self._profile or nullcontext():
                 next(steps)
         finally:
             if task.bad_records.count:
                 self._facts.counts[bad_records.COUNTER] = task.bad_records.count
             self.counters = self.counted()
+
+    @contextmanager
+    def _use_decimal_context(self) -> Iterator[None]:
+        """Switch to the job's context. An initializer's changes last as long as its process."""
+        assert self._decimal_settings is not None
+        outer = decimal.getcontext()
+        own = self._kept.get(decimal.Context) or decimals.build_context(self._decimal_settings)
+        decimal.setcontext(own)
+        try:
+            yield
+        finally:
+            self._kept[decimal.Context] = decimal.getcontext()
+            decimal.setcontext(outer)
 
     def _write_required_files(self) -> None:
         for path, content in self._required_files.items():

@@ -99,6 +99,7 @@ class WorkerOptions:
         by_input: For each named input, the options with its map and its reader.
         warnings: From the client, to be reported with each task.
         items: The `ItemSetup` of a job over items.
+        scratch_files: If False, a task fails if it leaves files. If None, only items are warned.
     """
 
     map: Function | None = None
@@ -130,6 +131,8 @@ class WorkerOptions:
     row_group_rows: int | None = None
     by_input: Mapping[str, WorkerOptions] = field(default_factory=dict)
     items: tuple[Any, ...] = ()
+    scratch_files: bool | None = None
+    decimal_context: Mapping[str, Any] | None = None
 
     @classmethod
     def from_mapping(cls, named: Mapping[str, Any]) -> WorkerOptions:

@@ -22,7 +22,7 @@ from contextlib import (
     suppress,
 )
 from enum import Enum
-from functools import cache
+from functools import cache, partial
 from hashlib import file_digest
 from pathlib import Path
 from typing import IO, Any
@@ -63,6 +63,7 @@ from peerdisco.spec.writing.column_orders import order_warnings
 from peerdisco.spec.writing.written_output import is_writing
 from peerdisco.worker.bad_records import listing
 from peerdisco.worker.context import TaskContext
+from peerdisco.worker.left_files import files_below
 from peerdisco.worker.loading import Functions, WorkerOptions
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
@@ -309,7 +310,8 @@ class LocalRunner:
             else dataclasses.replace(self._load(), objects=Objects(), spec=self._spec)
         )
         task = task_for(request, functions, self._files, no_foreign_task)
-        context = TaskContext(request, functions, self._files, has_files=kept is not None)
+        listing = partial(files_below, self._folder)
+        context = TaskContext(request, functions, self._files, listing, has_files=kept is not None)
         with closing(context.steps(task)) as steps:
             try:
                 while True:

@@ -24,8 +24,8 @@ from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain, note_missing_module
 from peerdisco.worker.inputs.input_streams import Ask, InputStreams
 from peerdisco.worker.inputs.ranged_file import InputError
-from peerdisco.worker.items.files import Listing
 from peerdisco.worker.items.task import ItemsTask, TaskClock
+from peerdisco.worker.left_files import Listing, list_nothing
 from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
     BadMessage,
@@ -68,7 +68,7 @@ class Service:
         warnings: Warnings about this worker, which are reported with every task.
         foreign: Makes the tasks of workers in other languages.
         ask: Lets a task wait for its streams as it reads them; without it, it waits at the start.
-        listing: Finds the files that items leave.
+        listing: Finds the files that functions leave.
 
     Attributes:
         persistent: What a persistent process keeps for its next task.
@@ -88,7 +88,7 @@ class Service:
         warnings: tuple[str, ...] = (),
         foreign: TaskKind = no_foreign_task,
         ask: Ask | None = None,
-        listing: Listing = lambda _: set(),
+        listing: Listing = list_nothing,
     ) -> None:
         self._files = files
         self._functions = functions or FunctionCache(files)
@@ -146,7 +146,7 @@ class Service:
             assert self.persistent.serves(request.assignment.job, request.assignment.stage)
             kept = self.persistent.functions
             request = replace(request, work_directory=self.persistent.work_directory)
-        attempt = _Attempt(request, self._functions, files, self._task_for, kept)
+        attempt = _Attempt(request, self._functions, files, self._task_for, kept, self._listing)
         self.progress = lambda: attempt.progress(timing())
         cpu_start = self._cpu_clock()
         steps = 0
@@ -249,9 +249,11 @@ class _Attempt:
         files: Files,
         kind: TaskKind,
         kept: Functions | None,
+        listing: Listing,
     ) -> None:
         self._request = request
         self._kind = kind
+        self._listing = listing
         self._functions = functions
         self._files = files
         self._loaded = kept
@@ -273,7 +275,9 @@ class _Attempt:
                 if self._loaded is None:
                     self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
                 self._task = self._kind(request, self._loaded, self._files)
-            self._context = TaskContext(request, self._loaded, self._files, has_files=has_files)
+            self._context = TaskContext(
+                request, self._loaded, self._files, self._listing, has_files=has_files
+            )
             self._steps = self._context.steps(self._task)
         try:
             next(self._steps)

@@ -289,6 +289,10 @@ class RepeatedInput:
     def __next__(self) -> Any:
         return next(self._records)
 
+    def sorted_by_key(self) -> Iterator[Any]:
+        iter(self)
+        return self._records.sorted_by_key()  # type: ignore[attr-defined,no-any-return]
+
     def __getattr__(self, name: str) -> Any:
         return getattr(self._records, name)
 

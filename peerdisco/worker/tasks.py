@@ -128,6 +128,7 @@ class Task:
         observers = (self._options.combiner, self._options.partition) if is_map else ()
         self.copier = RecordCopier(self._warn, observers)
         has_reduce = self._options.reduce is not None or self._is_total
+        self._is_shuffled = is_map and self._options.reduce is not None
         self._groups_keys = is_map and any((*observers, has_reduce))
         self._orders: dict[str, int] = {}
         reaches_reduce = is_map and has_reduce and not self._options.combiner
@@ -299,7 +300,7 @@ class Task:
             done = results.count
             group = islice(self.entries.stream, ENTRIES_PER_STEP)
             returned = results.through(map(function, group, repeat(self._params)))
-            yield from self._collect(chain_and_watch(MAP, self._warn, returned), collector)
+            yield from self._collect(chain_and_watch(MAP, returned), collector)
             entries = self.entries.count - start
             if results.count - done != entries:
                 raise BadRecord("map raised StopIteration, which would silently end its input")
@@ -320,7 +321,7 @@ class Task:
         records = self._grouped()
         self._initialize(self._options.reduce_init, records)
         if not takes_out(function):
-            returned = watch_early_end(REDUCE, self._warn, function(records, self._params))
+            returned = watch_early_end(REDUCE, function(records, self._params))
             yield from self._collect(iter(returned), collector)
         else:
             out = Out(self, collector, self._bare_collector)
@@ -377,7 +378,7 @@ class Task:
         self._pace(record_bytes)
         if self._heavy_keys:
             self._heavy_keys.add(pairs, record_bytes)
-        if not self.records_out and isinstance(pairs[0], tuple):
+        if self._is_shuffled and isinstance(pairs[0], tuple):
             self._check_key(pairs[0][0])
         self.records_out += record_count(pairs)
 
@@ -390,13 +391,12 @@ class Task:
         self.chunk_records = max(1, min(2 * self.chunk_records, fitting, CHUNK_RECORDS))
 
     def _check_key(self, key: Any) -> None:
-        """Warn if a map's output key has no `__eq__`, so that a reduce cannot group by it.
+        """Raise BadRecord if a map's output key has no `__eq__`, so a reduce cannot group by it.
 
-        Only the first key is checked, as a sample of all keys.
+        Only the first key of each chunk is checked.
         """
-        is_shuffled = self._assignment.stage_name == MAP and self._options.reduce
-        if is_shuffled and (kind := class_without_equality(key)) is not None:
-            self._warn(
+        if (kind := class_without_equality(key)) is not None:
+            raise BadRecord(
                 f"keys of the class {kind.__qualname__} have no __eq__, so a reduce cannot tell "
                 "which are equal: make it a dataclass(frozen=True), or use a tuple"
             )
@@ -424,7 +424,7 @@ class Task:
                 params,
                 relabels=self._is_total,
                 check=self.copier.check_buffer,
-                watch=partial(watch_early_end, "combiner", self._warn),
+                watch=partial(watch_early_end, "combiner"),
             )
         else:
             pairs = RunCollector(

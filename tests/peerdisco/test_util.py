@@ -7,41 +7,34 @@ import tracemalloc
 import pytest
 
 from peerdisco import util
-from peerdisco.dataflow.key_sample import SAMPLE_BYTES_MAX
+from peerdisco.dataflow.earlier_keys import KEPT_BYTES_MAX
 
 pytestmark = pytest.mark.quick
 
 
-def test_kvgroup_groups_adjacent_keys_without_sorting():
-    pairs = [("a", 1), ("a", 2), ("b", 3), ("a", 4)]
-    with pytest.warns(UserWarning, match="not sorted"):
-        groups = [(key, list(values)) for key, values in util.kvgroup(pairs)]
-    assert [("a", [1, 2]), ("b", [3]), ("a", [4])] == groups
-
-
+@pytest.mark.parametrize("wrap", [list, iter])
 @pytest.mark.parametrize(
     "keys",
-    ["abcabc", "cbac", [*range(2000), 1234], [*range(30_000), *range(29_500, 30_000)]],
-    ids=["all", "descending", "one", "late"],
+    ["aaba", "cbac", [*range(30_000), 12_345], [2, None, 1, 2], [[1], [2], [1]]],
+    ids=["few", "descending", "late", "unordered", "lists"],
 )
-def test_kvgroup_warns_once_when_a_key_returns(keys):
-    with pytest.warns(UserWarning, match=r"kvgroup\(sorted") as caught:
-        assert len(keys) == util.ilen(util.kvgroup((key, 1) for key in keys))
-    assert 1 == len(caught)
+def test_kvgroup_refuses_a_key_that_returns(keys, wrap):
+    with pytest.raises(ValueError, match=r"kvgroup\(sorted"):
+        util.ilen(util.kvgroup(wrap([(key, 1) for key in keys])))
 
 
 @pytest.mark.parametrize(
     "keys", ["cab", [-1, -2], ["a", b"a", None, 1], [[2], [1], {}], [float("nan"), float("nan")]]
 )
-def test_kvgroup_does_not_warn_of_distinct_keys_in_any_order(keys):
+def test_kvgroup_accepts_distinct_keys_in_any_order(keys):
     assert len(keys) == util.ilen(util.kvgroup([(key, 1) for key in keys]))
 
 
 def test_kvgroup_keeps_few_large_keys():
     tracemalloc.start()
     try:
-        util.ilen(util.kvgroup(((number, "x" * (100_000 + number)), 1) for number in range(300)))
-        assert tracemalloc.get_traced_memory()[1] < 2 * SAMPLE_BYTES_MAX
+        util.ilen(util.kvgroup(((number, "x" * (100_000 + number)), 1) for number in range(1000)))
+        assert tracemalloc.get_traced_memory()[1] < 2 * KEPT_BYTES_MAX
     finally:
         tracemalloc.stop()
 
@@ -59,13 +52,6 @@ def test_kvgroup_of_sorted_pairs_gives_no_key_twice_because_of_nan(wrap):
             assert [1, 2, 2] == sorted(count for _, count in sums)
     assert 0 < len(refused) < 120
     assert all("NaN" in message for message in refused)
-
-
-def test_kvgroup_needs_no_order_of_keys():
-    pairs = [(2, 1), (None, 1), (None, 1), (1, 1), (2, 1)]
-    with pytest.warns(UserWarning, match="not sorted"):
-        sums = [(key, sum(ones)) for key, ones in util.kvgroup(pairs)]
-    assert [(2, 1), (None, 2), (1, 1), (2, 1)] == sums
 
 
 def test_kvgroup_is_lazy_and_skips_unread_values():

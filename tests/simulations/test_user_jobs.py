@@ -19,7 +19,6 @@ from peerdisco import Stage, per_process
 from peerdisco.client import Job, JobError
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.functions import Task, csv_reader
-from peerdisco.util import kvgroup
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.result import Result, Violation
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
@@ -257,13 +256,11 @@ def test_records_that_come_more_than_once_are_all_counted():
 
 
 @pytest.mark.ci
-def test_a_forgotten_sort_is_reported():
-    def unsorted(pairs, params):
-        return [(word, sum(ones)) for word, ones in kvgroup(pairs)]
-
-    program = load_program({"map": split, "reduce": unsorted, "input": ["raw://a b"] * 2})
+def test_a_warning_of_the_tasks_is_reported():
+    functions = {"map": lambda *_: [(float("nan"), 1)], "reduce": lambda pairs, _: list(pairs)[:0]}
+    program = load_program({**functions, "input": ["raw://a b"] * 2})
     trial = try_job(program, nodes=1, seeds=(), replay=str, processes=1)
-    assert trial.text().startswith("WARNING: the input of kvgroup is not sorted")
+    assert trial.text().startswith("WARNING: some keys are or contain NaN")
     assert 1 == len(json.loads(trial.json())["warnings"])
 
 

@@ -53,6 +53,7 @@ from peerdisco.items.sharing import Sharer
 from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
 from peerdisco.messages import Block, Library
 from peerdisco.program.by_value import ByValue
+from peerdisco.program.decimals import describe_context
 from peerdisco.program.libraries import Imports, libraries_of
 from peerdisco.program.modules import as_libraries
 from peerdisco.spec.calls.asynchrony import unwrap_callable
@@ -69,9 +70,9 @@ from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, ErrorView
 ITEM_OPTIONS = (
     *("cpus", "memory", "gpus", "labels", "backups", "retries", "retry_on", "timeout"),
     *("max_cores", "priority", "required_files", "required_modules", "isolated", "owner"),
-    *("packages", "wheels", "secrets", "env"),
+    *("packages", "wheels", "secrets", "env", "scratch_files"),
 )
-"""The options of `Job.run` that also apply to `peerdisco.map` and `Executor`."""
+"""The options of `peerdisco.map` and `Executor`. All but the last also apply to `Job.run`."""
 
 UNLISTED_BLOBS_MAX = 256
 """The maximum number of blobs that are added to the job's input tag at a time."""
@@ -101,6 +102,7 @@ def check_item_options(options: Mapping[str, Any]) -> dict[str, Any]:
             hint = did_you_mean(name, (*ITEM_OPTIONS, *CALL_OPTIONS, *MAP_OPTIONS))
             hint = hint or f": use one of {', '.join(ITEM_OPTIONS)}"
             raise TypeError(f"the option {name!r} {kind}{hint}")
+    options = {**options, "decimal_context": describe_context()}
     try:
         return {"owner": os.environ.get("DISCO_JOB_OWNER") or owner(), **checked(options)}
     except BadOption as error:
@@ -119,6 +121,7 @@ class ItemJob:
         echo: Shows the warnings and printed lines of the job's calls.
         calls: Pickles the calls for `add`. Only a job created by `for_calls` has this attribute.
         resumed: How many results were reused, if this object has resumed a map.
+        has_other_function: Whether another function has computed those results.
         bytes_sent, bytes_read: The total sizes of the uploaded blobs and of the results read.
     """
 
@@ -127,6 +130,7 @@ class ItemJob:
         self.count = self.bytes_sent = self.bytes_read = 0
         self.outages = Outages(name)
         self.resumed: Resumed | None = None
+        self.has_other_function = False
         self.echo = Echo(name)
         self._function_name = ""
         self._shown_warnings: set[str] = set()
@@ -181,6 +185,8 @@ class ItemJob:
                 pieces, self.resumed = earlier.plan(
                     blocks, maker.setup, self._store, self._retain_blobs
                 )
+                is_same = earlier.setup.function == maker.setup.function
+                self.has_other_function = bool(self.resumed.taken) and not is_same
 
             def describe() -> Parts:
                 from peerdisco.client.runs.job_requests import describe_map  # only runs load it
@@ -268,9 +274,9 @@ class ItemJob:
         is_open: bool = False,
         calls: CallMaker | None = None,
     ) -> tuple[ItemJob, BlockMaker]:
-        values = check_item_options(
-            {key: value for key, value in options.items() if key != "show_output"}
-        )
+        given = {key: value for key, value in options.items() if key != "show_output"}
+        # An Executor's later jobs are created in another thread, with another `decimal` context.
+        values = check_item_options(given) if calls is None else dict(calls.values)
         self = cls(unique_job_name(name), peer, trusted=True)
         self.echo = Echo(self.job.name, options.get("show_output"))
         self._packages = Packages(self.job.cluster, values)

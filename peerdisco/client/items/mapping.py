@@ -79,6 +79,7 @@ def map(  # noqa: A001 - it stands for the builtin
     wait_for_remembered: bool = True,
     batch_size: int | None = None,
     max_failures: int | None = None,
+    scratch_files: bool | None = None,
     **options: Any,
 ) -> Map[T]:
     """Call a function on each item in parallel on the cluster, like the built-in `map`.
@@ -111,6 +112,8 @@ def map(  # noqa: A001 - it stands for the builtin
             iterable, and must return a list of the same length. Limits count each batch as one
             call, but results are memoized per item.
         max_failures: The number of failed items after which the job stops making calls and fails.
+        scratch_files: Whether the files that the function leaves in its temporary working directory
+            may be deleted. By default, such a file fails the job.
         options: Further options of `Job.run`, such as `timeout`, `cpus` or `memory`.
 
     Returns:
@@ -137,6 +140,7 @@ def map(  # noqa: A001 - it stands for the builtin
         "max_calls": max_calls,
         "batch_size": batch_size,
         "max_failures": max_failures,
+        "scratch_files": scratch_files,
         "accept_remembered": accept_remembered,
         "wait_for_remembered": wait_for_remembered,
     }
@@ -146,6 +150,11 @@ def map(  # noqa: A001 - it stands for the builtin
         Steps.current.work.excuse_job(resumed_name)
     if items.resumed is not None:
         sys.stderr.write(f"peerdisco: resuming {resumed_name}: {items.resumed}\n")
+    if items.has_other_function:
+        sys.stderr.write(
+            "peerdisco: the function has changed, and the results of the earlier one are kept. To "
+            "compute all results with the new function, leave out `resume`\n"
+        )
     results: Map[T] = Map.__new__(Map)
     results._begin(items, items.count, True, return_exceptions, show)  # noqa: SLF001 - it is a constructor
     if rate or max_calls or remember or concurrency or is_async(function):

@@ -105,9 +105,8 @@ class Resumption:
         self._sizes: list[int] = []
         parsed = jobpack.parse(pack)
         options = self._item_keys.plain(jobpack.payload(pack, parsed).functions)
-        self._keys, self._places = self._read_keys_and_places(
-            parsed.spec.blocks or (), ItemSetup(*options["items"])
-        )
+        self.setup = ItemSetup(*options["items"])
+        self._keys, self._places = self._read_keys_and_places(parsed.spec.blocks or (), self.setup)
         for batch in done:
             self._add_batch(batch)
 

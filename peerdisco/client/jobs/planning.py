@@ -20,6 +20,7 @@ from peerdisco.client.submitting.named_inputs import arguments_by_input
 from peerdisco.client.submitting.stages import Described, accepts, describe_stages, has_stages
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.messages import RunOptions
+from peerdisco.program.decimals import describe_context
 from peerdisco.program.per_process import PerProcess
 from peerdisco.spec.job_options import (
     AUTO,
@@ -202,6 +203,9 @@ def plan_job(arguments: Mapping[str, Any]) -> JobPlan:
 
     Options may be missing from `arguments`. Raises BadJob if an argument is invalid.
     """
+    is_plain_query = "sql_inputs" in arguments and "scratch_files" not in arguments
+    if not is_plain_query:
+        arguments = {"decimal_context": describe_context(), **arguments}
     try:
         named = arguments_by_input(arguments)
         plan = _plan_named(named) if named else _plan(arguments, {})

@@ -65,7 +65,7 @@ NOT_IN_KEY = frozenset(
         *("retries", "retry_on", "timeout", "max_failed_inputs", "max_bad_records", "backups"),
         *("cpus", "gpus", "labels", "memory", "max_cores", "priority", "runner", "wheels"),
         "is_small",  # only the nodes' scheduling reads it
-        *("owner", "save", "save_results", "status_interval", "warnings"),
+        *("owner", "save", "save_results", "status_interval", "warnings", "scratch_files"),
         *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
     }
 )

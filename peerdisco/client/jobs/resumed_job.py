@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
+from peerdisco.client.jobs.params_traits import find_changed_params
 from peerdisco.client.jobs.plain_names import ask_for_full_name, explain_shorthand
 from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
@@ -287,6 +288,11 @@ def _find_stage_mismatches(
             if name in new_traits and name in old_traits:
                 difference = f"both jobs have {name}, but not the same one"
             yield f"{difference}, so the outputs of stage {stage} would not fit. {remedy}"
+        if difference := find_changed_params(old, new, stage):
+            yield (
+                f"{difference}, so the outputs of stage {stage} would mix both. Pass the same "
+                f"params, or pass recompute_from={stage!r}"
+            )
 
 
 def _find_type_mismatches(

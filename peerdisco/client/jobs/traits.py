@@ -13,6 +13,7 @@ from functools import cache, partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
+from peerdisco.client.jobs.params_traits import describe_params
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.messages import JobSpec
 from peerdisco.program.bytecode import attributes_read, code_names, may_use_argument, walk_code
@@ -67,6 +68,9 @@ def compute_traits(
     ]
     traits += [(OF_QUERY_TIMES, time, "") for time in plan.values.get("query_times", ())]
     own_modules = cache(find_own_modules)
+    traits += describe_params(
+        spec, plan, lambda value: _hash(value, own_modules(), with_code=False)
+    )
     for number, stage in enumerate(spec.stages[: last + 1]):
         if (stages := plan.functions.get(STAGES)) is not None:
             stage_traits = _pipeline_traits(stages[stage.name])
@@ -165,7 +169,9 @@ def _join_names(streams: Any) -> str:
     )
 
 
-def _hash(value: object, own_modules: list[ModuleType] | None = None) -> str:
+def _hash(
+    value: object, own_modules: list[ModuleType] | None = None, *, with_code: bool = True
+) -> str:
     """Hash a value, or return '' if it cannot be hashed.
 
     In that case, callers use the job's unique name in place of the hash.
@@ -174,7 +180,7 @@ def _hash(value: object, own_modules: list[ModuleType] | None = None) -> str:
 
     try:
         with own_modules_by_value(own_modules):
-            return Fingerprint(value).digest[:HASH_BYTES].hex()
+            return Fingerprint(value, with_code=with_code).digest[:HASH_BYTES].hex()
     except Exception:  # the job may still be picklable, and must not fail for this
         return ""
 

@@ -1,6 +1,6 @@
 """Whole programs that run on the cluster, and continue after the loss of their node.
 
 A *run* is a job with one task (`run.py`). That task starts the program in a child process and
-stores its output (`launcher.py`). The program records its requests to the cluster in a journal, and
-a restarted program replays them (`journal.py`).
+stores its output and its files (`launcher.py`). The program records its requests to the cluster in
+a journal, and a restarted program replays them (`journal.py`).
 """

@@ -247,6 +247,7 @@ def pack_program(
         "pipeline": [("split", Stage("program", process=launch))],
         "retry_on": [Interrupted],
         "backups": False,
+        "decimal_context": None,  # The program sets its own.
         "max_failed_inputs": 0,
     }
     packages = Packages(cluster, plan_job(job_options).values)

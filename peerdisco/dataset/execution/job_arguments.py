@@ -21,7 +21,7 @@ from peerdisco.dataset.plan.exchanges import Exchange, Sharing
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.parallel import GATHERED_BYTES, choose_group_length
 from peerdisco.dataset.plan.programs import NO_ROWS
-from peerdisco.dataset.plan.python_steps import Read, RowFunction
+from peerdisco.dataset.plan.python_steps import Function, Read, RowFunction
 from peerdisco.dataset.plan.query_root import list_query_texts
 from peerdisco.dataset.plan.sql_steps import Group
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
@@ -82,6 +82,9 @@ class JobArguments:
             "text_inputs": find_text_inputs(plan, self.options),
         }
         arguments.pop("single_task", None)
+        scratch_files = arguments.pop("scratch_files", False)
+        if any(isinstance(node.step, Function) for stage in plan.stages for node in stage.nodes):
+            arguments["scratch_files"] = scratch_files
         if all(source.stored is None for source in inputs.values()):
             arguments["split_size"] = None
         return arguments

@@ -77,7 +77,7 @@ from peerdisco_common.rest.jobs import JobView
 LIBRARIES = ("duckdb", "numpy", "pyarrow")
 OPTIONS = (
     *("name", "peer", "show", "runner", "owner", "partitions", "split_size", "profile"),
-    "single_task",
+    *("single_task", "scratch_files"),
     *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
     *("packages", "wheels", "required_files", "required_modules", "isolated", "secrets", "env"),
     *("cpus", "gpus", "memory", "labels", "max_cores", "priority", "backups"),

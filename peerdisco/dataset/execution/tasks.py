@@ -69,7 +69,13 @@ class Process:
 
         This is False if the stage calls a user's function, whose state must end with the stage.
         """
-        return not any(isinstance(node.step, Function) for node in self.program.operators)
+        return not self.peerdisco_functions
+
+    @property
+    def peerdisco_functions(self) -> list[Callable[..., Any]]:
+        """The user's functions that the stage calls."""
+        steps = (node.step for node in self.program.operators)
+        return [step.function for step in steps if isinstance(step, Function)]
 
     def peerdisco_trait(self, described: set[int]) -> object:
         """Return the parts of the stage that must be unchanged for `resume` to reuse earlier tasks.

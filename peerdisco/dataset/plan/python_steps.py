@@ -41,6 +41,7 @@ from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task
 from peerdisco.program.per_process import resolve_per_process
 from peerdisco.worker.calls.bisection import Bisection
+from peerdisco.worker.inputs.early_ends import watch_early_end
 
 Reject = Callable[[Exception, Any], None]
 """A callback that reports a row or table as a bad record, or raises the error."""
@@ -246,8 +247,7 @@ def check_flat_map_result(result: Any) -> Iterable[Any]:
     """Return the result of a `flat_map` function, raising BadQuery if it is not a row iterable."""
     if isinstance(result, str | bytes | Mapping) or not isinstance(result, Iterable):
         raise BadQuery(f"flat_map needs a list or a generator of rows; got {shown(result)}")
-    rows: Iterable[Any] = result
-    return rows
+    return watch_early_end("flat_map", result)
 
 
 def _all_or_none(result: Iterable[Any], row: Any, reject: Reject) -> Iterator[Any]:

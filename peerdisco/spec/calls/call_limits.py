@@ -31,9 +31,6 @@ PAUSED_TASKS_FACTOR = 4
 SERVER_WARNING = "calls of "
 """The prefix of warnings that quote a server. Waiting clients show these immediately."""
 
-CHANGED_FILES_MAX = 5
-"""How many changed files a job names in warnings."""
-
 RESULT_BYTES_MAX = 32 << 20
 MESSAGE_BYTES_MAX = 8 << 20
 """No further result is added to a message that already has this many bytes of results."""
@@ -158,7 +155,7 @@ class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
         warning: The reason why the user should see `server_message` immediately.
         success_age_s, working_hosts, suspects: See `worker/calls/suspects.py`.
         versions: The versions of Python and of the libraries on which the keys may depend.
-        changed_files: Files that items name, and that have changed since their results were stored.
+        changed_files: Unused since 0.11.0, whose tasks refuse such results themselves.
     """
 
     step: int

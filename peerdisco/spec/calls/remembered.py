@@ -97,9 +97,17 @@ def objection(found: Listing, limits: CallLimits) -> str:
     name = limits.remember
     if found.runs and not found.code:
         return f"the tag {name!r} has other data than remembered results: choose another name"
-    if not found.runs or found.code == limits.code or limits.accepts_old:
+    if not found.runs or limits.accepts_old:
         return ""
-    changes = _changes(decode_note(found.notes.get(FUNCTION_NOTE)), decode_note(limits.description))
+    old, new = decode_note(found.notes.get(FUNCTION_NOTE)), decode_note(limits.description)
+    if found.code == limits.code:
+        files = (key for key in new if key.startswith(FILE) and old.get(key, new[key]) != new[key])
+        return (file := next(files, "")) and (
+            f"the file {file.removeprefix(FILE)} has changed since the results in {name!r} were "
+            "made. To ask again for everything, give remember= a new name. To keep the old "
+            "results, pass accept_remembered=True once"
+        )
+    changes = _changes(old, new)
     named = f" (changed: {', '.join(changes[:CHANGES_SHOWN_MAX])})" if changes else ""
     return (
         f"the results in {name!r} were not made by the current version of {limits.function}: its "

@@ -6,15 +6,13 @@ import re
 
 KEYS_APART = "rows that a join should match may never meet"
 """The start of the warning from `worker/inputs/key_kinds.py`."""
-KEY_RETURNS = "the input of kvgroup is not sorted: a key has returned after other keys"
-"""The start of the warning from `dataflow/key_sample.py`."""
 COLUMNS_MIXED = "tables with different columns are read as pairs, so their values may be mixed up"
 """The start of the warning from `worker/inputs/value_columns.py`."""
 NOT_REUSED = "some tasks ran again although their outputs were stored, since "
 NOT_CACHED = "the outputs of some tasks are not cached, since "
 """The starts of the warnings about a cache miss and about a failure to cache."""
 FILES_LEFT = "items have left files in their working directory"
-"""The start of the warning from `worker/items/files.py`."""
+"""The start of the warning from `worker/left_files.py`."""
 COLUMN_LEFT_OUT = "a wanted column is left out"
 """The start of the warning from `dataflow/columns/parquet.py`."""
 NOT_ENFORCED = (
@@ -35,7 +33,6 @@ ALWAYS_SHOWN = tuple(
     f"WARNING: {one}"
     for one in (
         KEYS_APART,
-        KEY_RETURNS,
         COLUMNS_MIXED,
         NOT_REUSED,
         NOT_CACHED,

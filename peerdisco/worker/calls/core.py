@@ -439,7 +439,6 @@ class DispatcherCore:
             working_hosts=self._suspects.working_hosts,
             suspects=self._suspects.report(),
             versions=tuple(window.versions.items()),
-            changed_files=tuple(window.changed_files),
         )
         return Exchange(request, items, now)
 
@@ -467,7 +466,7 @@ class DispatcherCore:
         if self._limits.remember:
             for position in grant.repeated:
                 items[position].is_repeated = True
-            self.window.apply_claims(items, grant)
+            self.window.apply_claims(items, grant, self._limits)
         can_call = items and self.window.ready and not self._is_spent
         is_retrying = self._pausing and not self._suspects.are_too_many
         is_idle = not (self._in_flight or can_call or is_retrying)

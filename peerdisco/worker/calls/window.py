@@ -12,9 +12,10 @@ from collections.abc import Sequence
 from itertools import islice
 
 from peerdisco.dataflow.remembered import Pickled
-from peerdisco.spec.calls.call_limits import CHANGED_FILES_MAX, CallGrant, Claim, Tally
+from peerdisco.spec.calls.call_limits import CallGrant, CallLimits, Claim, Tally
 from peerdisco.worker.calls.call import Call
 from peerdisco.worker.failure import add_note
+from peerdisco.worker.loading import BadFunctions
 
 HELD_BYTES_MAX = 64 << 20
 """The size of unconsumed results at which a task stops starting items, except for the oldest."""
@@ -33,7 +34,7 @@ class Window:
             disconnected task might store a different result first.
         begun: The number of items that no longer wait for their first attempt.
         taken_bytes: The size of the results consumed so far. The task's thread updates it.
-        versions, changed_files: See `CallRequest`.
+        versions: See `CallRequest`.
         is_cut: Whether trailing items were dropped at the end of a time slice.
     """
 
@@ -49,7 +50,6 @@ class Window:
         self.counts: Counter[str] = Counter()
         self.begun = self.taken_bytes = self._result_bytes = 0
         self.versions: dict[str, str] = {}
-        self.changed_files: dict[str, None] = {}
         self.is_cut = False
 
     @property
@@ -102,7 +102,7 @@ class Window:
         if first.is_done:
             self._share_outcome(first)
 
-    def apply_claims(self, asked: Sequence[Call], grant: CallGrant) -> None:
+    def apply_claims(self, asked: Sequence[Call], grant: CallGrant, limits: CallLimits) -> None:
         """Apply the coordinator's decision for each item: call, wait, or use a stored result.
 
         Some of the items may have started since the request was sent.
@@ -115,13 +115,7 @@ class Window:
         self._unclaimed = deque()
         for call in waiting:
             if call in known:
-                call.pickled = Pickled.decoded(known[call])
-                call.error = None
-                call.counters = call.pickled.counters
-                for name, digest in call.pickled.files:
-                    is_changed = call.files.get(name, digest) != digest
-                    if is_changed and len(self.changed_files) < CHANGED_FILES_MAX:
-                        self.changed_files[name] = None
+                _use_stored_result(call, Pickled.decoded(known[call]), limits)
                 self.note_begun(call)
                 self.finish(call)
                 self.forget(call.key)
@@ -253,3 +247,17 @@ class Window:
         """Drop all items."""
         for calls in (self._items, self._unclaimed, self.ready):
             calls.clear()
+
+
+def _use_stored_result(call: Call, stored: Pickled, limits: CallLimits) -> None:
+    """Give a call its memoized result, or an error if a file that it names has changed since."""
+    changed = [name for name, digest in stored.files if call.files.get(name, digest) != digest]
+    if changed and not limits.accepts_old:
+        call.error = BadFunctions(
+            f"the file {changed[0]} has changed since its result was stored in "
+            f"{limits.remember!r}. To call the function again, delete that result with "
+            f"peerdisco.Remembered({limits.remember!r}).forget(lambda argument, result: ...). To "
+            "keep the old result, pass accept_remembered=True"
+        )
+    else:
+        call.pickled, call.error, call.counters = stored, None, stored.counters

@@ -580,7 +580,7 @@ class Entries:
             if self._called[0] is not function:  # A signature costs more than a small file.
                 self._called = function, optional_params(function, self._params)
             returned = function(file, size, name, *self._called[1])
-            entries = iter(watch_early_end("the reader", self.warn, returned))
+            entries = iter(watch_early_end("the reader", returned))
             self._position.read_by(reader, file)
             if self.gauge is None or kind is not ReaderKind.ROW_GROUPS:
                 return entries

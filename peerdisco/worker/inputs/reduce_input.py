@@ -8,15 +8,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import repeat, takewhile
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from peerdisco.dataflow.batches import table_of
+from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.nan_keys import NAN_WARNING, has_nan
-from peerdisco.dataflow.ordering import gathered_records
+from peerdisco.dataflow.ordering import gathered_records, sorted_records
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
+from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.spec.reports.timing import Phase
 from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.key_kinds import KeyKinds
@@ -68,6 +72,7 @@ class ReduceInput:
     def __init__(self, entries: Entries, reading: ReadContext) -> None:
         self._entries = entries
         self._reading = reading
+        self._sorts = 0
         self._keys: dict[str, Sequence[str]] = {}
 
     def __iter__(self) -> Iterator[Any]:
@@ -79,6 +84,27 @@ class ReduceInput:
 
     def __next__(self) -> Any:
         return next(self._pairs)
+
+    def sorted_by_key(self) -> Iterator[Any]:
+        """Sort the pairs that have not been read yet, and return them. `kvgroup` calls this."""
+        reading = self._reading
+        if reading.ordered is None:
+            entries = self._entries
+            if entries.are_records and "_pairs" not in vars(self):
+                entries.check_value_columns()
+                batches = map(self._check_key_kinds, entries.batches())
+                self._pairs = entries.counted(self._sort(batches))
+            else:
+                pairs = map(itemgetter(0, 1), self._pairs)
+                chunks = takewhile(len, map(take_chunk, repeat(pairs), repeat(CHUNK_RECORDS)))
+                self._pairs = self._sort(Batch(*columns(chunk), None) for chunk in chunks)
+        return self._pairs
+
+    def _sort(self, batches: Iterator[Batch]) -> Iterator[Any]:
+        self._sorts += 1
+        reading = self._reading
+        directory = f"{reading.directory}/sort-{self._sorts}"
+        return sorted_records(batches, reading.files, directory, reading.memory_bytes_max)
 
     def to_arrow(self, name: str = "") -> pa.Table:
         """Return all rows as an Arrow table. If the input has several named tables, pass a name.
@@ -209,6 +235,9 @@ class ReduceInput:
     def _check_keys(self, batch: Batch) -> Batch:
         if has_nan(batch.keys):
             self._entries.warnings[NAN_WARNING] = None
+        return self._check_key_kinds(batch)
+
+    def _check_key_kinds(self, batch: Batch) -> Batch:
         if self._reading.input_names and self._reading.key_kinds:
             self._reading.key_kinds.add_pairs(batch.keys)
         return batch

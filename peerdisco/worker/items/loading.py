@@ -31,7 +31,8 @@ from peerdisco.items.parcels import (
     key_of,
     trailer_of,
 )
-from peerdisco.items.shared import Mapped
+from peerdisco.items.shared import ForOneCall, Mapped
+from peerdisco.items.shared_changes import Baseline
 from peerdisco.program.class_ids import id_of
 from peerdisco.program.per_process import resolve_per_process
 from peerdisco.program.pickling import LABEL
@@ -49,7 +50,7 @@ from peerdisco.worker.items.variables import (
     list_deletions,
     versions_in,
 )
-from peerdisco.worker.loading import CLASSES, Function, Functions, MissingHere
+from peerdisco.worker.loading import CLASSES, BadFunctions, Function, Functions, MissingHere
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.program.definitions import Definitions, ProgramUnpickler
 from peerdisco_common.bounded import BoundedDict
@@ -62,6 +63,15 @@ VALUES_MAX = 16
 
 SHARED_MAX = 256
 """The most values of `peerdisco.shared` that a process keeps."""
+
+CHECKING_FRACTION_MAX = 0.05
+"""The share of a process's working time that may go into checking large shared values."""
+CHECKING_S_FREE = 0.001
+"""A check that is quicker than this follows every task. So does the first check of a value."""
+CHANGED_SHARED = (
+    "a call has changed a value of peerdisco.shared, a {}, so later calls in the same process "
+    "would compute other results. Copy the value before you change it, or pass it without `shared`"
+)
 
 CONSTANTS_MAX = 100_000
 """The most functions without state that a process keeps; it has one object of each."""
@@ -127,6 +137,8 @@ class ItemLoader:
         self._heavy: BoundedDict[Reference, _Loaded] = BoundedDict(VALUES_MAX)
         self._texts: BoundedDict[bytes, _Loaded] = BoundedDict(VALUES_MAX)
         self._shared: BoundedDict[bytes, _Loaded] = BoundedDict(SHARED_MAX)
+        self._baselines: BoundedDict[bytes, tuple[str, Baseline]] = BoundedDict(SHARED_MAX)
+        self._work_s_until_check = 0.0
         self._checked: BoundedDict[bytes, bool] = BoundedDict(DEFINITIONS_MAX)
         self._constants: BoundedDict[bytes, Function] = BoundedDict(CONSTANTS_MAX)
         self._copying_s = 0.0
@@ -201,6 +213,23 @@ class ItemLoader:
         """Drop the large strings that were cached for the task that has just ended."""
         self._texts.clear()
 
+    def check_shared_values(self, work_s: float) -> None:
+        """Raise BadFunctions if the calls, which took `work_s`, have changed a shared value."""
+        self._work_s_until_check -= work_s
+        if not self._baselines or self._work_s_until_check > 0:
+            return
+        began = self._clock()
+        for kind, baseline in self._baselines.values():
+            if baseline.has_changed():
+                raise BadFunctions(CHANGED_SHARED.format(kind))
+        checking_s = self._clock() - began
+        is_free = checking_s < CHECKING_S_FREE
+        self._work_s_until_check = 0.0 if is_free else checking_s / CHECKING_FRACTION_MAX
+
+    def _watch_shared(self, key: bytes, value: object) -> None:
+        self._baselines[key] = type(value).__name__, Baseline(value)
+        self._work_s_until_check = 0.0
+
     def restore(self) -> None:
         """Restore the variables of a map's function, which the last item may have replaced."""
         self._leader = None
@@ -221,7 +250,7 @@ class ItemLoader:
         self._classes = []
         self._variables.now += 1
         item = Loaded()
-        outside = partial(item.object_for, load=self._resolve)
+        outside = partial(item.object_for, load=self._resolve_argument)
         unpickler = _ItemUnpickler(outside, io.BytesIO(data))
         call: tuple[Function, tuple[Any, ...], dict[str, Any] | None] = unpickler.load()
         for loaded in self._classes:
@@ -251,6 +280,12 @@ class ItemLoader:
                 f"{UNLOADABLE}"
             ) from error
 
+    def _resolve_argument(self, reference: Reference) -> _Loaded:
+        loaded = self._resolve(reference)
+        if reference[1] == Role.SHARED:
+            return _Loaded({VALUE: ForOneCall(loaded.named[VALUE])})
+        return loaded
+
     def _resolve(self, reference: Reference) -> _Loaded:
         """Return the loaded shared object (parcel) that a reference points to.
 
@@ -262,7 +297,9 @@ class ItemLoader:
             return self._function
         if role == Role.SHARED:
             if (loaded := self._shared.use(key)) is None:
-                loaded = self._shared[key] = _Loaded({VALUE: Mapped(memoryview(self._read(key)))})
+                mapped = Mapped(memoryview(self._read(key)))
+                mapped.on_load = partial(self._watch_shared, key)
+                loaded = self._shared[key] = _Loaded({VALUE: mapped})
             return loaded
         loaded = self._texts.use(key) or self._kept.use(reference) or self._heavy.use(reference)
         if loaded is None or (loaded.aliases and self._has_lost_an_alias(loaded)):

@@ -2,7 +2,8 @@
 
 Whatever goes wrong with an item is its result, from unpickling it to pickling its value. The task
 fails only for a fault of the node, of the initializer, or in loading or building (`per_process`) a
-map's function. See also `loading.py`, `results.py`.
+map's function, and if calls change a shared value or leave files. See
+ also `loading.py`, `results.py`.
 """
 
 from __future__ import annotations
@@ -40,10 +41,11 @@ from peerdisco.worker.failure import (
 )
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.counts import roll_back
-from peerdisco.worker.items.files import Listing, left_warning, missing_note
+from peerdisco.worker.items.files import missing_note
 from peerdisco.worker.items.loading import ItemLoader
 from peerdisco.worker.items.results import ResultWriter
 from peerdisco.worker.items.taking import KeptResult
+from peerdisco.worker.left_files import WARNING_LISTED_MAX, LeftFiles, Listing
 from peerdisco.worker.loading import Function, Functions
 from peerdisco.worker.messages import RunTask, escape_surrogates
 from peerdisco.worker.tasks import Task
@@ -123,13 +125,14 @@ class ItemsTask(Task):
                 add_note(error, missing_note(self._request.node))
                 raise
             self._has_failed = getattr(type(self._function), "is_failed_outcome", None)
-            before = self._files_here()
+            left_files = self._watch_files()
             with SpooledFile(self._files, path, self._request.inline_bytes_max) as file:
                 results = ResultWriter(cast("BinaryIO", file), batch.first, current.Task.counts)
                 yield from self._work(entries, results)
-                if left := self._files_here() - before:
+                loader.check_shared_values(self.work_s)
+                if left_files and (warning := left_files.find_warning()):
                     loader.has_left_files = True
-                    self.entries.warnings[left_warning(min(left))] = None
+                    self.entries.warnings[warning] = None
                 if loader.warning:
                     self.entries.warnings[loader.warning], loader.warning = None, ""
                 self.failed_items = results.failed()
@@ -161,11 +164,12 @@ class ItemsTask(Task):
                 return
             yield
 
-    def _files_here(self) -> set[str]:
-        """List the files in the working directory, or none if no warning about them is needed."""
-        if self._loader.has_left_files or hasattr(type(self._function), "expects_scratch"):
-            return set()
-        return self._listing(self._request.work_directory)
+    def _watch_files(self) -> LeftFiles | None:
+        """Start watching the working directory, if files left there call for a warning."""
+        is_decided = self._options.scratch_files is not None or self._loader.has_left_files
+        if is_decided or hasattr(type(self._function), "expects_scratch"):
+            return None
+        return LeftFiles(self._listing, self._request.work_directory, WARNING_LISTED_MAX)
 
     def _call_some(self, entries: Iterator[Any], results: ResultWriter, until: float) -> None:
         """Call the function for items until the time `until`, or until a result frame is full."""

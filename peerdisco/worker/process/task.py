@@ -46,7 +46,7 @@ from peerdisco.spec.reports.warning_texts import NOT_ENFORCED
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker import call_warnings
 from peerdisco.worker.foreign.task import ForeignTask
-from peerdisco.worker.items.files import files_below
+from peerdisco.worker.left_files import files_below
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (

@@ -1,4 +1,4 @@
-"""A job that loses records without an error says so."""
+"""A job that would lose records, or split a group, gives the right result or fails."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from itertools import starmap
 import pytest
 
 from peerdisco import Job, csv_reader
+from peerdisco.util import kvgroup
 
 pytestmark = pytest.mark.ci
 
@@ -39,15 +40,33 @@ def run(**options):
         },
         {"map_reader": lambda file, size, url: filter(kept, file.read().decode())},
         {"combiner": combiner},
+        {"map": lambda line, params: map(kept, line), "max_bad_records": 5},
     ],
 )
-def test_a_stop_iteration_that_truncates_records_causes_a_warning(options):
-    with pytest.warns(UserWarning, match=r"early.*kept raised StopIteration \(test_early_ends.py"):
-        assert [("a", 1)] == run(**options)
+def test_a_stop_iteration_that_would_truncate_records_fails(options):
+    with pytest.raises(ValueError, match=r"kept raised StopIteration \(test_early_ends.py"):
+        run(**options)
+
+
+def count(records, params):
+    return [(key, sum(ones)) for key, ones in kvgroup(records)]
+
+
+@pytest.mark.parametrize(
+    ("options", "count_of_b"),
+    [
+        ({}, 3),
+        ({"sort": True}, 3),
+        ({"reduce_init": lambda records, params: next(records) and None}, 2),
+        ({"map": None, "reduce_reader": lambda file, *_: letters(file.read().decode(), None)}, 3),
+    ],
+)
+def test_kvgroup_sorts_the_records_of_a_reduce(options, count_of_b):
+    assert [("a", 2), ("b", count_of_b)] == run(input=["raw://babab"], reduce=count, **options)
 
 
 @pytest.mark.filterwarnings("error")
-def test_an_iterator_that_comes_to_its_end_gives_no_warning():
+def test_an_iterator_that_comes_to_its_end_is_accepted():
     def reduce(records, params):
         return map(dict.popitem, csv.DictReader(key for key, _ in sorted(records)))
 

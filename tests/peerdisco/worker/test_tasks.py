@@ -342,10 +342,11 @@ class Anonymous:
     """Equals only itself."""
 
 
-@pytest.mark.parametrize(
-    ("key", "warnings"), [(Anonymous(), 1), (("a", Anonymous()), 1), (("a", None, int), 0)]
-)
-def test_keys_without_eq_cause_a_warning(bench, key, warnings):
-    functions = {"map": lambda line, params: [(key, 1)], "reduce": lambda pairs, _: pairs}
-    mapped = bench.map(functions, bench.text("a\nb\n"))
-    assert warnings == sum("Anonymous have no __eq__" in warning for warning in mapped.warnings)
+def test_keys_without_eq_are_refused(bench):
+    def functions(key):
+        return {"map": lambda line, params: [(key, 1)], "reduce": lambda pairs, _: pairs}
+
+    for key in (Anonymous(), ("a", Anonymous())):
+        failed = bench.fail("map", functions(key), bench.text("a\n"))
+        assert "Anonymous have no __eq__" in failed.error.message
+    bench.map(functions(("a", None, int)), bench.text("a\n"))

@@ -9,6 +9,6 @@
     results.py          stores memoized results, and assigns each missing key to one task
     index.py            maps each key to the location of its result
     tag_memo_store.py   keeps the result files in a tag
-    provenance.py       detects changed library versions and files
+    provenance.py       detects changed library versions
     job_queue.py        runs jobs with the same `remember` name one after another
 """

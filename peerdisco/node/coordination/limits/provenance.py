@@ -1,4 +1,4 @@
-"""Detection of library and file changes since a function's results were memoized.
+"""Detection of library changes since a function's results were memoized.
 
 The key of an argument such as an array depends on its library's internals, so after an upgrade the
 same argument may look new. Tasks report their library versions, because the client's may differ.
@@ -9,13 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from peerdisco.spec.calls.call_limits import (
-    CHANGED_FILES_MAX,
     SERVER_WARNING,
     CallLimits,
     CallRequest,
 )
 from peerdisco.spec.calls.remembered import (
-    FILE,
     FUNCTION_NOTE,
     VERSIONS_NOTE,
     Listing,
@@ -28,9 +26,9 @@ SEPARATOR = " or "
 
 
 class Provenance:
-    """Detects whether libraries or files have changed since results were memoized.
+    """Detects whether libraries have changed since results were memoized.
 
-    It compares the job's library versions and files with the recorded ones.
+    It compares the job's library versions with the recorded ones.
 
     Attributes:
         written: The stored metadata, as this job last read or wrote it.
@@ -42,37 +40,26 @@ class Provenance:
         self._description = limits.description
         self._old_versions: dict[str, str] = {}
         self._versions: dict[str, set[str]] = {}
-        self._changed_files: set[str] = set()
         self._predates_notes = False
         self.written: dict[str, str] = {}
 
     def load(self, listing: Listing) -> None:
-        """Load the metadata that earlier jobs stored, and warn about files that have changed."""
+        """Load the metadata that earlier jobs stored."""
         self.written = dict(listing.notes)
         if not listing.runs:
             return
         self._old_versions = decode_note(listing.notes.get(VERSIONS_NOTE))
         self._predates_notes = FUNCTION_NOTE not in listing.notes
-        if self._predates_notes or self._limits.accepts_old:
-            return
-        self._description = listing.notes[FUNCTION_NOTE]
-        old = decode_note(self._description)
-        for key, digest in decode_note(self._limits.description).items():
-            if key.startswith(FILE) and old.get(key, digest) != digest:
-                self._warn_of_file(
-                    key.removeprefix(FILE),
-                    "give remember= a new name; to keep them, pass accept_remembered=True once",
-                )
+        if not (self._predates_notes or self._limits.accepts_old):
+            self._description = listing.notes[FUNCTION_NOTE]
 
     def check(self, request: CallRequest, *, pays: bool) -> str:
-        """Warn about changed files and libraries, and return an error if calls must not start.
+        """Warn about changed libraries, and return an error if calls must not start.
 
         `pays` is True if the task is about to call the function for keys without a stored result.
         The result is an empty string if the task may proceed.
         """
         name = self._limits.remember
-        for file in request.changed_files:
-            self._warn_of_file(file, f"use peerdisco.Remembered({name!r}).forget(...)")
         if not (pays and request.versions):
             return ""
         changes = ", ".join(
@@ -115,16 +102,6 @@ class Provenance:
             VERSIONS_NOTE: encode_note(self._old_versions | versions),
         }
         return {key: text for key, text in notes.items() if text != self.written.get(key, "{}")}
-
-    def _warn_of_file(self, file: str, remedy: str) -> None:
-        if len(self._changed_files) < CHANGED_FILES_MAX:
-            self._changed_files.add(file)
-            is_last = len(self._changed_files) == CHANGED_FILES_MAX
-            self._show(
-                f"the file {file} has changed, but the old results in {self._limits.remember!r} "
-                f"are used. To repeat the calls, {remedy}"
-                + (". Further changed files are not named" if is_last else "")
-            )
 
     def _show(self, text: str) -> None:
         self._warn(f"{SERVER_WARNING}{self._limits.function}: {text}")

@@ -22,13 +22,44 @@ def read(name):
     return Path(name).read_text()
 
 
-@pytest.mark.parametrize("isolated", [False, True])
-def test_files_that_a_map_leaves_give_one_warning(cluster, capsys, isolated):
-    names = [f"{number}.txt" for number in range(6)]
-    results = peerdisco.map(write, names, peer=cluster, isolated=isolated)
-    assert [1] * 6 == list(results) == list(results)
-    (line,) = capsys.readouterr().err.splitlines()
-    assert f"{FILES_LEFT}, such as 'out/" in line
+def in_map(function, **options):
+    return list(peerdisco.map(function, ["a.txt", "b.txt"], **options))
+
+
+def in_dataset(function, **options):
+    pytest.importorskip("duckdb")
+    return list(peerdisco.from_items(["a.txt", "b.txt"]).map(function).collect(**options))
+
+
+class Model:
+    def __init__(self):
+        write("weights")
+
+    def __call__(self, name):
+        return len(read("out/weights"))
+
+
+@pytest.mark.parametrize(
+    ("apply", "options"),
+    [
+        (in_map, {}),
+        (in_map, {"concurrency": 2}),
+        (in_dataset, {}),
+        (in_dataset, {"runner": "inline"}),
+    ],
+)
+def test_left_files_fail_the_job_unless_they_are_scratch(cluster, capsys, apply, options):
+    options = {"peer": cluster, **options}
+    with pytest.raises(Exception, match=r"such as 'out/[ab].txt'.*scratch_files=True"):
+        apply(write, **options)
+    assert [1, 1] == apply(write, scratch_files=True, **options)
+    assert [1, 1] == apply(peerdisco.per_process(Model), **options)
+    assert FILES_LEFT not in capsys.readouterr().err
+
+
+def test_a_call_that_fails_before_its_cleanup_reports_its_own_error(cluster):
+    with pytest.raises(ZeroDivisionError):
+        in_map(lambda name: write(name) / 0, peer=cluster)
 
 
 def test_an_executor_warns_before_the_result(cluster, capsys):

@@ -28,16 +28,24 @@ def test_the_refusal_names_what_has_changed(options):
 
 
 @pytest.mark.quick
-def test_changed_files_are_named(options, tmp_path, capsys):
+def test_the_result_for_a_changed_file_is_refused(options, tmp_path):
     prompt, document = tmp_path / "prompt", tmp_path / "document"
-    for text in ("old", "old", "new"):
-        prompt.write_text(text)
-        document.write_text(text)
-        results = pd.map(lambda path: prompt.read_text() + path.read_text(), [document], **options)
-        assert ["oldold"] == list(results)
-        shown = capsys.readouterr().err
-        for path in (prompt, document):
-            assert (text == "new") == (f"{path} has changed" in shown)
+
+    def ask(**more):
+        function = lambda path: prompt.read_text() + path.read_text()  # noqa: E731
+        return list(pd.map(function, [document], **options, **more))
+
+    for _ in range(2):
+        prompt.write_text("old")
+        document.write_text("old")
+        assert ["oldold"] == ask()
+    for path in (prompt, document):
+        path.write_text("new")
+        with pytest.raises(Exception, match=f"{path} has changed"):
+            ask()
+        assert ["oldold"] == ask(accept_remembered=True)
+    pd.Remembered(options["remember"], options["peer"]).forget(lambda path, _: path == document)
+    assert ["newnew"] == ask()
 
 
 def test_a_library_upgrade_blocks_new_calls(options, cluster):
