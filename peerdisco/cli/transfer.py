@@ -23,7 +23,6 @@ from peerdisco.cli.tagging import (
     print_urls,
     replicas_option,
     tag_command,
-    update_option,
 )
 from peerdisco_common.local_paths import is_windows, with_slashes
 from peerdisco_common.urls import TAG, has_scheme
@@ -44,6 +43,12 @@ def _in_bytes(_context: click.Context, _option: click.Parameter, mebibytes: floa
     return max(1, int(mebibytes * MIB))
 
 
+_update_option = click.option(
+    "-u",
+    "--update",
+    is_flag=True,
+    help="Skip unchanged files, and replace files that have grown. Other changes are refused.",
+)
 jobs_option = click.option(
     "-j",
     "--jobs",
@@ -75,7 +80,7 @@ jobs_option = click.option(
 @replicas_option
 @durability_option
 @forceon_option
-@update_option
+@_update_option
 @tag_command
 def push(
     tag: str,
@@ -94,8 +99,8 @@ def push(
 ) -> None:
     """Store each file unchanged as one blob in a tag. `-` is standard input.
 
-    -u compares names, not contents. After a connection failure, the upload of a large file resumes
-    where it stopped. A folder that Spark or pandas wrote is stored with its partition columns.
+    After a connection failure, the upload of a large file resumes where it stopped. A folder that
+    Spark or pandas wrote is stored with its partition columns.
     """
     if compress and not tarballs:
         raise click.UsageError("-z compresses the files in archives, so it requires -x.")
@@ -192,7 +197,7 @@ def _warn_of_equal_names(files: Iterable[Any]) -> None:
 @replicas_option
 @durability_option
 @forceon_option
-@update_option
+@_update_option
 @tag_command
 def chunk(
     tag: str,

@@ -7,7 +7,7 @@ tag names, `storage/` turns inputs into blobs, and `async_ddfs.py` provides the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import islice
@@ -34,8 +34,8 @@ from peerdisco.client.storage.sources import (
     rejoin_chunks,
     sources_of,
 )
-from peerdisco.client.storage.updating import Update
-from peerdisco.client.storage.upload import upload
+from peerdisco.client.storage.updating import NewFile, Update
+from peerdisco.client.storage.upload import find_known, upload
 from peerdisco.client.tagging.tagnames import (
     TagLike,
     TagRef,
@@ -156,8 +156,9 @@ class DDFS:
             forceon: Ignored. It is accepted for compatibility with Disco.
             retries: Ignored, because every call retries on other nodes.
             delayed: Ignored. It is accepted for compatibility with Disco.
-            update: Whether to skip files whose name is already in the tag, regardless of their
-                content. With this option, two files with the same name raise BadInput.
+            update: Whether to skip the files that the tag already has, and to replace those that
+                have grown. Raises BadInput if a file with a known name has changed in another way,
+                or if two files have the same name.
             token: The tag's write token.
             durability: How many copies must exist before the call returns. `local` waits for one
                 node, which is enough for data that you can recreate. `quorum` waits for two nodes.
@@ -173,30 +174,44 @@ class DDFS:
         ref = parse_tag(tag)
         sources = list_push_sources(files, distinct=update)
         changes = self._update(ref, token) if update else None
-        if changes is not None:
-            sources = changes.missing(sources)
         put = partial(upload, self.cluster, replicas=replicas, durability=durability, tag=ref.name)
-        urls: list[list[str]] = []
-        while stored := self._push_batch(sources, put):
-            urls += stored
+        stored: list[NewFile] = []
+        while batch := self._push_batch(sources, put, changes.blobs if changes else ()):
+            stored += batch
         if changes is not None:
-            return Stored(*changes.append(urls, replicas), changes.left_out)
+            return Stored(*changes.apply(stored, replicas), changes.left_out)
+        urls = [entry for file in stored for entry in file.entries]
         return Stored(self.tag(tag, urls, token, delayed=delayed, replicas=replicas), urls)
 
     def _update(self, ref: TagRef, token: str | None) -> Update:
-        token = self.write_token(ref, token)
-        get = partial(self.get, ref.name, token)
-        tag = partial(self.tag, ref.name, token=token)
-        return Update(ref.name, get, tag)
+        write_token = self.write_token(ref, token)
+
+        def get() -> TagView:
+            try:
+                return self.get(ref.name, write_token)
+            except TokenNeeded:
+                return self.cluster.tag(ref.name, token=default_token(write=False))
+
+        tag = partial(self.tag, ref.name, token=write_token)
+        put = partial(self.put, ref.name, token=write_token)
+        return Update(self.cluster, ref.name, get, tag, put)
 
     def _push_batch(
-        self, sources: Iterator[UploadSource], put: Callable[[list[Piece]], list[BlobView]]
-    ) -> list[list[str]]:
-        """Upload the next batch of files, close the files, and return their tag entries."""
+        self,
+        sources: Iterator[UploadSource],
+        put: Callable[[list[Piece]], list[BlobView]],
+        known: Container[str] = (),
+    ) -> list[NewFile]:
+        """Upload the next batch of files, except for `known` blobs, and close the files."""
         batch = list(islice(sources, FILES_AT_ONCE))
         with ExitStack() as spools:
-            blobs = put([spools.enter_context(source.piece(self.cluster)) for source in batch])
-        return [entry_of(blob, source.blob_name) for blob, source in zip(blobs, batch, strict=True)]
+            pieces = [spools.enter_context(source.piece(self.cluster)) for source in batch]
+            found = [find_known(piece, known) for piece in pieces]
+            sent = iter(put([piece for piece, blob in zip(pieces, found, strict=True) if not blob]))
+        return [
+            NewFile(source.blob_name, [entry_of(blob or next(sent), source.blob_name)])
+            for blob, source in zip(found, batch, strict=True)
+        ]
 
     def chunk(
         self,
@@ -228,8 +243,8 @@ class DDFS:
             forceon: Ignored. It is accepted for compatibility with Disco.
             retries: Ignored. It is accepted for compatibility with Disco.
             delayed: Ignored. It is accepted for compatibility with Disco.
-            update: Whether to skip chunks that the tag already contains under any name. A warning
-                appears if the existing chunks came from a different file.
+            update: Whether to skip the files that the tag already has, and to replace those that
+                have grown. Raises BadInput if a file with a known name has changed in another way.
             token: The tag's write token.
             chunk_size: The approximate size of a chunk in bytes before compression. For the `disco`
                 format, this is the size after compression.
@@ -246,7 +261,7 @@ class DDFS:
 
         Returns:
             A pair of the updated tag and the new entries. Its `left_out` attribute lists the files
-            for which `update` found no new chunks.
+            that `update` skipped.
         """
         # These modules are slow to import, because they load the decompressors.
         from peerdisco.client.storage.chunk_contents import parse_chunking
@@ -271,13 +286,13 @@ class DDFS:
             tag=ref.name,
             known=changes.blobs if changes is not None else (),
         )
-        urls = [
-            entry_of(chunk.blob, source.blob_name, chunk.part)
-            for source, chunks in zip(sources, stored, strict=True)
-            for chunk in chunks
+        new_files = [
+            NewFile(name, [entry_of(chunk.blob, name, chunk.part) for chunk in chunks])
+            for name, chunks in zip((source.blob_name for source in sources), stored, strict=True)
         ]
         if changes is not None:
-            return Stored(*changes.append(urls, replicas), changes.left_out)
+            return Stored(*changes.apply(new_files, replicas), changes.left_out)
+        urls = [entry for file in new_files for entry in file.entries]
         return Stored(self.tag(tag, urls, token, delayed=delayed, replicas=replicas), urls)
 
     def pull(
@@ -374,7 +389,11 @@ class DDFS:
             (source.file, source.blob_name and self.job_blob(jobname, source.blob_name))
             for source in sources_of(as_file_list(files))
         ]
-        self.push(tag, named, update=True, token=token)
+        sources = list_push_sources(named, distinct=True)
+        urls = []
+        while batch := self._push_batch(sources, partial(upload, self.cluster, tag=tag)):
+            urls += (entry for file in batch for entry in file.entries)
+        self.tag(tag, urls, token, update=True)
         return tag
 
     def tag(

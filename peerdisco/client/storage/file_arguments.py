@@ -29,14 +29,14 @@ def list_push_sources(
     """
     check = _check_distinct_names if distinct else iter
     if isinstance(files, Iterator) and not hasattr(files, "read"):
-        return check(map(source_of, files))
+        return check(map(source_of, with_tables(files)))
     return iter(list(check(sources_of(with_tables(as_file_list(files))))))
 
 
 def _check_distinct_names(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
     """Yield the upload sources, raising BadInput if two of them have the same blob name.
 
-    A push with `update=True` would otherwise silently skip the second file.
+    A push with `update=True` could otherwise not tell which file has changed.
     """
     seen: dict[str, str] = {}
     for source in sources:

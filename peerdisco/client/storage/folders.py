@@ -14,7 +14,6 @@ from typing import Any
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.sources import File, NamedFile
-from peerdisco.client.warnings import warn
 from peerdisco.spec.writing.table_folders import (
     PARQUET,
     is_partition,
@@ -38,9 +37,8 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
 
     The name of each data file includes its partition folders.
 
-    Warn about a file that is passed individually and would therefore lose its partition columns.
+    Raises BadInput for a file that is passed individually, and would lose its partition columns.
     """
-    is_warned = False
     for file in files:
         name = with_slashes(file) if isinstance(file, str | Path) else ""
         if is_table(name):
@@ -49,11 +47,11 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
                 for relative in local_table(Path(name))
             )
             continue
-        if not is_warned and name.endswith(PARQUET) and (folders := partition_folders(name)):
-            is_warned = True
-            warn(
-                f"{name} is stored without its partition columns, {'/'.join(folders)}: to keep "
-                "them, push the folder of the whole table, without -r (--recursive)"
+        if name.endswith(PARQUET) and (folders := partition_folders(name)):
+            raise BadInput(
+                f"{name} would be stored without its partition columns, {'/'.join(folders)}. Push "
+                "the folder of the whole table without -r (--recursive), or choose the files' names "
+                "with --keep-paths or (file, name) pairs"
             )
         yield file
 

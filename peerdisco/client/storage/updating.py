@@ -1,66 +1,87 @@
-"""Implements uploads with `update=True`, which skip and report the files that a tag already has.
+"""Implements uploads with `update=True`, which neither store a line twice nor remove one.
 
-Files are compared by name, and chunks and unnamed blobs by content. The client makes this decision
-instead of the node that appends, because nodes of earlier releases only see simplified names, many
-of which are equal.
+A file is identified by its name. It is skipped if it is unchanged, and it replaces its earlier
+version if it has only grown. Any other change is refused, because the name may now belong to
+another file, as after the rotation of a log.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+import time
+from collections import defaultdict
+from collections.abc import Callable, Container, Iterable, Sequence
+from dataclasses import dataclass, field
 from http import HTTPStatus
+from typing import NamedTuple
 
+from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.storage.sources import UploadSource
-from peerdisco.client.warnings import warn
-from peerdisco_common.rest.file_names import Part, disco_name, file_name, printable_name
+from peerdisco_common.backoff import Backoff
+from peerdisco_common.rest.file_names import StoredFile, disco_name, printable_name, stored_files
 from peerdisco_common.rest.messages import TagView
+from peerdisco_common.urls import BLOB
 
-TRIES_MAX = 16
-"""After losing this many races with other writers, the client lets the node deduplicate instead."""
-UNNAMED = "an input without a name"
+TRIES_MAX = 64
+"""How many races with other writers of the tag an update may lose."""
+PAUSE_FIRST_S = 0.005
+PAUSE_MAX_S = 0.5
+
+
+class NewFile(NamedTuple):
+    """The entries of an uploaded file. `name` is empty for an input such as a pipe."""
+
+    name: str
+    entries: list[list[str]]
+
+
+@dataclass
+class _Plan:
+    """What an update changes. `replaced` contains the `id` of each entry that it removes."""
+
+    added: list[list[str]] = field(default_factory=list)
+    replaced: set[int] = field(default_factory=set)
+    left_out: list[str] = field(default_factory=list)
 
 
 class Update:
-    """Adds only the missing files and chunks to a tag.
+    """Adds new files to a tag, and replaces the files that have grown.
 
     Attributes:
         left_out: Display names of the files that the tag already has.
     """
 
-    def __init__(self, name: str, get: Callable[[], TagView], tag: Callable[..., TagView]) -> None:
-        """Read the tag. `get` and `tag` are `DDFS` methods, bound to this tag and its token."""
+    def __init__(
+        self,
+        cluster: Cluster,
+        name: str,
+        get: Callable[[], TagView],
+        tag: Callable[..., TagView],
+        put: Callable[..., TagView],
+    ) -> None:
+        """Read the tag. `get`, `tag` and `put` are `DDFS` methods, bound to the tag and a token."""
+        self._cluster = cluster
         self._name = name
         self._get = get
         self._tag = tag
+        self._put = put
         self._known = self._read()
-        self._guessed: dict[str, str] = {}
         self.left_out: list[str] = []
 
     @property
     def blobs(self) -> Container[str]:
-        return self._known.blobs if self._known is not None else ()
-
-    def missing(self, sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
-        """Yield the sources that the tag lacks. Raises BadInput for an ambiguous name."""
-        for source in sources:
-            if self._has(source.blob_name):
-                self.left_out.append(printable_name(source.blob_name))
-            else:
-                yield source
+        """The URLs of the tag's blobs, which need not be uploaded again."""
+        return self._known.blobs
 
     def unchunked(
         self, sources: Iterable[UploadSource], former_urls: Callable[[UploadSource], Sequence[str]]
     ) -> list[UploadSource]:
         """Return the sources, except those that an earlier release has already stored.
 
-        Such a release stored them as chunks without file names.
-
-        Those releases chunked tables, files with a byte order mark and unterminated last lines
-        differently.
+        Such a release stored them as chunks without file names, and chunked tables, files with a
+        byte order mark and unterminated last lines differently.
         """
-        nameless = self._known.nameless if self._known is not None else ()
+        nameless = self._known.nameless
         missing = []
         for source in sources:
             former = former_urls(source) if nameless and source.path is not None else ()
@@ -70,168 +91,152 @@ class Update:
                 missing.append(source)
         return missing
 
-    def append(
-        self, entries: Sequence[list[str]], replicas: int | None
+    def apply(
+        self, files: Sequence[NewFile], replicas: int | None
     ) -> tuple[TagView, list[list[str]]]:
-        """Add the missing entries to the front of the tag, and return the tag and those entries.
+        """Change the tag in one step, and return the tag and its new entries.
 
-        If the tag's contents are unknown or keep changing, the node skips the existing entries
-        instead. All of `entries` are then returned.
+        Raises BadInput, and changes nothing, if a file has changed otherwise than by growing.
         """
+        pauses = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
         for _ in range(TRIES_MAX):
-            known = self._known
-            if known is None:
-                break
-            new, skipped = known.divide(entries)
+            plan = self._plan(files)
             try:
-                view = self._tag(new, if_version=known.version, replicas=replicas)
+                view = self._commit(plan, replicas)
             except Refused as refusal:
                 if refusal.status != HTTPStatus.CONFLICT:
                     raise
+                time.sleep(pauses.next())
                 self._known = self._read()
                 continue
-            self._report(skipped, new, known)
-            return view, new
-        view = self._tag(entries, update=True, replicas=replicas)
-        return view, list(entries)
+            self.left_out += plan.left_out
+            return view, plan.added
+        raise Refused(
+            HTTPStatus.CONFLICT,
+            f"other writers keep changing {self._name}. Nothing was changed: try again",
+        )
 
-    def _report(
-        self, skipped: Sequence[list[str]], added: Sequence[list[str]], known: _TagContents
-    ) -> None:
-        """Record the files that were skipped entirely, and warn if lines may be lost or duplicated.
+    def _commit(self, plan: _Plan, replicas: int | None) -> TagView:
+        tag = self._known.tag
+        if not plan.replaced:
+            return self._tag(plan.added, if_version=tag.version, replicas=replicas)
+        kept = [entry for entry in tag.urls if id(entry) not in plan.replaced]
+        view = self._put([*plan.added, *kept], if_version=tag.version)
+        return self._tag([], replicas=replicas) if replicas else view
 
-        If a file of one chunk has grown, it shares only its name with its earlier version.
-        """
-        tag = self._name
-        existing = _names(skipped)
-        new = _names(added)
-        self.left_out += [name for name in existing if name and name not in new]
-        twins = known.twins(skipped)
-        for name, twin in twins.items():
-            if name in new:
-                warn(
-                    f"{name or UNNAMED}: {tag} already has some of its chunks, from {twin}, and "
-                    "these were skipped. If the files are different, their lines are now missing; "
-                    "if it is one file that has changed, other lines may be stored twice. In both "
-                    "cases delete the tag, and chunk each file once, without update"
-                )
+    def _plan(self, files: Sequence[NewFile]) -> _Plan:
+        plan = _Plan()
+        # Several files may have one name, so each stored file is matched at most once.
+        matched: set[int] = set()
+        changed = []
+        for file in files:
+            urls = [entry[0] for entry in file.entries]
+            same = next((old for old in self._known.named(file.name) if _urls(old) == urls), None)
+            if same is not None:
+                matched.add(id(same))
+            unnamed = self._known.nameless if file.name else self._known.blobs
+            if same is not None or (urls and all(url in unnamed for url in urls)):
+                plan.left_out += [printable_name(file.name)] if file.name else []
             else:
-                warn(
-                    f"{name or UNNAMED} was skipped: {tag} already has its text, from {twin}. "
-                    "If the files are different, chunk it without update"
-                )
-        for name in new:
-            if name and name not in twins and (name in existing or name in known.chunked):
-                which = (
-                    "some of its chunks, which were skipped"
-                    if name in existing
-                    else "chunks of a file of this name"
-                )
-                warn(
-                    f"{name}: {tag} already has {which}. If the file has changed since, some "
-                    "lines may now be stored twice: delete the tag and chunk the file again, or "
-                    "use another tag"
-                )
+                changed.append(file)
+        unrelated = [file for file in changed if not self._match(file, matched, plan)]
+        for file in unrelated:
+            self._check_is_new(file, matched)
+        plan.added = [
+            entry for file in changed if id(file) not in matched for entry in file.entries
+        ]
+        return plan
 
-    def _read(self) -> _TagContents | None:
-        """Read the tag's contents; return None if the token allows only writing."""
+    def _match(self, file: NewFile, matched: set[int], plan: _Plan) -> bool:
+        """Find a stored version of a file with which it begins, and return True if there is one.
+
+        Adds that version to `matched`, and also the file itself if its contents are unchanged.
+        """
+        from peerdisco.client.storage.growth import Change, compare  # It loads the decompressors.
+
+        versions = [old for old in self._known.named(file.name) if id(old) not in matched]
+        if any(map(_is_fragment, versions)):
+            return False
+        for old in versions:
+            change = compare(self._cluster, old.entries, file.entries)
+            if change is Change.OTHER:
+                continue
+            matched.add(id(old))
+            if change is Change.NONE:
+                matched.add(id(file))
+                plan.left_out.append(printable_name(file.name))
+            else:
+                plan.replaced.update(map(id, old.entries))
+            return True
+        return False
+
+    def _check_is_new(self, file: NewFile, matched: Container[int]) -> None:
+        """Raise BadInput if adding a file could store some of the tag's lines twice."""
+        from peerdisco.client.storage.growth import Change, compare
+
+        name = printable_name(file.name)
+        for old in self._known.named(file.name):
+            # An earlier release reduced all letters beyond ASCII to underscores.
+            is_same_name = old.name is not None and (old.name.is_exact or file.name.isascii())
+            if is_same_name and id(old) not in matched:
+                raise BadInput(
+                    f"{self._name} has another {name}, and the new file does not begin with its "
+                    "contents. Nothing was changed. To keep both files, store the new file under "
+                    "another name, or leave out --update (update=True)"
+                )
+        # Without a name, a grown input is recognized only by how it begins.
+        starts = () if file.name else self._known.nameless
+        earlier = (compare(self._cluster, [[url]], file.entries) for url in starts)
+        is_overlapping = any(entry[0] in self._known.nameless for entry in file.entries)
+        if is_overlapping or any(change is not Change.OTHER for change in earlier):
+            raise BadInput(
+                f"{self._name} already has a part of {name or 'the input'}, but not its name, so "
+                "an update cannot replace that part. Nothing was changed. Store named files in a "
+                "new tag, or leave out --update (update=True) if the data is different"
+            )
+
+    def _read(self) -> _TagContents:
         try:
             return _TagContents(self._get())
         except NotFound:
             return _TagContents(TagView(name=self._name, version=0))
         except TokenNeeded:
-            return None
-
-    def _has(self, name: str) -> bool:
-        if self._known is None or not name:
-            return False
-        if name in self._known.files:
-            return True
-        # Earlier releases reduced names to the characters that Disco allows. If only punctuation
-        # was lost, the names match, as those releases promised; else only the content can decide.
-        former = disco_name(name)
-        if former not in self._known.former or not name.isascii():
-            return False
-        first = self._guessed.setdefault(former, name)
-        if first != name:
             raise BadInput(
-                f"{self._name} has a file that an earlier release named {former}, which may be "
-                f"{first} or {name}, so an update cannot match it: push these files without "
-                "update, or under other names"
-            )
-        return True
+                f"an update must read {self._name}, which needs its read token: set "
+                "DDFS_READ_TOKEN, or leave out --update (update=True)"
+            ) from None
 
 
 class _TagContents:
     """The contents of a tag, indexed for comparison.
 
     Attributes:
-        version: 0 if the tag does not exist.
-        files: The exact names of pushed files.
-        blobs: How often the tag has each URL.
-        chunked: The display names of chunked files.
-        former: URLs of blobs, by the simplified names that earlier releases gave them.
-        nameless: URLs of blobs without a file name.
+        blobs: The first URL of each entry.
+        nameless: The URLs of the blobs without a file name.
     """
 
     def __init__(self, tag: TagView) -> None:
-        self.version = tag.version
-        self.files: set[str] = set()
-        self.chunked: set[str] = set()
-        self.former: dict[str, set[str]] = {}
-        self.blobs = Counter(entry[0] for entry in tag.urls)
-        self._origins: dict[str, set[str]] = {}
-        self.nameless: set[str] = set()
-        for entry in tag.urls:
-            file = file_name(entry)
-            if file is None:
-                self.nameless.add(entry[0])
-            elif file.part is not None:
-                self.chunked.add(printable_name(file.name))
-                self._origins.setdefault(entry[0], set()).add(printable_name(file.name))
-            elif file.is_exact:
-                self.files.add(file.name)
-            else:
-                self.former.setdefault(file.name, set()).add(entry[0])
+        self.tag = tag
+        self.blobs = {entry[0] for entry in tag.urls}
+        self.nameless: dict[str, None] = {}
+        self._exact: defaultdict[str, list[StoredFile]] = defaultdict(list)
+        self._simplified: defaultdict[str, list[StoredFile]] = defaultdict(list)
+        for file in stored_files(tag.urls):
+            if file.name is not None:
+                index = self._exact if file.name.is_exact else self._simplified
+                index[file.name.name].append(file)
+            elif file.entries[0][0].startswith(BLOB):
+                self.nameless[file.entries[0][0]] = None
 
-    def divide(self, entries: Iterable[list[str]]) -> tuple[list[list[str]], list[list[str]]]:
-        """Split entries into those that the tag lacks and those that it already contains."""
-        new: list[list[str]] = []
-        existing: list[list[str]] = []
-        parts: defaultdict[tuple[str, str], set[Part]] = defaultdict(set)
-        for entry in entries:
-            blob = entry[0]
-            file = file_name(entry)
-            if file is None:
-                is_present = blob in self.blobs
-            elif file.part is None:
-                is_present = file.name in self.files or blob in self.former.get(
-                    disco_name(file.name), ()
-                )
-            else:  # a file may have equal chunks, and more of them than the tag
-                parts[file.name, blob].add(file.part)
-                is_present = len(parts[file.name, blob]) <= self.blobs[blob]
-            (existing if is_present else new).append(entry)
-        return new, existing
-
-    def twins(self, entries: Iterable[Sequence[str]]) -> dict[str, str]:
-        """Find the files that have a chunk which the tag already stores under another file name.
-
-        The result maps each such file's name to one of the other names.
-        """
-        origins_by_name = ((_name(entry), self._origins.get(entry[0])) for entry in entries)
-        return {
-            name: min(origins)
-            for name, origins in origins_by_name
-            if origins and name not in origins
-        }
+    def named(self, name: str) -> list[StoredFile]:
+        """Return the files with a name, including those whose names an earlier release reduced."""
+        return [*self._exact.get(name, ()), *self._simplified.get(disco_name(name), ())]
 
 
-def _name(entry: Sequence[str]) -> str:
-    """Return the display name of the file in a tag entry, or '' if it has no name."""
-    file = file_name(entry)
-    return "" if file is None else printable_name(file.name)
+def _urls(file: StoredFile) -> list[str]:
+    return [entry[0] for entry in file.entries]
 
 
-def _names(entries: Iterable[Sequence[str]]) -> dict[str, None]:
-    return dict.fromkeys(map(_name, entries))
+def _is_fragment(file: StoredFile) -> bool:
+    """Return True for chunks that lack the start of their file."""
+    return file.name is not None and file.name.part is not None and file.name.part.first > 1

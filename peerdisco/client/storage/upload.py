@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from functools import partial
 from threading import Event
@@ -37,6 +37,15 @@ def identify_blob(file: BinaryIO) -> BlobView:
         size += len(chunk)
     hashes.update(size.to_bytes(8, "big"))
     return BlobView(id=f"b3-{hashes.hexdigest()}", size=size)
+
+
+def find_known(piece: Contents, known: Container[str]) -> BlobView | None:
+    """Return the blob of a piece if its URL is `known`, so that it need not be uploaded."""
+    if not known:
+        return None
+    with piece.open() as file:
+        blob = identify_blob(file)
+    return blob if blob.url in known else None
 
 
 def upload(

@@ -60,11 +60,11 @@ def test_only_partition_columns_can_be_asked_for(sales):
 
 
 @pytest.mark.ci
-def test_a_pushed_folder_keeps_its_columns_and_single_files_warn(sales, cluster):
+def test_a_pushed_folder_keeps_its_columns_and_single_files_are_refused(sales, cluster):
     DDFS(cluster).push("sales", sales)
     reader = partial(parquet_reader, text_partitions=["code"])
     assert ROWS == read("tag://sales", reader=reader, peer=cluster).sort_by("n").to_pylist()
-    with pytest.warns(UserWarning, match="without its partition columns, year=2025/code=007"):
+    with pytest.raises(BadInput, match="without its partition columns, year=2025/code=007"):
         DDFS(cluster).push("files", sorted(sales.rglob("*.parquet")))
 
 
