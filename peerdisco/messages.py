@@ -316,6 +316,10 @@ class TableSnapshot(Message, frozen=True, array_like=True):
     within: tuple[str, ...] = ()
 
 
+GUARDED_PARTITIONS = "partitions"
+"""The `output_guard` of a write whose partitions only its commit can check."""
+
+
 class TableChange(Message, frozen=True, array_like=True):
     """Describes how a job changes the table in its `output`; see `spec/table_changes.py`.
 
@@ -366,8 +370,7 @@ class RunInfo(Message, frozen=True, array_like=True):
         schedule: The name of the schedule that has started the run, if any.
         sources: The options that name local files and packages, as they were given, for display.
         allow_shrink: Whether a person has allowed this run to remove rows of an earlier load.
-        follows_success: Whether this is a schedule's regular run, and the regular run before it has
-            succeeded. It is set only if all nodes support `Feature.SHRINK_REPORTS`.
+        retired: Stored runs have a value at this position, which nothing reads.
     """
 
     command: str
@@ -377,7 +380,7 @@ class RunInfo(Message, frozen=True, array_like=True):
     schedule: str = ""
     sources: tuple[tuple[str, str], ...] = ()
     allow_shrink: bool = False
-    follows_success: bool = False
+    retired: bool = False
 
 
 class Slice(Message, frozen=True, array_like=True, gc=False):
@@ -464,6 +467,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         temporary: True if the results stay on the nodes that made them, until the job is purged.
         output: The tag or folder that the job writes to, if any, without credentials.
         output_format: The format of the files in `output`.
+        output_guard: What the commit must keep in `output`; see `spec/writing/output_guards.py`.
         output_change: How `output` changes, or None if it is replaced with unpartitioned parts.
     After a failure:
         keep_s: How long clients can still read the outputs of finished stages.
@@ -517,6 +521,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     slices: SliceTable | None = None
     is_small: bool = False
     is_small_sql: bool = False
+    output_guard: str = ""
 
     @property
     def nodes_wire(self) -> int:
@@ -524,7 +529,11 @@ class JobSpec(Message, frozen=True, array_like=True):
 
         `wire` is part of each cache key, so it must not depend on how the inputs were uploaded.
         """
-        return max(self.wire, Feature.COMBINED_BLOBS.since if self.slices else 1)
+        return max(
+            self.wire,
+            Feature.COMBINED_BLOBS.since if self.slices else 1,
+            Feature.OUTPUT_GUARDS.since if self.output_guard == GUARDED_PARTITIONS else 1,
+        )
 
     @property
     def shares_workers(self) -> bool:

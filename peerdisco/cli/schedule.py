@@ -131,7 +131,7 @@ def show_schedule(name: str, cluster: Cluster, output: Printer) -> None:
         "Blocked by": view.problem,
     }
     lines = [f"{key + ':':12}{fact}" for key, fact in facts.items() if fact]
-    output.value(view, "\n".join([*lines, *_describe_shrink(view), *_describe_choices(view)]))
+    output.value(view, "\n".join([*lines, *_describe_choices(view)]))
     if view.runs and not output.json:
         click.echo()
         columns = ("Run", "State", "Cause", "From", "Until", "Duration", "Version")
@@ -309,19 +309,6 @@ def _describe_run(view: ScheduleView, run: ScheduledRunView) -> tuple[str, ...]:
     )
 
 
-def _describe_shrink(view: ScheduleView) -> list[str]:
-    """Return the lines about the newest run that has replaced an earlier load with fewer rows."""
-    run = next((run for run in view.runs if run.shrinks), None)
-    if run is None:
-        return []
-    return [
-        "",
-        f"The run {run.name} has replaced an earlier load with fewer rows.",
-        *filter(None, [run.shrink_report]),
-        "If that is intended, pass allow_shrink=True to write. The run's output has the details.",
-    ]
-
-
 def _describe_choices(view: ScheduleView) -> list[str]:
     """Return the lines that explain why a schedule is on hold, and how to resolve the hold."""
     hold = view.held_run
@@ -340,7 +327,7 @@ def _describe_choices(view: ScheduleView) -> list[str]:
             "If those rows were deleted on purpose, or now have later timestamps, replace them:",
             f"{command} --repeat --allow-shrink",
             "A load that replaces a whole partition with one interval needs replace_where instead.",
-            "A snapshot that may always shrink needs allow_shrink=True in its write.",
+            "A snapshot, which always replaces earlier rows, needs allow_shrink=True in its write.",
         ]
     lines += [
         "Loading the same interval again could count its rows twice. Choose one:",

@@ -108,7 +108,8 @@ class _SqlCommand(click.Command):
 @click.option(
     "--mode",
     type=click.Choice(["replace", "replace_partitions", "append", "upsert"]),
-    help="What happens to the existing rows of the target.  [default: replace]",
+    help="What happens to the existing rows of the target. By default, they are replaced, unless "
+    "that would erase a partition or appended rows.",
 )
 @click.option(
     "--partition-by",

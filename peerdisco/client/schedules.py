@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 from urllib.parse import quote
@@ -112,8 +112,8 @@ class Schedules:
                 `repeat_failed`, `repeat_delay` and `keep_runs`, unless you pass them.
             paused: Whether to add the schedule in the paused state.
             since: The start of the next run's interval. Without a time zone, the schedule's zone
-                applies. With `replace`, this moves the schedule's position, clears its history and
-                releases a hold.
+                applies. With `replace`, this moves the schedule forward, clears its history and
+                releases a hold. Use `backfill` to load an earlier interval again.
             hold: Whether to wait for `resolve` if a failed run is not safe to repeat.
                 The default is True. With False, the next run loads the same interval again.
             repeat_failed: How often to repeat a failed run that has not appended. The default is 0.
@@ -148,6 +148,8 @@ class Schedules:
             repeat_delay=repeat_delay,
             keep_runs=keep_runs,
         )
+        if replaced is not None and request.since is not None:
+            _check_position(replaced, request.since)
         stored: list[ScheduleView] = []
 
         def store(pack: str) -> None:
@@ -160,7 +162,6 @@ class Schedules:
             self._warn_if_missing(tag_name(when))
         if replaced is not None:
             _warn_of_dropped_options(replaced, stored[-1])
-            _warn_of_moved_position(replaced, stored[-1])
         return stored[-1]
 
     def show(self, name: str) -> ScheduleView:
@@ -366,18 +367,17 @@ def _warn_of_dropped_options(old: ScheduleView, new: ScheduleView) -> None:
         )
 
 
-def _warn_of_moved_position(old: ScheduleView, new: ScheduleView) -> None:
-    """Warn if the `since` option has moved a schedule back in time.
+def _check_position(schedule: ScheduleView, since: float) -> None:
+    """Raise BadInput if `since` would move a schedule back over an interval that it has loaded.
 
     This happens if a user repeats the `add` command that created the schedule.
     """
-    if new.since < old.since:
-        position = datetime.fromtimestamp(old.since, UTC).isoformat()
-        warn(
-            f"--since has moved {new.name} back from {old.format_time(old.since)}, so its next run "
-            "will load data that is already loaded. An append would duplicate those rows, and "
-            "replace_where would remove any that the source no longer has. If you did not mean "
-            f"that, repeat this command with --since {position}, and leave out --since afterwards"
+    if schedule.runs and since < schedule.since:
+        raise BadInput(
+            f"{schedule.name} has already covered the time up to "
+            f"{schedule.format_time(schedule.since)}, so an earlier --since would load those rows "
+            "twice. Nothing was changed. Leave out --since. To load an earlier interval again, "
+            f"use `peerdisco schedule backfill {schedule.name}`"
         )
 
 

@@ -81,12 +81,14 @@ class DatasetActions:
             mode: What happens to existing rows. `replace` replaces all of them.
                 `replace_partitions` replaces only the partitions that receive new rows. `append`
                 keeps all of them. `upsert` replaces the rows that have the same key as a new row.
+                Without a mode, the write replaces all rows. It is refused if that would erase a
+                partition, appended rows, or the rows of another interval.
             key: For an upsert, the columns that identify a row in the whole table.
             replace_where: A SQL condition. The write replaces only the rows that match it, and all
                 new rows must match it. With no new rows, it deletes the matching rows.
             evolve_schema: Whether the write may add columns and struct fields, and widen types.
-            allow_shrink: Whether the load of a run's interval may replace the rows of an earlier
-                load with fewer rows. By default, such a write fails.
+            allow_shrink: Whether the load of a run's interval may remove the rows of an earlier
+                load, as a snapshot must. By default, such a write fails.
             row_group_rows: The maximum number of rows in each Parquet row group, for a tag or a
                 folder. Small row groups, such as 4,096 rows, make a `Lookup` fast.
             options: The job options that all actions accept. See `Dataset`.

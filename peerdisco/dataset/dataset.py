@@ -104,6 +104,7 @@ from peerdisco.dataset.tables.schemas import (
     visible_names,
     visible_schema,
 )
+from peerdisco.dataset.writes.reloading import is_filtered_by_interval
 from peerdisco.dataset.writes.repeating import note_filters
 from peerdisco.dataset.writes.rewriting import may_compute_values
 from peerdisco.errors import BadQuery
@@ -691,6 +692,7 @@ class Dataset(DatasetActions):
             listings=[listing.tracking_own_writes() for listing in note_filters(query, listings)],
             is_from_csv=is_from_csv(query),
             may_hide_totals=may_compute_values(query),
+            is_interval=is_filtered_by_interval(query),
         )
         return dataset_from_source(source, options.get("peer") or self._peer)
 

@@ -533,6 +533,13 @@ _TABLE = (
         internal=True,
     ),
     Option(
+        "output_guard",
+        "What the commit of a dataset's write without a mode must keep in `output`.",
+        Destination.SPEC,
+        default="",
+        internal=True,
+    ),
+    Option(
         "temporary",
         "Whether to leave the results unreplicated on the nodes that produced them, as input "
         "for a following job. Lost results are recomputed until the job is killed or purged.",

@@ -108,7 +108,6 @@ class Feature(enum.Enum):
     LOSS_COUNTS = 9, "The search for lost blobs announces its progress, and counts the blobs."
     SPLIT_CLUSTERS = 9, "Nodes report that the sides of an outage have given each other up."
     TIMED_CALLS = 9, "Tasks count the calls that succeed or time out under `call_timeout`."
-    SHRINK_REPORTS = 9, "A regular run may shrink an inferred load, which its schedule reports."
     COMBINED_BLOBS = 9, "An input may be a slice of a blob that holds many small files."
     TEXT_RANGES = 9, "A task may read a byte range of a text file."
     DECODED_SIZES = 9, "The tasks after a query's shuffle are sized by their decoded rows."
@@ -119,6 +118,7 @@ class Feature(enum.Enum):
     STATEMENTS = 10, "One task may run a whole query as one SQL statement, with several slots."
     PROBES = 10, "Nodes probe their disks and each other's TCP ports, and gossip lasting faults."
 
+    OUTPUT_GUARDS = 11, "A commit refuses to erase partitions if its write has no mode."
     CHECKED_READS = 11, "Tasks refuse a file whose rows or values are ambiguous."
 
     RUN_FILES = 11, "The files that a run leaves are kept with its job."

@@ -150,10 +150,6 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
         version: The version of the scheduled program. Nodes of peerdisco 0.6.0 record 0.
         duration: The seconds from the run's submission to its end, or 0 if they are unknown.
         loads: The number of completed writes that have replaced the rows of the interval.
-        shrinks: The number of writes that have replaced an earlier load with fewer rows, without
-            `allow_shrink`.
-        shrink_report: The row counts of those writes, and the commands that undo them. Only the
-            newest such run keeps its report. The run's output always has the full report.
     """
 
     name: str
@@ -167,8 +163,6 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
     version: int = 0
     duration: int = 0
     loads: int = 0
-    shrinks: int = 0
-    shrink_report: str = ""
 
     def describe_state(self) -> str:
         """Return the run's state, and mention a person's decision to accept a failed run."""

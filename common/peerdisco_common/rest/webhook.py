@@ -25,7 +25,6 @@ class Event(enum.StrEnum):
     SECRET_UNREADABLE = "secret_unreadable"  # noqa: S105 - a name, not a value
     PROGRAM_UNRUNNABLE = "program_unrunnable"
     CLUSTER_SPLIT = "cluster_split"
-    SHRUNK = "schedule_shrunk"
     TEST = "test"
 
 

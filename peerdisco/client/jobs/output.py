@@ -29,6 +29,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.messages import Input, JobSpec
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parse_part_path
+from peerdisco.spec.writing.output_guards import APPENDED, Refusal, check_partitions
 from peerdisco.spec.writing.table_folders import PARQUET, partition_folders
 from peerdisco.spec.writing.write_target import WriteTarget
 from peerdisco.spec.writing.written_output import (
@@ -159,7 +160,8 @@ def store_parts(
         names = [str(file.name if (file := file_name(entry)) else "") for entry in entries]
         try:
             removed, added = Write(spec.name, spec.output_change).in_tag(names, new_paths)
-        except Misfit as error:
+            check_partitions(spec.output_guard, removed, added)
+        except (Misfit, Refusal) as error:
             raise BadJob(f"cannot write the output {spec.output}: {error}") from None
         kept = [entry for entry, path in zip(entries, names, strict=True) if path not in removed]
         try:
@@ -205,6 +207,11 @@ def _parts_in_folder(output: str) -> dict[str, Sequence[str]]:
     if is_copy and not _load_ledger(output).records:  # as the commit would find, after all the work
         raise BadJob(f"the output {shown(output)} has {ledger.uncommitted[0]}, {COPIED}")
     return {path: (_join_path(output, path),) for path in ledger.parts}
+
+
+def has_appended_record(folder: str) -> bool:
+    """Return True if a folder's ledger shows an append since the table was last replaced."""
+    return APPENDED in _list_folder(f"{folder.rstrip('/')}/{WRITES}/")[0]
 
 
 def is_external(entry: object) -> bool:

@@ -22,11 +22,8 @@ from peerdisco_common.rest.jobs import JobView
 T = TypeVar("T")
 
 RUN_VARIABLE = "PEERDISCO_RUN"
-MARKER_FILES = {
-    run_logs.INTERVAL_USED: ".peerdisco-interval",
-    run_logs.START_USED: ".peerdisco-contains",
-}
-"""A child process cannot write the journal, so it creates these files in place of the markers."""
+INTERVAL_FILE = ".peerdisco-interval"
+"""Exists in a run's folder once any process of the run has called `run_interval`."""
 
 Parts = Mapping[str, str]
 """The named parts of a request. A restarted program must make a request with equal parts."""
@@ -42,7 +39,7 @@ class Attempt(msgspec.Struct, frozen=True):
         pack: The path of the run's job pack.
         folder: The temporary directory that contains the program.
         secrets: The names of the environment variables that contain secrets.
-        time, since, timezone, schedule, allow_shrink, follows_success: See `RunInfo`.
+        time, since, timezone, schedule, allow_shrink: See `RunInfo`.
         secret_names: The names under which the cluster stores the `secrets`.
         stop_file: The file that exists once the program has been asked to stop.
         is_check: Whether the program is being replayed for `--check-restart`.
@@ -63,7 +60,6 @@ class Attempt(msgspec.Struct, frozen=True):
     stop_file: str = ""
     is_check: bool = False
     allow_shrink: bool = False
-    follows_success: bool = False
 
 
 def current_attempt() -> Attempt | None:
@@ -90,12 +86,35 @@ def has_interval() -> bool:
     return attempt is not None and bool(attempt.schedule or attempt.since)
 
 
-def collect_child_markers() -> None:
-    """Add the markers that the program's child processes have left to the run's journal."""
+def note_interval_use() -> None:
+    """Note that the program has asked for its interval."""
     attempt = current_attempt()
-    for marker, file in MARKER_FILES.items():
-        if attempt is not None and Path(attempt.folder, file).exists():
-            Steps.current.add_marker(marker)
+    if attempt is not None and has_interval():
+        Path(attempt.folder, INTERVAL_FILE).touch()  # A child process cannot write the journal.
+        Steps.current.add_marker(run_logs.INTERVAL_USED)
+
+
+def uses_interval() -> bool:
+    """Return True if this process belongs to a run that has an interval, and has asked for it."""
+    attempt = current_attempt()
+    if attempt is None or not has_interval():
+        return False
+
+    def check() -> bool:
+        collect_child_markers()
+        is_in_journal = Steps.current.has_marker(run_logs.INTERVAL_USED)
+        return is_in_journal or Path(attempt.folder, INTERVAL_FILE).exists()
+
+    # The answer is recorded, because a restarted run also has the markers of its later steps.
+    action = "check whether the interval was used"
+    return read_recorded(action, (), check) if Steps.current.may_read(action) else check()
+
+
+def collect_child_markers() -> None:
+    """Record in the run's journal whether a child process has asked for the interval."""
+    attempt = current_attempt()
+    if attempt is not None and Path(attempt.folder, INTERVAL_FILE).exists():
+        Steps.current.add_marker(run_logs.INTERVAL_USED)
 
 
 _is_peeking = ContextVar("is_peeking", default=False)
@@ -266,9 +285,6 @@ class Steps:
 
         `run_logs.py` defines the markers.
         """
-        attempt = current_attempt()
-        if attempt is not None and attempt.schedule and marker in MARKER_FILES:
-            Path(attempt.folder, MARKER_FILES[marker]).touch()
 
     def has_marker(self, marker: str) -> bool:
         """Return True if the journal of a scheduled run contains a marker."""

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from peerdisco.client.runs.current import MARKER_FILES
+from peerdisco.client.runs.current import INTERVAL_FILE
 
 NAMES_SHOWN_MAX = 5
 
@@ -26,7 +26,7 @@ class FolderWatch:
         for parent, folders, names in os.walk(self._folder):
             folders[:] = sorted(set(folders) - {"__pycache__"})
             links = (name for name in folders if os.path.islink(os.path.join(parent, name)))
-            for name in {*names, *links} - set(MARKER_FILES.values()):
+            for name in {*names, *links} - {INTERVAL_FILE}:
                 path = os.path.join(parent, name)
                 with suppress(OSError):  # Another thread may have removed the file.
                     status = os.lstat(path)

@@ -8,11 +8,9 @@ from datetime import UTC, datetime, tzinfo
 from pathlib import Path
 from typing import NamedTuple
 
-from peerdisco.client.runs.current import Steps, current_attempt, is_scheduled
+from peerdisco.client.runs.current import current_attempt, note_interval_use
 from peerdisco.client.runs.interval_condition import build_condition
-from peerdisco.client.runs.start_watching import watch_start
 from peerdisco.errors import PeerdiscoError
-from peerdisco.spec.reports import run_logs
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 
@@ -40,7 +38,6 @@ class Interval(NamedTuple):
         Returns:
             A string, which you can combine with other SQL, as in `f"{night} and shop = 7"`.
         """
-        Steps.current.add_marker(run_logs.START_USED)
         return build_condition(column, self.start, self.end, zone)
 
 
@@ -78,9 +75,8 @@ def run_interval() -> Interval:
     """
     if RUNNING.facts is not None and current_attempt() is None:
         _refuse_in_job_of_run()
-    Steps.current.add_marker(run_logs.INTERVAL_USED)
-    interval = Interval(*find_bounds())
-    return watch_start(interval) if is_scheduled() else interval
+    note_interval_use()
+    return Interval(*find_bounds())
 
 
 def _refuse_in_job_of_run() -> None:

@@ -46,7 +46,7 @@ PREVIEW_DEPTH_MAX = 3
 FIELDS_MAX = 50
 STAGE_FIELDS_IN_0_9 = 20
 _COMPARED_SEPARATELY = frozenset({"input", "inputs", "pipeline", "sql_inputs", "text_inputs"})
-_NOT_COMPARED = _COMPARED_SEPARATELY | {"is_small", "scratch_files"}
+_NOT_COMPARED = _COMPARED_SEPARATELY | {"is_small", "output_guard", "scratch_files"}
 _SCALARS = (type(None), int, float, str, dt.date, dt.time, dt.timedelta)
 
 

@@ -163,7 +163,6 @@ def _describe_attempt(number: int) -> Attempt:
         secret_names=tuple(name for _, name in spec.options.secrets),
         stop_file=f"{os.getcwd()}.stopped",
         allow_shrink=spec.run.allow_shrink,
-        follows_success=spec.run.follows_success and not spec.rerun_of,
     )
 
 

@@ -50,6 +50,7 @@ def list_digests(spec: JobSpec, payload: bytes) -> list[str]:
     same = replace(spec, name="", submitted_at=0.0, temporary_tag="")
     # The client derives these fields from the pack's other contents and from the cluster's state.
     essential = replace(same, is_plain_sql=False, is_small=False, is_small_sql=False, slices=None)
+    essential = replace(essential, output_guard="")
     forms = [_omit_defaults(essential), _cut(same, _FIELDS_IN_0_9), _cut(same, _FIELDS_IN_0_8)]
     digests = (hashlib.sha256(encode(form) + payload).hexdigest() for form in forms)
     return [digest[:DIGEST_CHARACTERS] for digest in digests]

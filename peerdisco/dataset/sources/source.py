@@ -78,6 +78,7 @@ class Source:
         anchor: The folder to which the relative paths in `inputs` refer.
         stored_rows: The job that holds the rows, if they are the result of an earlier query.
         may_hide_totals: Whether that query may have aggregated or changed the values that it read.
+        is_interval: Whether that query has selected rows with `run_interval().contains`.
         has_chosen_tasks: Whether the user has chosen among how many tasks the items are divided.
         libraries: What the reader imports. A job with `packages` receives these too.
     """
@@ -110,6 +111,7 @@ class Source:
     anchor: Anchor = field(default_factory=Anchor)
     stored_rows: StoredRows | None = None
     may_hide_totals: bool = False
+    is_interval: bool = False
     libraries: Sequence[str] = ()
     uneven_columns: Collection[str] = ()
     has_chosen_tasks: bool = False

@@ -37,22 +37,15 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.sql.conditions import implied_bounds
 from peerdisco.dataset.sql.time_comparisons import find_interval_column, is_unbounded_interval
 from peerdisco.dataset.tables.evolution import fit_batches, missing_columns
 from peerdisco.dataset.tables.schemas import HIDDEN, UNKNOWN, lowercase_names
+from peerdisco.dataset.writes import reloading
 from peerdisco.dataset.writes.committing import add_partition_step, build_snapshot, commit, conflict
 from peerdisco.dataset.writes.first_load import check_history_is_kept, first_load_suffix
 from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.dataset.writes.matching import Match, aggregate, match_condition, match_keys
 from peerdisco.dataset.writes.notices import warn_of_missing_columns
-from peerdisco.dataset.writes.reloading import (
-    Load,
-    Removal,
-    check_earlier_load_is_kept,
-    find_load,
-    report_load,
-)
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery
@@ -159,32 +152,36 @@ class _Merge:
             matching = (table.parts[path] for path in rewritten)
             check_history_is_kept(self._jobs.cluster, self._request.target, matching)
             suffix = first_load_suffix()
-        load = self._find_load(query)
-        if load is None:
-            return self._commit(match, rewritten, rows, suffix)
-        removed = self._check_reload(match, rewritten, load) if rewritten else Removal()
+        is_load = self._request.condition is not None and reloading.is_guarded_load(self._request)
+        removed = self._check_load(match, rewritten, query) if is_load else None
         job = self._commit(match, rewritten, rows, suffix)
-        report_load(self._jobs.cluster, self._request, job.name, removed, len(self._staged.rows()))
+        if removed is not None:
+            reloading.report_load(self._request, job.name, removed, len(self._staged.rows()))
+        copied = () if match.takes_whole_parts(table) else rewritten
+        if read is None and reloading.has_only_own_rows(table.parts[path] for path in copied):
+            reloading.note_own_rows(job.name)
         return job
 
-    def _find_load(self, query: Node) -> Load | None:
-        condition = self._request.condition
-        if condition is None:
-            return None
-        load = find_load(self._request, query, self._schema)
-        if load and UNKNOWN in self._staged.schema.names and not find_interval_column(condition):
-            # An empty source looks like a deletion, but only a load has a lower bound on its time.
-            bounds = implied_bounds(condition, self._schema)
-            operators = {operator for column, operator, _ in bounds if column == load.column}
-            return load if operators & {"=", ">", ">="} else None
-        return load
+    def _check_load(self, match: Match, paths: Sequence[str], query: Node) -> int | None:
+        """Count the rows that the load of an interval removes, or raise BadQuery if it must not.
 
-    def _check_reload(self, match: Match, paths: Sequence[str], load: Load) -> Removal:
-        """Count the rows that the load of an interval removes, unless it must be refused."""
+        Returns None if the write is only a deletion.
+        """
+        request = self._request
+        column = find_interval_column(request.condition)
+        has_rows = len(self._staged.rows()) > 0
+        is_load = column or has_rows or reloading.is_filtered_by_interval(query)
+        if not paths:
+            return 0 if is_load else None
         source = self._source(paths)
         old_rows = match.matching(build_node(source.read, source=source))
         compute = partial(self._jobs.compute, _CHECK)
-        return check_earlier_load_is_kept(self._request, load, old_rows, match.new_rows, compute)
+        if column:
+            return reloading.check_counts(request, column, old_rows, match.new_rows, compute)
+        if not (is_load or reloading.is_empty_load(match.condition, old_rows, compute)):
+            return None
+        parts = [self._table.parts[path] for path in paths]
+        return reloading.check_rows_are_own(request, parts, old_rows, compute)
 
     def _commit(self, match: Match, rewritten: tuple[str, ...], rows: Node, suffix: str) -> Job:
         table = self._table

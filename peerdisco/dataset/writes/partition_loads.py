@@ -16,16 +16,10 @@ from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.sql_steps import Sort
-from peerdisco.dataset.sql.expressions import expression
 from peerdisco.dataset.writes.jobs import WriteJobs
-from peerdisco.dataset.writes.matching import Compute, Match, aggregate
+from peerdisco.dataset.writes.matching import Compute, aggregate
 from peerdisco.dataset.writes.merging import read_staged
-from peerdisco.dataset.writes.reloading import (
-    Removal,
-    check_earlier_load_is_kept,
-    find_load,
-    report_load,
-)
+from peerdisco.dataset.writes.reloading import check_rows_are_own, report_load
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
 from peerdisco.spec.table_changes import in_partitions
@@ -42,11 +36,7 @@ def load_partitions(
     run = Run(peer, options)
     table = Table(run.cluster, request.target)
     table.check_partitioning(request.partition_by)
-    load = find_load(request, rows, table.schema)
-    if load is None:
-        return write(run, rows)
-    counted = Match(_read_parts(table, []), expression(load.counted))
-    if not counted.candidates(table, table.paths_with_rows):
+    if not table.paths_with_rows:
         return write(run, rows)
 
     jobs = WriteJobs(peer, request.mode, options)
@@ -55,16 +45,16 @@ def load_partitions(
     layout, _ = table.plan_change(request, staged.schema)
     schema, _ = decode_note(layout.note(staged.schema, has_rows=False))
     new_rows = read_staged(staged, schema, layout)
-    removed = Removal()
+    removed = 0
     if paths := _list_replaced_parts(table, new_rows, compute):
-        old_rows = _read_parts(table, paths)
-        removed = check_earlier_load_is_kept(request, load, old_rows, new_rows, compute)
+        parts = [table.parts[path] for path in paths]
+        removed = check_rows_are_own(request, parts, _read_parts(table, paths), compute)
     source = staged.source()
     stored = build_node(source.read, source=source)
     job = write(
         jobs.run(), build_node(rows.step, stored) if isinstance(rows.step, Sort) else stored
     )
-    report_load(run.cluster, request, job.name, removed, len(staged.rows()))
+    report_load(request, job.name, removed, len(staged.rows()))
     jobs.discard_staged(staged)
     return job
 

@@ -1,177 +1,161 @@
 """Keeps the load of an interval from erasing an earlier load, and reports what it has changed.
 
-Replacing an interval's rows assumes that the source still has all of them. If the source has
-forgotten some, the new rows are fewer than the rows that they replace. A later part of the interval
-could hide that loss, so the rows are counted only up to the newest row that is replaced.
+A `replace_where` with the interval's `contains` removes exactly the rows of its interval. That
+assumes that the source still has all of them. If the source has forgotten some, the new rows are
+fewer than the rows that they replace. A later part of the interval could hide that loss, so the
+rows are counted only up to the newest row that is replaced.
 
-A program that rebuilds a snapshot, such as today's open tickets, looks like such a load. If a
-regular run has not used its interval's start, it therefore writes fewer rows and reports that,
-provided that the write can be undone.
-
-These rules are a safety net that cannot recognize every mistaken load. They are frozen, because
-each change would either stop a working schedule or let another load erase rows.
+Nothing shows whether any other `replace_where`, or a `replace_partitions`, removes only the rows of
+its interval. Such a write may therefore remove only the rows that the same run has written.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from typing import NamedTuple
 
 import pyarrow as pa
 
-from peerdisco.client.cluster import Cluster
 from peerdisco.client.runs.current import (
     Steps,
-    collect_child_markers,
     current_attempt,
     current_run,
-    has_interval,
     is_scheduled,
-    read_recorded,
+    uses_interval,
 )
 from peerdisco.client.runs.interval import find_bounds
 from peerdisco.client.runs.rewrites import was_read
 from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import warn
+from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.sql_steps import Filter
+from peerdisco.dataset.sql.conditions import implied_bounds
 from peerdisco.dataset.sql.engine import literal, quoted
+from peerdisco.dataset.sql.expressions import Expression, expression
 from peerdisco.dataset.sql.time_comparisons import find_interval_column
 from peerdisco.dataset.writes.matching import Compute, aggregate
-from peerdisco.dataset.writes.notices import describe_undo
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
 from peerdisco.spec.reports import run_logs
+from peerdisco.spec.table_changes import PartName
+from peerdisco.spec.writing.written_output import mark_of
 from peerdisco_common.plural import plural
 
-_CHECK_START = "check whether the interval's start was used"
+_own_marks: set[str] = set()
+"""The jobs of this run whose parts contain no earlier rows. A restarted run notes them again."""
 
 
-class Load(NamedTuple):
-    """Describes a write that loads a run's interval.
-
-    Attributes:
-        column: The column of timestamps or dates that assigns rows to intervals.
-        counted: The SQL condition for the replaced rows that must not be lost.
-        is_inferred: Whether neither the write nor its query uses the interval's `contains`.
-    """
-
-    column: str
-    counted: str = "true"
-    is_inferred: bool = False
+def note_own_rows(job: str) -> None:
+    """Note that the parts of a job contain only rows that this run has computed."""
+    if current_run():
+        _own_marks.add(mark_of(job))
 
 
-class Removal(NamedTuple):
-    """The rows that a load replaces. If the new rows are fewer, `shrinkage` has the counts."""
-
-    rows: int = 0
-    shrinkage: str = ""
+def has_only_own_rows(parts: Iterable[PartName]) -> bool:
+    """Return True if this run has written all rows in some parts of a table."""
+    return all(part.mark in _own_marks for part in parts)
 
 
-def find_load(request: Request, rows: Node, schema: pa.Schema) -> Load | None:
-    """Return None unless a `replace_where` or `replace_partitions` loads a run's interval."""
-    if column := find_interval_column(request.condition):
-        return Load(column)
-    filters = (node.step.condition for node in walk(rows) if isinstance(node.step, Filter))
-    filtered = list(filter(None, map(find_interval_column, filters)))
-    if request.condition:
-        load = _infer_load(_find_time_field(request.condition.columns, schema))
-        return load and load._replace(is_inferred=not filtered)
-    field = _find_time_field([*filtered, *request.partition_by], schema)
-    return Load(field.name) if field is not None and filtered else _infer_load(field)
-
-
-def _infer_load(field: pa.Field | None) -> Load | None:
-    """Describe the load of a program that uses its interval without `contains`.
-
-    The interval's first day counts as a whole, because the column may contain only days. Earlier
-    rows are not counted, because the write may be meant to expire them.
-    """
-    collect_child_markers()
-    # Only a scheduled run records its use of the interval. Other runs are given one on purpose.
-    is_used = Steps.current.has_marker(run_logs.INTERVAL_USED) if is_scheduled() else has_interval()
-    if field is None or not is_used:
-        return None
-    start = find_bounds()[0]
-    if start is None:
-        return None
-    start = start.replace(hour=0, minute=0, second=0, microsecond=0)
-    has_zone = getattr(field.type, "tz", None)
-    bound = f"TIMESTAMPTZ '{start}'" if has_zone else f"TIMESTAMP '{start.replace(tzinfo=None)}'"
-    return Load(field.name, f"{quoted(field.name)} >= {bound}", is_inferred=True)
-
-
-def _find_time_field(names: Iterable[str], schema: pa.Schema) -> pa.Field | None:
-    times = {
-        field.name.lower(): field
-        for field in schema
-        if pa.types.is_timestamp(field.type) or pa.types.is_date(field.type)
-    }
-    return next((times[name] for name in map(str.lower, names) if name in times), None)
-
-
-def check_earlier_load_is_kept(
-    request: Request, load: Load, old_rows: Node, new_rows: Node, compute: Compute
-) -> Removal:
-    """Count the `old_rows`, or raise BadQuery if too few new rows replace them."""
-    column = quoted(load.column)
-    totals = {
-        "all": "count(*)",
-        "rows": f"count(if({load.counted}, {column}, NULL))",
-        "newest": f"max({column})::VARCHAR",
-    }
-    (old,) = compute(aggregate(old_rows, (), totals)).to_pylist()
-    attempt = current_attempt()
-    if not old["rows"] or request.allow_shrink or (attempt and attempt.allow_shrink):
-        return Removal(old["all"])
-    is_compared = f"{load.counted} AND {column} <= {literal(old['newest'])}"
-    totals = {"all": "count(*)", "rows": f"count(if({is_compared}, 1, NULL))"}
-    (new,) = compute(aggregate(new_rows, (), totals)).to_pylist()
-    if new["rows"] >= old["rows"]:
-        return Removal(old["all"])
-    replaced = plural(old["rows"], "row")
-    is_regular = attempt is not None and attempt.follows_success
-    may_be_snapshot = is_regular and load.is_inferred and request.target.is_tag and new["all"]
-    if may_be_snapshot and not _has_used_start(request):
-        counts = f"had {replaced} to replace up to {old['newest']}, and now has {new['rows']:,}"
-        return Removal(old["all"], f"{request.target} {counts}")
-    Steps.current.add_marker(f"{run_logs.SHRINK}{request.target}")
-    option = "--allow-shrink or allow_shrink=True" if is_scheduled() else "allow_shrink=True"
-    raise BadQuery(
-        f"{request.target} has {replaced} to replace up to {old['newest']}, "
-        f"but the write brings only {new['rows']:,} for that period. Nothing was written. To keep "
-        f"those rows, use mode='upsert'. To erase them, pass {option}"
+def is_filtered_by_interval(rows: Node) -> bool:
+    """Return True if a query selects rows with `run_interval().contains`."""
+    return any(
+        (node.source is not None and node.source.is_interval)
+        or (isinstance(node.step, Filter) and find_interval_column(node.step.condition))
+        for node in walk(rows)
     )
 
 
-def _has_used_start(request: Request) -> bool:
-    """Return True if the program may have selected its rows with the start of its interval."""
+def check_counts(
+    request: Request, column: str, old_rows: Node, new_rows: Node, compute: Compute
+) -> int:
+    """Count the `old_rows` of an interval, or raise BadQuery if too few new rows replace them."""
+    name = quoted(column)
+    totals = {"all": "count(*)", "rows": f"count({name})", "newest": f"max({name})::VARCHAR"}
+    (old,) = compute(aggregate(old_rows, (), totals)).to_pylist()
+    if not old["rows"] or _may_shrink(request):
+        return int(old["all"])
+    totals = {"rows": f"count(if({name} <= {literal(old['newest'])}, 1, NULL))"}
+    (new,) = compute(aggregate(new_rows, (), totals)).to_pylist()
+    if new["rows"] >= old["rows"]:
+        return int(old["all"])
+    raise _refuse(
+        request,
+        f"{request.target} has {plural(old['rows'], 'row')} to replace up to {old['newest']}, "
+        f"but the write brings only {new['rows']:,} for that period",
+        "use mode='upsert'",
+    )
 
-    def check() -> bool:
-        collect_child_markers()
-        return Steps.current.has_marker(run_logs.START_USED)
 
-    # The answer is recorded, because a restarted run also has the markers that followed this write.
-    if Steps.current.may_read(_CHECK_START):
-        return read_recorded(_CHECK_START, request.target.tag, check)
-    return check()
+def check_rows_are_own(
+    request: Request, parts: Iterable[PartName], old_rows: Node, compute: Compute
+) -> int:
+    """Count the `old_rows` in some parts, or raise BadQuery if this run did not write them."""
+    count = _count(old_rows, compute)
+    if count and not (_may_shrink(request) or has_only_own_rows(parts)):
+        raise _refuse(
+            request,
+            f"the write would remove {plural(count, 'row')} of an earlier load from "
+            f"{request.target}",
+            "pass run_interval().contains(COLUMN) as replace_where",
+        )
+    return count
 
 
-def report_load(cluster: Cluster, request: Request, job: str, removal: Removal, added: int) -> None:
+def is_empty_load(condition: Expression, old_rows: Node, compute: Compute) -> bool:
+    """Return True if a `replace_where` without new rows selects a day of the run's interval.
+
+    An empty source looks like a deletion, but only a load has a lower bound on its time.
+    """
+    start = find_bounds()[0]
+    schema = old_rows.schema
+    if start is None or schema is None:
+        return False
+    first_day = start.replace(hour=0, minute=0, second=0, microsecond=0)
+    for column, operator, _ in implied_bounds(condition, schema):
+        column_type = schema.field(column).type
+        is_time = pa.types.is_timestamp(column_type) or pa.types.is_date(column_type)
+        if is_time and operator in ("=", ">", ">="):
+            has_zone = getattr(column_type, "tz", None)
+            bound = f"TIMESTAMPTZ '{first_day}'" if has_zone else f"TIMESTAMP '{first_day.date()}'"
+            is_recent = Filter(expression(f"{quoted(column)} >= {bound}"))
+            return _count(build_node(is_recent, old_rows), compute) > 0
+    return False
+
+
+def is_guarded_load(request: Request) -> bool:
+    """Return True if a write that replaces some rows falls under the rules of this module."""
+    return bool(find_interval_column(request.condition)) or uses_interval()
+
+
+def _count(rows: Node, compute: Compute) -> int:
+    (totals,) = compute(aggregate(rows, (), {"rows": "count(*)"})).to_pylist()
+    return int(totals["rows"])
+
+
+def _may_shrink(request: Request) -> bool:
+    attempt = current_attempt()
+    return request.allow_shrink or (attempt is not None and attempt.allow_shrink)
+
+
+def _refuse(request: Request, loss: str, way_to_keep: str) -> BadQuery:
+    Steps.current.add_marker(f"{run_logs.SHRINK}{request.target}")
+    option = "--allow-shrink or allow_shrink=True" if is_scheduled() else "allow_shrink=True"
+    return BadQuery(
+        f"{loss}. Nothing was written. To erase those rows, pass {option}. To keep them, "
+        f"{way_to_keep}"
+    )
+
+
+def report_load(request: Request, job: str, removed: int, added: int) -> None:
     """Print the effect of an interval's write in the output of its run, and record it."""
     if not current_run():
         return
-    counts = f"removed {plural(removal.rows, 'row')} and added {plural(added, 'row')}"
+    counts = f"removed {plural(removed, 'row')} and added {plural(added, 'row')}"
     report = f"The job {job} {counts} in {request.target}."
     print(report, file=sys.stderr)
     Steps.current.add_marker(run_logs.LOADED + report)
-    if removal.shrinkage:
-        undo = describe_undo(cluster, request.target.tag, job, is_guarded=True)
-        report = f"{removal.shrinkage}. {undo}"
-        print(f"{report}\nIf that is intended, pass allow_shrink=True to write.", file=sys.stderr)
-        Steps.current.add_marker(run_logs.SHRUNK + report)
-    if removal.rows and not request.allow_shrink and was_read(table_id(request.target.location)):
+    if removed and not request.allow_shrink and was_read(table_id(request.target.location)):
         warn(
             f"this run has read {request.target}, which already had rows of its interval. A "
             "balance that builds on those rows has counted them twice. Compute it only from the "

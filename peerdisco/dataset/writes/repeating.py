@@ -6,9 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.runs.current import Steps, current_attempt, is_scheduled
+from peerdisco.client.runs.current import current_attempt, is_scheduled, uses_interval
 from peerdisco.client.table_ids import table_id
-from peerdisco.client.warnings import warn
 from peerdisco.dataset.execution.running import pin_listings
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
@@ -16,7 +15,9 @@ from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Union
 from peerdisco.dataset.plan.sql_steps import Filter, Sort
 from peerdisco.dataset.sources.listing import Listing
-from peerdisco.spec.reports import run_logs
+from peerdisco.dataset.writes.reloading import has_only_own_rows
+from peerdisco.dataset.writes.table import Table
+from peerdisco.errors import BadQuery
 from peerdisco.spec.writing.write_target import WriteTarget
 
 
@@ -72,18 +73,17 @@ def keeps_all_rows(rows: Node, target: WriteTarget) -> bool:
     return len(readers) == 1 and readers[0].source is not None
 
 
-def warn_of_first_append(target: WriteTarget) -> None:
-    """Warn if a schedule's first run appends all history to a table that already has rows."""
+def check_first_append(table: Table, target: WriteTarget) -> None:
+    """Raise BadQuery if a schedule's first run would append all history to earlier rows."""
     attempt = current_attempt()
-    if (
-        attempt is not None
-        and not attempt.since
-        and Steps.current.has_marker(run_logs.INTERVAL_USED)
-    ):
-        warn(
-            f"this run's interval has no start, but {target} already has rows. If they "
-            f"come from the same source, they are now doubled. To take over an existing table, "
-            "add the schedule with --since"
+    if attempt is None or not attempt.schedule or attempt.since:
+        return
+    parts = [table.parts[path] for path in table.paths_with_rows]
+    if not has_only_own_rows(parts) and uses_interval():
+        raise BadQuery(
+            f"the run's interval has no start, so this append could double the rows that {target} "
+            "already has. Nothing was written. Set a start with `peerdisco schedule add --replace "
+            "--since TIME`"
         )
 
 

@@ -41,7 +41,10 @@ DEFAULT_MODE: Any = _Default(REPLACE)
 
 @dataclass(frozen=True)
 class Request:
-    """The validated arguments of a write. If `condition` is set, `mode` is `REPLACE_WHERE`."""
+    """The validated arguments of a write. If `condition` is set, `mode` is `REPLACE_WHERE`.
+
+    `guard` says what the commit of a write without a mode must keep; see `forgotten_mode.py`.
+    """
 
     target: WriteTarget
     format: str
@@ -54,6 +57,7 @@ class Request:
     allow_shrink: bool
     row_group_rows: int | None = None
     is_from_csv: bool = False
+    guard: str = ""
 
     @property
     def is_plain(self) -> bool:
@@ -64,7 +68,8 @@ class Request:
     def output_options(self) -> dict[str, Any]:
         """The options of the job that writes the target's files."""
         options = {"output": self.target.location, "output_format": self.format}
-        return options | ({"row_group_rows": self.row_group_rows} if self.row_group_rows else {})
+        optional = {"row_group_rows": self.row_group_rows, "output_guard": self.guard}
+        return options | {name: value for name, value in optional.items() if value}
 
 
 def build_request(
@@ -89,7 +94,7 @@ def build_request(
         format=_choose_format(target, file_format),
         partition_by=_check_partition_columns(partition_by),
         mode=str.__str__(mode) if replace_where is None else REPLACE_WHERE,
-        is_mode_given=mode is not DEFAULT_MODE,
+        is_mode_given=mode is not DEFAULT_MODE or replace_where is not None,
         key=tuple(check_column_names("key", key)) if key else (),
         condition=None if replace_where is None else _parse_condition(replace_where),
         evolve_schema=evolve_schema,

@@ -23,7 +23,6 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
 from peerdisco.client.runs.appends import announce_file
-from peerdisco.client.runs.current import has_interval
 from peerdisco.client.runs.rewrites import classified_write
 from peerdisco.client.simulating import check_write
 from peerdisco.client.table_ids import table_id
@@ -35,7 +34,7 @@ from peerdisco.dataset.sources.files import list_files, list_locations
 from peerdisco.dataset.sources.folders import is_plain_folder, path_of
 from peerdisco.dataset.sources.formats import EXCEL
 from peerdisco.dataset.sources.listing import Listing
-from peerdisco.dataset.writes import notices, repeating
+from peerdisco.dataset.writes import forgotten_mode, notices, reloading, repeating
 from peerdisco.dataset.writes.committing import (
     add_partition_step,
     build_snapshot,
@@ -88,7 +87,6 @@ def _write_table(
     run: Run, rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]
 ) -> Job:
     check_target(run.cluster, request.target)
-    notices.warn_if_temporary(request, options.get("peer") or peer)
     if request.mode != REPLACE and is_from_csv(rows):
         request = dataclasses.replace(request, is_from_csv=True)
         rows = keep_csv_strings(rows, Table(run.cluster, request.target))
@@ -103,22 +101,26 @@ def _write_table(
     if request.mode in MERGES:
         return merge(rows, peer, request, options, listings)
     write_parts = partial(_write_parts, request=request, listings=listings)
-    if request.mode == REPLACE_PARTITIONS and has_interval() and not is_cleanup:
+    removes_rows = not (is_cleanup or repeating.keeps_all_rows(rows, request.target))
+    if request.mode == REPLACE_PARTITIONS and removes_rows and reloading.is_guarded_load(request):
         return load_partitions(rows, peer, request, options, write_parts)
     return write_parts(run, rows)
 
 
 def _write_parts(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
+    if not (request.is_mode_given or listings):
+        guard = forgotten_mode.choose_guard(run.cluster, rows, request)
+        request = dataclasses.replace(request, guard=guard)
     rows = add_partition_step(rows, request.partition_by)
     notices.warn_if_later_parts_stay(run.cluster, request, listings)
     if request.mode == REPLACE:
-        is_suspect = notices.may_have_forgotten_mode(run.cluster, request)
-        job = _replace(run, rows, request, listings)
-        if is_suspect:
-            notices.warn_of_replacement(run.cluster, request.target, job.name)
+        with forgotten_mode.reporting_refusal(request.target):
+            job = _replace(run, rows, request, listings)
     else:
         job = _add(run, rows, request, listings)
     note_own_write(job, request, listings)
+    if not listings:
+        reloading.note_own_rows(job.name)
     return job
 
 
@@ -187,9 +189,9 @@ def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) ->
         change = replace(change, is_repeatable=True)
     if request.mode != APPEND and repeating.keeps_all_rows(rows, request.target):
         change = replace(change, keeps_all_rows=True)
+    if request.mode == APPEND and not change.is_repeatable:
+        repeating.check_first_append(table, request.target)
     result = commit(run, rows, request, layout, change)
-    if request.mode == APPEND and table.paths_with_rows and not change.is_repeatable:
-        repeating.warn_of_first_append(request.target)
     if known is None:
         notices.warn_of_missing_columns(request.target, layout, result.schema)
     return result.job

@@ -181,8 +181,6 @@ def _follow_runs(cursor: Cursor, view: ScheduleView, reports: list[Report]) -> C
         has_failed = run.state is not RunState.DONE
         event = Event.FAILED if has_failed else Event.SUCCEEDED
         reports.append(Report(event, view.name, run.name, run.error, run.is_backfill))
-        if run.shrinks:
-            reports.append(Report(Event.SHRUNK, view.name, run.name, run.shrink_report))
         if not run.is_backfill:  # A backfill says nothing about the schedule's own intervals.
             if is_troubled and not has_failed:
                 reports.append(Report(Event.RECOVERED, view.name, run.name))

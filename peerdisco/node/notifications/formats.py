@@ -13,7 +13,6 @@ _DISCORD_SUPPRESS_EMBEDS = 1 << 2
 _CARD_SCHEMA = "http://adaptivecards.io/schemas/adaptive-card.json"
 _NO_FAILURES = (
     Event.SUCCEEDED,
-    Event.SHRUNK,
     Event.RECOVERED,
     Event.TOLERANCE_RESTORED,
     Event.TEST,

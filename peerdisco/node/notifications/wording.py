@@ -28,13 +28,6 @@ _SENTENCES: dict[str, tuple[str, str]] = {
     ),
     Event.RECOVERED: ("The schedule `{schedule}` has recovered", "Its latest run has succeeded."),
     Event.SUCCEEDED: ("A {kind} of the schedule `{schedule}` has succeeded", ""),
-    Event.SHRUNK: (
-        "A run of the schedule `{schedule}` has replaced an earlier load with fewer rows",
-        (
-            "If that is intended, pass `allow_shrink=True` to `write`. For the run's output, run "
-            "`peerdisco run --attach {run}`."
-        ),
-    ),
     Event.TOLERANCE_LOST: (
         "The cluster has lost its fault tolerance",
         "Stop no other node, and see `peerdisco status`.",

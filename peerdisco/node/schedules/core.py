@@ -44,7 +44,7 @@ HISTORY_RUNS_MIN = 20
 HELD_TABLES_MAX = 6
 TABLE_CHARACTERS_MAX = 100
 ERROR_CHARACTERS_MAX = 300
-SHRINK_REPORT_BYTES_MAX = 500
+OMISSION = " [...] "
 OVERDUE_AFTER_S = 900.0
 FUTURE_S_MAX = 3600.0
 """A recorded time that is further in the future comes from a wrong clock, and is ignored."""
@@ -86,7 +86,6 @@ class Outcome(NamedTuple):
         doubled_tables: The tables that would contain duplicate rows if the run were repeated.
         has_rewritten, shrinking_table: See `HoldView`.
         loads: See `ScheduledRunView`.
-        shrink_reports: A report for each write that has replaced an earlier load with fewer rows.
     """
 
     state: RunState
@@ -100,7 +99,6 @@ class Outcome(NamedTuple):
     has_rewritten: bool = False
     shrinking_table: str = ""
     loads: int = 0
-    shrink_reports: tuple[str, ...] = ()
 
 
 # Times.
@@ -185,15 +183,11 @@ def follow_clock(schedule: Schedule, now: Now) -> Schedule:
 # Runs.
 
 
-def begin_run(
-    schedule: Schedule, name: str, now: Now, contents: Contents, *, reports_shrinks: bool = False
-) -> Schedule:
+def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Schedule:
     """Return the schedule with a newly started run. Call this only if a run is due.
 
     Unless the run is a backfill, it satisfies all pending reasons to run at once: cron times,
     changes of the watched tag, manual triggers and retries.
-
-    `reports_shrinks` says whether all nodes support `Feature.SHRINK_REPORTS`.
     """
     if schedule.backfills and _is_turn_of_backfill(schedule, now):
         interval = schedule.backfills[0]
@@ -218,15 +212,7 @@ def begin_run(
         repeats=schedule.repeats + 1 if is_repeat else 0,
         allow_shrink=False,
     )
-    follows_success = any(run.state is RunState.DONE for run in schedule.regular_runs[:1])
-    run = Run(
-        name,
-        cause,
-        since,
-        max(since, time),
-        allow_shrink=schedule.allow_shrink,
-        follows_success=follows_success and reports_shrinks,
-    )
+    run = Run(name, cause, since, max(since, time), allow_shrink=schedule.allow_shrink)
     return _add_run(covered, run)
 
 
@@ -305,12 +291,9 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
         duration_s=math.ceil(outcome.duration_s),
         appends=bool(outcome.doubled_tables),
         loads=outcome.loads,
-        shrinks=len(outcome.shrink_reports),
-        shrink_report=_join_reports(outcome.shrink_reports),
     )
-    # The register has room for only one error and one report.
+    # The register has room for only one error.
     earlier = [replace(other, error="") if error else other for other in schedule.runs[1:]]
-    earlier = [replace(other, shrink_report="") if run.shrinks else other for other in earlier]
     ended = replace(schedule, runs=(run, *earlier), active=None)
     if not run.is_backfill:
         ended = replace(ended, error=error)
@@ -327,16 +310,6 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
     return ended
 
 
-def _join_reports(reports: tuple[str, ...]) -> str:
-    """Join as many whole reports as fit, since half of a command could do something else."""
-    joined = ""
-    for report in reports:
-        longer = f"{joined}; {report}" if joined else report
-        if len(longer.encode(errors="replace")) <= SHRINK_REPORT_BYTES_MAX:
-            joined = longer
-    return joined
-
-
 def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
     """Return a failed run's error, with a warning if its appended rows may get duplicated."""
     warning = ""
@@ -344,7 +317,15 @@ def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
     if outcome.error and outcome.appended_tables and is_repeated:
         tables = few(outcome.appended_tables)[:TABLE_CHARACTERS_MAX]
         warning = f" (it had appended to {tables}: check that the next run skips those rows)"
-    return outcome.error[: ERROR_CHARACTERS_MAX - len(warning)] + warning
+    return _shorten(outcome.error, ERROR_CHARACTERS_MAX - len(warning)) + warning
+
+
+def _shorten(error: str, characters_max: int) -> str:
+    """Omit the middle of a long error, because its end usually says what to do."""
+    if len(error) <= characters_max:
+        return error
+    start = error[: characters_max // 3] + OMISSION
+    return start + error[len(start) - characters_max :]
 
 
 def withdraw_run(schedule: Schedule) -> Schedule:
@@ -523,8 +504,6 @@ def _describe_run(run: Run) -> ScheduledRunView:
         version=run.version,
         duration=run.duration_s,
         loads=run.loads,
-        shrinks=run.shrinks,
-        shrink_report=run.shrink_report,
     )
 
 

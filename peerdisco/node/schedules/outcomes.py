@@ -37,7 +37,7 @@ async def find_outcome(
 
     Raises StillWriting, JobUnreachable and storage errors.
     """
-    state, error = _classify(run)
+    state, error = classify_run(run)
     _, journal = await ports.tags.entries(run_logs.journal_tag(run.name))
     entries = [urls[0] for urls in reversed(journal)]
     refused = frozenset(run_logs.find_markers(entries, run_logs.REFUSED))
@@ -65,12 +65,12 @@ async def find_outcome(
         has_rewritten=any(append.is_rewrite for append in doubling),
         shrinking_table="".join(run_logs.find_markers(entries, run_logs.SHRINK)[-1:]),
         loads=len(run_logs.find_markers(entries, run_logs.LOADED)),
-        shrink_reports=tuple(run_logs.find_markers(entries, run_logs.SHRUNK)),
     )
     return outcome, doubling
 
 
-def _classify(run: JobStatus) -> tuple[RunState, str]:
+def classify_run(run: JobStatus) -> tuple[RunState, str]:
+    """Return the state and the error of a run that has ended."""
     if run.status is JobPhase.READY:
         return RunState.DONE, ""
     if run.status is JobPhase.KILLED or run.error is None:

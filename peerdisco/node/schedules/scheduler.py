@@ -26,14 +26,14 @@ from peerdisco.node.coordination.state.record_messages import JobRecord, RecordS
 from peerdisco.node.schedules import core, requests
 from peerdisco.node.schedules.clock import read_clocks
 from peerdisco.node.schedules.core import Now, Outcome
-from peerdisco.node.schedules.outcomes import StillWriting, find_outcome
+from peerdisco.node.schedules.outcomes import StillWriting, classify_run, find_outcome
 from peerdisco.node.schedules.state import Schedule
 from peerdisco.node.schedules.store import ScheduleStore
 from peerdisco.node.schedules.watched_tags import WatchedTags
 from peerdisco.node.status.schedule_alerts import encode_alerts
 from peerdisco.spec.job_names import job_name
 from peerdisco.spec.reports import run_logs
-from peerdisco.spec.wire_versions import Feature, common_wire, supporting_nodes, supports
+from peerdisco.spec.wire_versions import Feature, common_wire, supporting_nodes
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.rest.schedules import RunState
@@ -97,6 +97,13 @@ class Scheduler:
         self._last_watcher = ""
         ports.rpc.serve(WAKE, self._on_wake)
         jobs.before_run_purge = self._record_before_purge
+
+    async def read_error(self, run: str) -> str:
+        """Return the full error of a run that has ended, or "" if the run cannot be read."""
+        try:
+            return classify_run((await self._jobs.archived(run)).status)[1]
+        except (NoSuchJob, JobUnreachable, *STORAGE_ERRORS):
+            return ""
 
     async def now(self) -> Now:
         """Estimate the current time from several nodes' clocks. Raises StorageError."""
@@ -232,8 +239,7 @@ class Scheduler:
         chain = await self._measure_chain(name, schedule.definition.when) if is_only_tag else 0
         schedule = replace(schedule, chain=chain)
         run = job_name(name, now.earliest, self._entropy)
-        reports = supports(common_wire(self.ports.members.wires()), Feature.SHRINK_REPORTS)
-        return core.begin_run(schedule, run, now, contents, reports_shrinks=reports)
+        return core.begin_run(schedule, run, now, contents)
 
     async def _measure_chain(self, name: str, tag: str) -> int:
         """Return the length of the chain of scheduled runs that led to a tag's latest change.
@@ -301,7 +307,6 @@ class Scheduler:
             timezone=timezone,
             schedule=name,
             allow_shrink=run.allow_shrink,
-            follows_success=run.follows_success,
         )
         spec = replace(
             pack.spec, name=run.name, submitted_at=0.0, temporary_tag="", parent_run="", run=info

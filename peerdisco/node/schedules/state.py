@@ -67,7 +67,9 @@ class Run(Message, frozen=True, array_like=True):
         appends: Whether repeating the run's appends would duplicate rows, or None if that is
             unknown.
         is_purged: Whether the run's job is deleted, or is listed in `Schedule.old_runs`.
-        allow_shrink, follows_success: See `RunInfo`.
+        allow_shrink: See `RunInfo`.
+
+    Stored runs may have three further values, so a new field must not take their positions.
     """
 
     name: str
@@ -84,9 +86,6 @@ class Run(Message, frozen=True, array_like=True):
     is_purged: bool = False
     allow_shrink: bool = False
     loads: int = 0
-    follows_success: bool = False
-    shrinks: int = 0
-    shrink_report: str = ""
 
 
 class Interval(Message, frozen=True, array_like=True):

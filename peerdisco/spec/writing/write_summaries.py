@@ -8,6 +8,10 @@ from __future__ import annotations
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import APPEND, REPLACE_PARTITIONS, REPLACE_WHERE, UPSERT
 
+_REPLACED_PARTITIONS = "replaced partitions"
+_DELETED = "deleted"
+_REWROTE = "rewrote the table"
+
 
 def summarize_write(change: TableChange | None, written_rows: int | None) -> str:
     """Describe a write, given the number of rows in its new files, if that is known."""
@@ -15,16 +19,28 @@ def summarize_write(change: TableChange | None, written_rows: int | None) -> str
     if change.mode == APPEND:
         return f"appended {_rows(written_rows)}"
     if change.mode == REPLACE_PARTITIONS:
-        return f"replaced partitions with {_rows(written_rows)}"
+        return f"{_REPLACED_PARTITIONS} with {_rows(written_rows)}"
     # A merge also rewrites the rows that stay, so the client counts the added and removed rows.
     if change.mode == UPSERT:
         replaced = f", replacing {change.replaced_rows:,}" if change.replaced_rows else ""
         return f"upserted {_rows(change.new_rows)}{replaced}"
     if change.mode == REPLACE_WHERE:
         if change.new_rows == 0:
-            return f"deleted {_rows(change.replaced_rows)}"
+            return f"{_DELETED} {_rows(change.replaced_rows)}"
         return f"replaced {_rows(change.replaced_rows)} with {_rows(change.new_rows)}"
+    if change.snapshot is not None:
+        return f"{_REWROTE} with {_rows(written_rows)}"
     return f"replaced the table with {_rows(written_rows)}" if written_rows else ""
+
+
+def adds_rows(summary: str) -> bool:
+    """Return True unless a write to a part of a table has only deleted or replaced partitions."""
+    return not summary.startswith((_REPLACED_PARTITIONS, _DELETED))
+
+
+def is_rewrite(summary: str) -> bool:
+    """Return True if a write has replaced a table with rows that it computed from that table."""
+    return summary.startswith(_REWROTE)
 
 
 def _rows(count: int | None) -> str:

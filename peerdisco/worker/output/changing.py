@@ -28,6 +28,7 @@ from peerdisco.spec.table_changes import (
     in_partitions,
     parse_part_path,
 )
+from peerdisco.spec.writing.output_guards import APPENDED, parts_with_rows
 from peerdisco.spec.writing.written_output import (
     SUCCESS,
     TEMPORARY,
@@ -140,8 +141,17 @@ class ChangedFolder(Folder):
         yield from self._move_in({path: parts[path] for path in plan.added}, prepared)
         self._require(plan.added, self._present())
         if not self._is_done():
+            self._track_appends(plan, attempt)
             listing = "".join(f"{path}\n" for path in sorted(plan.removed))
             self._save(f"{WRITES}/{self._record}", listing.encode(), attempt)
+
+    def _track_appends(self, plan: Plan, attempt: int) -> None:
+        """Record whether the table will have appended rows, which a compaction would hide."""
+        if self._write.replaces_all:
+            with self._explained():
+                self._store.remove([f"{WRITES}/{APPENDED}"])
+        elif self._write.change.mode == APPEND and parts_with_rows(plan.added):
+            self._save(f"{WRITES}/{APPENDED}", b"", attempt)
 
     def _plan(self, claim: Claim, parts: Mapping[str, str]) -> Plan:
         """Determine what the commit would change.

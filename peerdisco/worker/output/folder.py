@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.spec.reports.library_notes import WHERE_NEEDED
 from peerdisco.spec.table_changes import parse_part_path
+from peerdisco.spec.writing import output_guards
 from peerdisco.spec.writing.table_folders import is_marker, is_partition
 from peerdisco.spec.writing.written_output import (
     SUCCESS,
@@ -183,6 +184,18 @@ class Folder:
         if objection := self._foreign([*paths, *(f"{TEMPORARY}/{entry}" for entry in staged)]):
             raise BadFunctions(objection)
         return list(filter(is_part, names))
+
+    def check_guard(self, guard: str, new: Sequence[str]) -> None:
+        """Raise BadFunctions if the `new` parts would erase what `guard` protects."""
+        if guard != output_guards.ROWS and not self.has_ledger():
+            return
+        with self._explained():
+            ledger = read_ledger(self._store)
+        if self._is_committed():  # Another attempt has passed this check.
+            return
+        has_appends = output_guards.APPENDED in ledger.records
+        if loss := output_guards.describe_loss(guard, ledger.parts, new, has_appends=has_appends):
+            raise BadFunctions(loss)
 
     def _foreign(self, paths: Sequence[str]) -> str:
         """Return an error message if any of these files was not written by a job, or else ""."""

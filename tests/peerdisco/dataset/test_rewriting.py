@@ -116,10 +116,10 @@ def test_a_reload_needs_as_many_rows_for_the_period_that_was_loaded(kind, partit
 
 def test_an_empty_source_cannot_erase_whole_days_but_rows_can_expire(monkeypatch):
     start, end = (datetime(2026, 1, day, 2, tzinfo=UTC) for day in (1, 3))
-    monkeypatch.setattr(reloading, "has_interval", lambda: True)  # as in `peerdisco run --since`
+    monkeypatch.setattr(reloading, "uses_interval", lambda: True)  # as in `peerdisco run --since`
     monkeypatch.setattr(reloading, "find_bounds", lambda: (start, end))
     days(1, 2).write(OLD)
-    with pytest.raises(BadQuery, match="has 2 rows"):
+    with pytest.raises(BadQuery, match="would remove 2 rows"):
         from_items([]).write(OLD, replace_where="created >= '2026-01-01'")
     from_items([]).write(OLD, replace_where="created < '2026-01-02'")
     assert read(OLD).collect()["n"] == [2]

@@ -81,7 +81,21 @@ class SchedulesApi:
         schedule = await self._read(name)
         with translate_storage_errors("the schedules"):
             view = _describe(name, schedule, await self._scheduler.now())
-        return replace(view, options=await self._programs.list_options(schedule.definition.pack))
+        view = replace(view, options=await self._programs.list_options(schedule.definition.pack))
+        return await self._complete_error(view)
+
+    async def _complete_error(self, view: ScheduleView) -> ScheduleView:
+        """Replace a shortened error with the full error of its run, if that run can be read."""
+        failed = next((run for run in view.runs if core.OMISSION in run.error), None)
+        error = await self._scheduler.read_error(failed.name) if failed else ""
+        if failed is None or not error:
+            return view
+        completed = replace(failed, error=mask_credentials(error))
+        return replace(
+            view,
+            error=completed.error if view.error == failed.error else view.error,
+            runs=tuple(completed if run is failed else run for run in view.runs),
+        )
 
     async def _read(self, name: str) -> Schedule:
         with translate_storage_errors("the schedules"):

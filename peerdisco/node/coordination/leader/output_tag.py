@@ -12,6 +12,7 @@ from peerdisco.node.coordination.state.parts.commit import list_written_blobs
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write
+from peerdisco.spec.writing.output_guards import Refusal, check_partitions
 from peerdisco.spec.writing.write_summaries import summarize_write
 from peerdisco.spec.writing.written_output import PATHS, final_parts, part_names
 from peerdisco_common.codec import decode
@@ -66,7 +67,7 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
                 await _compare_and_swap(ports, state, write, paths, make_entries, write.first_job)
                 return None
         await _compare_and_swap(ports, state, write, paths, make_entries, spec.name)
-    except (BadName, Denied, Limit, NoSuchBlob, Misfit) as error:
+    except (BadName, Denied, Limit, NoSuchBlob, Misfit, Refusal) as error:
         return TaskError(ErrorKind.USER, f"cannot write the output {spec.output}: {error}")
     return None
 
@@ -93,7 +94,8 @@ async def _compare_and_swap(
         names = [file.name if file else "" for file in map(file_name, entries)]
         try:
             removed, added = write.in_tag(names, paths)
-        except Misfit:
+            check_partitions(spec.output_guard, removed, added)
+        except (Misfit, Refusal):
             if await _has_written(tags, tag, spec.name):
                 return  # An earlier coordinator wrote the tag, and another job has replaced it.
             raise

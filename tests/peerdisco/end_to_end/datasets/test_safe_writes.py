@@ -1,7 +1,6 @@
 """Rewrites, upserts and `replace_where` beside other writes, and after failures."""
 
 import datetime as dt
-import re
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
@@ -276,15 +275,6 @@ def test_a_merge_that_is_resumed_twice_applies_once(tag, tmp_path, options):
         tag.append((1, 1, 12), mode="replace_partitions")
 
 
-def test_a_forgotten_mode_prints_the_command_that_undoes_it(tag, peerdisco, three):
-    with pytest.warns(UserWarning, match="built by appends") as caught:
-        tag.new((9, 9, 90)).write(tag.target)
-    tag.new((8, 8, 80)).write(tag.target)
-    command = re.search(r"run: peerdisco (.*)", str(caught[0].message))[1]
-    peerdisco(*command.split(), peer=three[0].http)
-    assert [(1, 1, 10), (2, 2, 20)] == tag.rows()
-
-
 def test_rows_of_an_earlier_version_can_be_written_back(tag):
     version = tag.tag().version
     tag.append((3, 3, 30), mode="replace")
@@ -378,15 +368,6 @@ def test_csv_keys_that_look_like_numbers_keep_their_text(cluster, tmp_path):
             unsafe.write(target, mode="append", **INLINE)
     found = dict(read(target, peer=cluster).collect(**INLINE).rows())
     assert {"1.1": 1, "A7": 2, "1.10": 3, "2.50": 4} == found
-
-
-@pytest.mark.ci
-def test_a_forgotten_mode_is_noticed_after_daily_loads_and_a_compaction(tag):
-    tag.target = new_tag()
-    tag.new((1, 1, 10)).write(tag.target, replace_where="day = 1", **BY_DAY)
-    tag.rewrite(tag.read())
-    with pytest.warns(UserWarning, match="ddfs revert"):
-        tag.new((2, 2, 20)).write(tag.target, **BY_DAY)
 
 
 @pytest.mark.ci

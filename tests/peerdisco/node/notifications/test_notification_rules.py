@@ -63,15 +63,6 @@ def test_successes_are_reported_on_request():
     assert observer.see(view("failed", "done")) == ["failed 0", "succeeded 1", "recovered 1"]
 
 
-def test_a_smaller_snapshot_is_reported_once_with_its_command():
-    observer, done = Observer(), view("done")
-    run = replace(done.runs[0], shrinks=1, shrink_report="run: peerdisco ddfs revert open 1")
-    shrunk = replace(done, runs=(run,))
-    assert [observer.see(shrunk), observer.see(shrunk)] == [["shrunk 0"], []]
-    assert run.shrink_report in build_notification(observer.state.outbox.waiting[0], "").text
-    assert not observer.state.has_problem
-
-
 def test_each_hold_is_reported_even_if_it_precedes_the_webhook():
     observer = Observer(held := view("failed", held="why"))
     assert [observer.see(held), observer.see(held)] == [["held 0"], []]

@@ -2,15 +2,14 @@
 
 import re
 import shlex
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 
 import pytest
 from click.testing import CliRunner
 
 import peerdisco
-from peerdisco.cli.ddfs import ddfs
 from peerdisco.cli.schedule import schedule as schedule_commands
-from peerdisco.client.errors import PeerdiscoError, Refused
+from peerdisco.client.errors import BadInput, PeerdiscoError, Refused
 from tests.peerdisco.end_to_end.conftest import wait_until
 from tests.peerdisco.node.schedules.conftest import fetch
 
@@ -195,37 +194,39 @@ def rows(*days):
     return from_items([{"created": time, "day": time.date()} for time in created], tasks=1)
 def load(new):
     if sys.argv[2] == "dates":
-        new.write(target, replace_where=f"day >= '{start.date()}'")
+        first, last = new.agg(first="min(day)", last="max(day)").take(1)[0].values()
+        new.write(target, replace_where=f"day between '{first}' and '{last}'")
     else:
         (new if sys.argv[2] == "folder" else new.filter(night)).write(target, **BY_DAY)
 target = f"file://{folder}/days/" if sys.argv[2] == "folder" else "tag://days"
 load(rows(2, 2))
-load(rows(2, 2, 3))
-load(rows(2, 3, 4, 4, 4))
+load(rows(2, 3))
+load(rows(1))
 """
 
 
 @pytest.mark.ci("partitions")
 @pytest.mark.parametrize("kind", ["dates", "partitions", "folder"])
-def test_other_ways_to_replace_an_interval_are_checked_too(cluster, add, tmp_path, kind):
-    add(START + OTHER_LOADS, tmp_path, kind, since=datetime(2020, 1, 2, 2, tzinfo=UTC))
+def test_a_load_may_remove_only_the_rows_of_its_own_run(cluster, add, tmp_path, kind):
+    target = f"file://{tmp_path}/days/" if kind == "folder" else "tag://days"
+    earlier = {"created": datetime.fromisoformat("2020-01-01 09:00"), "day": date(2020, 1, 1)}
+    peerdisco.from_items([earlier], peer=cluster).write(target, partition_by="day")
+    add(START + OTHER_LOADS, tmp_path, kind, since=datetime(2020, 1, 1, 2, tzinfo=UTC))
     view = fail(cluster)
-    assert re.search(r"has 3 rows.* only 2 ", view.error)
+    assert re.search(r"would remove 1 row of .*allow_shrink=True.*replace_where$", view.error)
     assert view.held
     printed = peerdisco.Run(view.runs[0].name, cluster).printed()
-    assert b"removed 2 rows and added 3 rows" in b"".join(data for _, data in printed)
-    target = f"file://{tmp_path}/days/" if kind == "folder" else "tag://days"
+    assert b"removed 2 rows and added 2 rows" in b"".join(data for _, data in printed)
     assert peerdisco.read(target, peer=cluster).count() == 3
 
 
 SNAPSHOT = """
-day = peerdisco.run_interval().end.date()
 folder, kind = sys.argv[1:]
+day = (peerdisco.run_time() if kind == "no interval" else peerdisco.run_interval().end).date()
 tickets = peerdisco.read(f"file://{folder}/export.csv", schema={"id": int}).select("id")
 today = tickets.with_columns(day=peerdisco.sql("$day::date", day=day))
-target = f"file://{folder}/open/" if kind == "folder" else "tag://open"
 options = {"mode": "replace_partitions", "partition_by": "day", "allow_shrink": kind == "allowed"}
-today.write(target, **({"replace_where": f"day = '{day}'"} if kind == "where" else options))
+today.write("tag://open", **({"replace_where": f"day = '{day}'"} if kind == "where" else options))
 """
 
 
@@ -236,52 +237,74 @@ def rebuild_snapshot(cluster, add, folder, kind, program=SNAPSHOT):
     export(folder, 1, 3)
 
 
-@pytest.mark.ci("partitions")
-@pytest.mark.parametrize("kind", ["partitions", "where", "allowed"])
-def test_a_snapshot_may_shrink_and_can_be_restored(cluster, add, command, nodes, tmp_path, kind):
+@pytest.mark.parametrize("kind", ["allowed", "no interval"])
+def test_a_snapshot_may_shrink_if_allowed_or_without_an_interval(cluster, add, tmp_path, kind):
     rebuild_snapshot(cluster, add, tmp_path, kind)
-    run = cluster.schedules.trigger("load", wait=True).runs[0]
+    cluster.schedules.trigger("load", wait=True)
     assert column(cluster, "open", "id") == [1, 3]
-    printed = b"".join(data for _, data in peerdisco.Run(run.name, cluster).printed()).decode()
-    if kind == "allowed":
-        assert (run.shrinks, "undo" in printed + command("show load")) == (0, False)
-        return
-    pattern = r"had 3 rows .* now has 2\. .* peerdisco ddfs (revert .*)"
-    (undo,) = re.findall(pattern, printed)
-    assert re.findall(pattern, command("show load")) == [undo]
-    assert undo in fetch(nodes[0], "/schedules/load")
-    for is_first in (True, False):  # The command never undoes a later change.
-        result = CliRunner().invoke(ddfs, undo.split(), env={"PEERDISCO": nodes[0].address})
-        assert (result.exit_code == 0) == is_first
-        assert column(cluster, "open", "id") == [1, 2, 3]
 
 
-@pytest.mark.parametrize("reason", ["folder", "empty", "contains", "persist", "failure", "rerun"])
-def test_any_other_smaller_snapshot_is_refused(cluster, add, tmp_path, reason):
-    kind = "where" if reason in ("empty", "contains") else reason
-    declared = """with_columns(t=peerdisco.sql("$t", t=peerdisco.run_interval().start))"""
-    declared += ".filter(peerdisco.run_interval().contains('t'))"
-    steps = {"contains": declared, "persist": f"{declared}.persist()"}
-    program = SNAPSHOT.replace('select("id")', steps[reason]) if reason in steps else SNAPSHOT
-    rebuild_snapshot(cluster, add, tmp_path, kind, program)
-    if reason == "empty":
-        export(tmp_path)
-    elif reason == "failure":
-        (tmp_path / "export.csv").unlink()
-        assert not fail(cluster).held
-        export(tmp_path, 1, 3)
-    elif reason == "rerun":
-        run = cluster.schedules.trigger("load", wait=True).runs[0]
-        export(tmp_path, 1)
-        with pytest.raises(PeerdiscoError, match="Nothing was written"):
-            peerdisco.Run(cluster.rerun(run.name), cluster).wait()
-        return
-    assert fail(cluster).held
+@pytest.mark.parametrize("ids", [(), (4,), (4, 5, 6, 7)], ids=["empty", "fewer", "more"])
+def test_any_other_snapshot_is_refused_and_loses_no_interval(cluster, add, tmp_path, ids):
+    rebuild_snapshot(cluster, add, tmp_path, "where")
+    since = cluster.schedules.show("load").since
+    export(tmp_path, *ids)
+    view = fail(cluster)
+    assert (view.state, view.since, column(cluster, "open", "id")) == ("held", since, [1, 2, 3])
+
+
+def test_compactions_deletions_and_unions_need_no_permission(cluster, add, tmp_path):
+    rows = [{"id": number, "shop": number % 2} for number in range(4)]
+    peerdisco.from_items(rows, peer=cluster).write("tag://orders", partition_by="shop")
+    program = """
+BY_SHOP = {"mode": "replace_partitions", "partition_by": "shop"}
+read("orders").filter("shop = 1").write("tag://orders", **BY_SHOP)
+read("orders").union(from_items([{"id": 4, "shop": 0}])).write("tag://orders", **BY_SHOP)
+from_items([]).write("tag://orders", replace_where="id = 1")
+sale.select("id", shop="7").filter("false").write("tag://orders", replace_where="id = 2")
+sale.select("id", shop="0").filter("false").write("tag://orders", **BY_SHOP)
+"""
+    add(START + program, tmp_path, since=datetime(2020, 1, 1, tzinfo=UTC))
+    cluster.schedules.trigger("load", wait=True)
+    assert column(cluster, "orders", "id") == [0, 3, 4]
+
+
+def test_rows_that_a_run_has_only_copied_are_not_its_own(cluster, add, tmp_path):
+    rows = [{"id": 7, "amount": 30}, {"id": 1, "amount": 5}]
+    peerdisco.from_items(rows, tasks=1, peer=cluster).write("tag://orders")
+    program = """
+sale.write("tag://orders", mode="upsert", key="id")
+sale.write("tag://orders", replace_where="amount = 30")
+"""
+    add(START + program, tmp_path, since=datetime(2020, 1, 1, tzinfo=UTC))
+    assert "would remove 2 rows" in fail(cluster).error
+    assert column(cluster, "orders", "id") == [1, 7]
+
+
+@pytest.mark.ci
+def test_a_first_append_needs_a_start_if_the_table_has_other_rows(cluster, add, tmp_path):
+    export(tmp_path, 1, 2)
+    program = f'{START}{EXPORT}.write("tag://orders", mode="append")'
+    peerdisco.read(tmp_path / "export.csv", peer=cluster).write("tag://orders")
+    add(f"{program}\n", tmp_path)
+    assert "--since TIME" in fail(cluster).error
+    since = datetime.now(UTC)
+    add(program, tmp_path, replace=True, since=since)
+    export(tmp_path, 3)
+    cluster.schedules.trigger("load", wait=True)
+    with pytest.raises(BadInput, match=r"Leave out --since.*backfill"):
+        add(program, tmp_path, replace=True, since=since)
+    assert column(cluster, "orders", "id") == [1, 2, 3]
+
+
+def test_a_first_run_may_append_twice_to_a_new_table(cluster, add, tmp_path):
+    add(START + 'sale.write("tag://orders", mode="append")\n' * 2, tmp_path)
+    cluster.schedules.trigger("load", wait=True)
+    assert column(cluster, "orders", "id") == [1, 1]
 
 
 INCREMENTAL = """
 import subprocess
-interval = peerdisco.run_interval()
 orders = peerdisco.read(f"file://{{sys.argv[1]}}/export.csv")
 def ask_child():
     code = "import peerdisco; print(peerdisco.run_interval().start)"
@@ -298,12 +321,9 @@ new.with_columns(day="created::date").write(
 )
 """
 SELECTIONS = {
-    "unpacked": "start, end = interval; new = since(start)",
-    "parameter": 'new = orders.filter(peerdisco.sql("created >= $t", t=interval.start))',
-    "percent": """new = orders.filter("created >= '%s' and created < '%s'" % interval)""",
-    "task": 'new = orders.filter(lambda row: row["created"] >= interval.start)',
+    "unpacked": "start, end = peerdisco.run_interval(); new = since(start)",
     "child": "new = since(ask_child())",
-    "restart": "new = since(peerdisco.once(lambda: interval.start)); restart()",
+    "restart": "new = since(peerdisco.once(lambda: peerdisco.run_interval().start)); restart()",
     "child and restart": "new = since(peerdisco.once(ask_child)); restart()",
 }
 
@@ -314,9 +334,9 @@ def test_a_second_load_of_a_day_does_not_erase_the_first(cluster, add, tmp_path,
     export(tmp_path, 1, 2, 3)
     add(INCREMENTAL.format(SELECTIONS[way]), tmp_path, since=datetime(2020, 1, 1, tzinfo=UTC))
     cluster.schedules.trigger("load", wait=True)
-    export(tmp_path, 4)
+    export(tmp_path, 4, 5, 6, 7)
     view = fail(cluster)
-    assert re.search(r"has 3 rows.* only 1 .*--allow-shrink.*allow_shrink=True", view.error)
+    assert re.search(r"would remove 3 rows.*--allow-shrink.*allow_shrink=True", view.error)
     assert (view.state, column(cluster, "orders", "id")) == ("held", [1, 2, 3])
 
 
@@ -327,7 +347,7 @@ if os.path.exists(f"{folder}/crash"):
     os.remove(f"{folder}/crash")
     os.kill(os.getpid(), 9)
 """
-    rebuild_snapshot(cluster, add, tmp_path, "partitions", SNAPSHOT + ending)
+    rebuild_snapshot(cluster, add, tmp_path, "no interval", SNAPSHOT + ending)
     (tmp_path / "crash").touch()
     run = cluster.schedules.trigger("load", wait=True).runs[0]
     assert peerdisco.Run(run.name, cluster).details().attempts == 2
