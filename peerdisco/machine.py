@@ -769,6 +769,8 @@ class Machine:
         memo_store: Returns the store for memoized results, given their name and owner. If this is
             None, they are stored in tags.
         program_environment: For an embedded node, returns its program's environment variables.
+        check_tag: Is called with a tag's name and `is_change` before each use of the tag. An
+            embedded node may raise TagRefused.
         meter: Measures the CPU time and memory of the node and its tasks.
         memory_levels: Returns the free memory under each limit that applies to the node. The result
             is empty if that is unknown.
@@ -799,6 +801,7 @@ class Machine:
     build: str = ""
     memo_store: Callable[[str, str], MemoStore] | None = None
     program_environment: Callable[[], Mapping[str, str]] | None = None
+    check_tag: Callable[..., None] = lambda *_, **__: None
     meter: Meter = field(default_factory=NoMeter)
     memory_levels: Callable[[], Sequence[MemoryLevel]] = tuple
     proxy_for: Callable[[URL], URL | None] = lambda _: None

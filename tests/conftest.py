@@ -7,8 +7,10 @@ never do (the reason says so) may be left out.
 """
 
 import asyncio
+import atexit
 import gc
 import inspect
+import itertools
 import os
 import shutil
 import sys
@@ -50,6 +52,11 @@ if MEMORY.is_dir() and shutil.disk_usage(MEMORY).free > 4 << 30:
     # Nodes wait for the disk most of the time: each write is synced.
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))
 
+_state = tempfile.TemporaryDirectory(
+    prefix="peerdisco-state-", dir=os.getenv("PYTEST_DEBUG_TEMPROOT")
+)
+atexit.register(_state.cleanup)
+_state_numbers = itertools.count()
 _shared = ExitStack()
 _nodes = []
 """Two nodes that the tests of one folder share."""
@@ -68,6 +75,11 @@ if _worker := os.environ.get("PYTEST_XDIST_WORKER"):
 free_ports._recent_ports = deque()  # never twice: clients remember which cluster was at an address
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
+
+
+def pytest_runtest_logstart():
+    """Give each test its own place for the tags of programs without a cluster."""
+    os.environ["XDG_STATE_HOME"] = f"{_state.name}/{next(_state_numbers)}"
 
 
 @pytest.fixture(scope="module", autouse=True)

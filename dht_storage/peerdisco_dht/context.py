@@ -41,6 +41,8 @@ class StorageContext:
             tokens can be verified but not read back.
         is_ephemeral: True if this node may vanish at any time, so that its copies never count.
         is_internal_tag: Returns True for the name of a system tag, which keeps no earlier versions.
+        check_tag: Is called with a tag's name and `is_change` before each use of the tag, and may
+            raise TagRefused.
         all_keep_versions: Returns True if all nodes run a release that keeps versions of tags.
     """
 
@@ -57,6 +59,7 @@ class StorageContext:
     token_key: bytes = b""
     is_ephemeral: bool = False
     is_internal_tag: Callable[[str], bool] = lambda _name: False
+    check_tag: Callable[..., None] = lambda *_, **__: None
     all_keep_versions: Callable[[], bool] = lambda: True
 
     @cached_property

@@ -14,6 +14,10 @@ class BadName(StorageError, ValueError):
     """A tag, attribute or blob name is invalid. Nothing was changed."""
 
 
+class TagRefused(BadName):
+    """This node does not serve the tag, for the reason in the message. Nothing was changed."""
+
+
 class NoSuchTag(StorageError, LookupError):
     """There is no tag of that name, or it was deleted. Nothing was changed."""
 

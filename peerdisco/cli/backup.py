@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from peerdisco.cli.lazy import Group
-from peerdisco.cli.output import Printer, client_command, progress_line, warnings_printed
+from peerdisco.cli.output import Printer, progress_line, storage_command, warnings_printed
 from peerdisco.cli.signals import exit_on_signals
 from peerdisco_common.plural import plural
 from peerdisco_common.units import duration, size
@@ -121,7 +121,7 @@ def backup() -> None:
 @_patterns
 @_exclude
 @_tokens
-@client_command
+@storage_command
 def create(backups: Backups, cluster: Cluster, output: Printer, **options: Any) -> None:
     """Back up all tags, or those that match a PATTERN.
 
@@ -158,7 +158,7 @@ def create(backups: Backups, cluster: Cluster, output: Printer, **options: Any) 
     is_flag=True,
     help="Restore protected tags without protection if no token is given.",
 )
-@client_command
+@storage_command
 def restore(backups: Backups, cluster: Cluster, output: Printer, **options: Any) -> None:
     """Restore the tags of a backup, or those that match a PATTERN.
 

@@ -221,13 +221,21 @@ def client_command(function: Callable[..., None]) -> Callable[..., None]:
 
     The decorated function receives the arguments `cluster` and `output`.
     """
+    return _with_cluster(function, uses_local_tags=False)
 
+
+def storage_command(function: Callable[..., None]) -> Callable[..., None]:
+    """Like `client_command`, but without a cluster the command uses this machine's local tags."""
+    return _with_cluster(function, uses_local_tags=True)
+
+
+def _with_cluster(function: Callable[..., None], *, uses_local_tags: bool) -> Callable[..., None]:
     @peer_command
     @wraps(function)
     def command(*args: Any, peer: str | None, **options: Any) -> None:
-        from peerdisco.client.resolve import find
+        from peerdisco.client.resolve import find, find_tags
 
-        function(*args, cluster=find(peer), **options)
+        function(*args, cluster=find_tags(peer) if uses_local_tags else find(peer), **options)
 
     return command
 

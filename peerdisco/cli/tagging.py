@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from peerdisco.cli.output import client_command
+from peerdisco.cli.output import storage_command
 from peerdisco_common.urls import has_scheme
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def tag_command(function: Callable[..., None]) -> Callable[..., None]:
         callback=hide_argument,
         help="The tag's token. Other users of this machine can see this option in the process "
         "list, so prefer $DDFS_READ_TOKEN and $DDFS_WRITE_TOKEN.",
-    )(client_command(command))
+    )(storage_command(command))
 
 
 prefix_option = click.option(

@@ -1,8 +1,7 @@
 """Starts a one-node cluster inside the client's process, on request or if no other is found.
 
-The node has its own thread, its own event loop and a temporary data directory. When the process
-exits, the node stops and its data is deleted. It has no fault tolerance, and prints a notice when
-it starts.
+The node has its own thread and its own event loop, and stops when the process exits. It has no
+fault tolerance, and prints a notice when it starts. Next: `peerdisco/node/startup/embedded.py`.
 """
 
 from __future__ import annotations
@@ -15,14 +14,14 @@ from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.garbage import paused_collection
 
 
-def start(*, is_asked_for: bool = False) -> Address:
+def start(*, is_temporary: bool, is_asked_for: bool) -> Address:
     """Start the node and return its HTTP address. Raises PeerdiscoError if it fails to start."""
     require_node_platform("an embedded node")
     # Importing the daemon loads the whole product; programs that use a cluster never do.
     with paused_collection():
-        from peerdisco.node.startup.daemon import start_embedded
+        from peerdisco.node.startup.embedded import start_lasting, start_temporary
 
-        node = start_embedded()
+        node = start_temporary() if is_temporary else start_lasting(is_asked_for=is_asked_for)
     at_exit(node.close)
     why = "" if is_asked_for else "PEERDISCO is not set and this machine runs no node; "
     sys.stderr.write(

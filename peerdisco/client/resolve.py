@@ -2,14 +2,16 @@
 
 The sources are tried in this order: `peer=`, the environment variable PEERDISCO, `peer` in a
 configuration file, Disco's variable DISCO_MASTER, this machine's node on 127.0.0.1:8989, and an
-embedded node that ends with this process. `:embedded:` always selects the embedded node. Equal
-values share one `Cluster`. A local node with an open port requires a token, which the user who runs
-that node finds in `identity/client`.
+embedded node that ends with this process, but keeps its tags (`host/local_tags.py`). `:local:`
+always selects that node, and `:embedded:` selects a node whose tags are temporary. Equal values
+share one `Cluster`. A local node with an open port requires a token, which the user who runs that
+node finds in `identity/client`.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, lru_cache, partial
@@ -20,6 +22,7 @@ import msgspec
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NoCluster, NotFound, WrongCluster
+from peerdisco.client.tagging.tagnames import TAG_NAME
 from peerdisco.client.target import LOCAL, BadPeer, Target, parse_target
 from peerdisco.client.tokens import Tokens
 from peerdisco.client.transport.connection import (
@@ -30,7 +33,7 @@ from peerdisco.client.transport.connection import (
 )
 from peerdisco.client.transport.forking import ModuleLock, renew_in_children
 from peerdisco.client.transport.session import Session
-from peerdisco.host import own_client
+from peerdisco.host import local_tags, own_client
 from peerdisco.host.configuration import PEER, read_configuration
 from peerdisco.host.streams import open_standard_streams
 from peerdisco_common.addresses import Address, format_address
@@ -40,7 +43,10 @@ if TYPE_CHECKING:
 
 VARIABLE, DISCO_VARIABLE = "PEERDISCO", "DISCO_MASTER"
 EMBEDDED = ":embedded:"
-"""The value of `peer` that asks for an embedded node. No host can have this name."""
+"""The value of `peer` that asks for a temporary embedded node. No host can have this name."""
+NO_CLUSTER = ":no-cluster:"
+"""An internal value of `peer` for the embedded node that a program without a cluster receives."""
+_EMBEDDED_PEERS = (EMBEDDED, local_tags.PEER, NO_CLUSTER)
 PROBE_TIMEOUT_S = 10.0
 """A generous timeout, since data would be lost in an embedded node if a busy node seemed absent."""
 CLUSTERS_MAX = 16
@@ -49,8 +55,8 @@ Peer = str | Cluster | None
 """A cluster, its address or client string, or None for the default."""
 
 _starting = ModuleLock()
-_started: list[Cluster] = []
-"""A list that holds the embedded node's cluster once the node has been started."""
+_started: dict[bool, Cluster] = {}
+"""The embedded nodes that have been started, keyed by whether their tags are temporary."""
 
 
 def connect(peer: Peer = None) -> Cluster:
@@ -58,11 +64,13 @@ def connect(peer: Peer = None) -> Cluster:
 
     Without `peer`, the first of these is used: the `PEERDISCO` variable, `peer` in a configuration
     file, the `DISCO_MASTER` variable, a node on this machine, or an embedded node that stops with
-    this process. The call sends no request, except to check whether a node runs on this machine.
+    this process. The embedded node keeps its tags for later programs. The call sends no request,
+    except to check whether a node runs on this machine.
 
     Args:
         peer: The `host:port` of any node, or a client string from `peerdisco token`. Pass
-            `":embedded:"` to start an embedded node even if another node is running.
+            `":local:"` to start the embedded node even if another node is running, or
+            `":embedded:"` for an embedded node whose tags are deleted at exit.
 
     Raises:
         BadPeer: `peer` is neither an address nor a client string.
@@ -80,8 +88,8 @@ def connect(peer: Peer = None) -> Cluster:
     open_standard_streams()  # before a socket takes the descriptor of a closed stream
     text = (peer or _read_peer_setting()).strip()
     with _starting:
-        if text == EMBEDDED:
-            return _get_embedded(is_asked_for=True)
+        if text in _EMBEDDED_PEERS:
+            return _get_embedded(text)
         find_one = partial(_cluster, _with_own_token(parse_target(text))) if text else _default
         if find_one().session.is_replaced:
             # Objects of the old cluster keep failing; new ones use the cluster that is there now.
@@ -96,7 +104,7 @@ def would_start_node(peer: Peer) -> bool:
 
     Raises NoCluster, as `connect` does.
     """
-    if peer or _read_peer_setting() or _started or _default.cache_info().currsize:
+    if peer or _read_peer_setting() or False in _started or _default.cache_info().currsize:
         return False
     return _find_local_node() is None
 
@@ -109,7 +117,7 @@ class LazyCluster(Cluster):
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
-        self.ends_with_us = peer == EMBEDDED
+        self.ends_with_us = peer in _EMBEDDED_PEERS
         self.renew()
         renew_in_children(self)
 
@@ -127,14 +135,15 @@ class LazyCluster(Cluster):
         return would_start_node(self._peer) or self.session.is_embedded
 
     def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:
-        # A pattern such as `*.csv` is first looked up as a tag. A new node would have no tags.
-        if would_start_node(self._peer):
+        # A pattern such as `*.csv` is first looked up as a tag. That must not start a node.
+        is_pattern = not TAG_NAME.fullmatch(name)
+        if is_pattern and would_start_node(self._peer):
             raise NotFound(HTTPStatus.NOT_FOUND, f"there is no tag {name}")
         return super().attributes(name, token=token)
 
 
 def find(peer: Peer = None) -> Cluster:
-    """Return a client like `connect`, but never start an embedded node."""
+    """Return a client like `connect`, but start an embedded node only for `:local:`."""
     if isinstance(peer, Cluster):
         return peer
     text = (peer or _read_peer_setting()).strip()
@@ -143,6 +152,8 @@ def find(peer: Peer = None) -> Cluster:
             f"the peer is {EMBEDDED}, a node that exists only within one program: name a cluster, "
             "or the address that a running program has printed"
         )
+    if text == local_tags.PEER:
+        return connect(text)
     if text:
         return _cluster(_with_own_token(parse_target(text)))
     with suppress(TimeoutError):
@@ -151,12 +162,19 @@ def find(peer: Peer = None) -> Cluster:
     return _cluster(Target((LOCAL,)))
 
 
+def find_tags(peer: Peer = None) -> Cluster:
+    """Return a client like `find`, or for the tags that programs without a cluster have stored."""
+    if not (peer or _read_peer_setting()) and local_tags.has_tags():
+        return connect()
+    return find(peer)
+
+
 def configured_peer() -> str:
     """Return the peer that the environment or a configuration file names.
 
-    The result is '' if no peer is set, or if the setting is `:embedded:`.
+    The result is '' if no peer is set, or if the setting selects an embedded node.
     """
-    return "" if (text := _read_peer_setting()) == EMBEDDED else text
+    return "" if (text := _read_peer_setting()) in _EMBEDDED_PEERS else text
 
 
 def _read_peer_setting() -> str:
@@ -246,7 +264,12 @@ def _verify_local_node(address: Address, fingerprint: str) -> bool:
 
 @lru_cache(maxsize=1)
 def _default() -> Cluster:
-    return _find_local_node() or _get_embedded()
+    node = _find_local_node()
+    if node is None:
+        return _get_embedded(NO_CLUSTER)
+    if hidden_tags := local_tags.describe_hidden_tags():
+        sys.stderr.write(f"peerdisco: {hidden_tags}\n")
+    return node
 
 
 def _find_local_node() -> Cluster | None:
@@ -272,14 +295,16 @@ def _find_local_node() -> Cluster | None:
     return None
 
 
-def _get_embedded(*, is_asked_for: bool = False) -> Cluster:
-    if not _started:
+def _get_embedded(peer: str) -> Cluster:
+    is_temporary = peer == EMBEDDED
+    if is_temporary not in _started:
         from peerdisco.client.embedded import start
 
-        _started.append(_cluster(Target((start(is_asked_for=is_asked_for),))))
-        _started[0].ends_with_us = True
-        _started[0].session.is_embedded = True
-    return _started[0]
+        address = start(is_temporary=is_temporary, is_asked_for=peer != NO_CLUSTER)
+        cluster = _started[is_temporary] = _cluster(Target((address,)))
+        cluster.ends_with_us = True
+        cluster.session.is_embedded = True
+    return _started[is_temporary]
 
 
 @lru_cache(maxsize=CLUSTERS_MAX)

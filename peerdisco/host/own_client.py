@@ -54,14 +54,19 @@ def read_saved(port: int) -> Iterator[str]:
     with contextlib.suppress(RuntimeError):
         paths.append(_link_path(port))
     with contextlib.suppress(ConfigurationError, OSError):
-        entry = None if os.environ.get("PEERDISCO_DATA") else read_configuration().get("data")
-        paths.append(data_directory(str(entry.value) if entry else None) / CLIENT_PATH)
+        paths.append(default_data_directory() / CLIENT_PATH)
     for path in dict.fromkeys((*paths, SYSTEM_DIRECTORY / CLIENT_PATH)):
         try:
             text = path.read_text("utf-8")
         except (OSError, ValueError):
             continue
         yield text
+
+
+def default_data_directory() -> Path:
+    """Return the directory that `peerdisco` uses without options. Raises ConfigurationError."""
+    entry = None if os.environ.get("PEERDISCO_DATA") else read_configuration().get("data")
+    return data_directory(str(entry.value) if entry else None)
 
 
 def is_this_machine(host: str) -> bool:

@@ -391,6 +391,7 @@ class Node:
             token_key=self.identity.secret.tag_token_key,
             is_ephemeral=self.config.is_ephemeral,
             is_internal_tag=is_internal_tag,
+            check_tag=self._machine.check_tag,
             all_keep_versions=lambda: all_keep_versions(
                 self.membership.members(), self.storage.layout
             ),

@@ -118,7 +118,7 @@ class Collector:
             pause_s = usual_s
             if self.is_first() or self._must_take_over:
                 try:
-                    if not await self._is_due():
+                    if not await self.is_due():
                         self._must_take_over = False
                         continue
                     if (await self.collect()).failed:
@@ -200,7 +200,7 @@ class Collector:
         nodes = [node.id for node in self._context.layouts.layout.nodes if node.id in alive]
         return nodes[:1] == [self._context.me]
 
-    async def _is_due(self) -> bool:
+    async def is_due(self) -> bool:
         """Return True if the latest collection failed, or began at least one interval ago.
 
         The interval is shorter while a node is low on space.

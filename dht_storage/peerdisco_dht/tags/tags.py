@@ -471,7 +471,7 @@ class Tags:
 
     async def history(self, name: str, *, caller: Caller = ANONYMOUS) -> TagHistory:
         """Return the latest changes of a tag, which may be deleted but still restorable."""
-        head = open_content(name, await self._router.read(PREFIX + check_name(name)))
+        head = open_content(name, await self._read(name))
         head = _check_readable(name, head, caller)
         return TagHistory(name, head.owner, head.history)
 
@@ -500,6 +500,10 @@ class Tags:
         names = tuple(name.removeprefix(PREFIX) for name in page.names)
         following = page.next.removeprefix(PREFIX) if page.next is not None else None
         return TagPage(names, following, page.missing)
+
+    def check_listing(self, prefix: str) -> None:
+        """Raise TagRefused if this node does not serve the tags that begin with `prefix`."""
+        self._context.check_tag(prefix, is_change=False)
 
     async def list_blob_ids(self, head: TagHead) -> Sequence[str]:
         """Return the IDs of all blobs that a tag needs.
@@ -616,6 +620,7 @@ class Tags:
         return Comparison(version=version, removed=len(removed), is_equal=is_equal, delta=delta)
 
     async def _write(self, name: str, action: Message, op_id: OpId | None) -> TagInfo:
+        self._context.check_tag(name, is_change=True)
         encoded = encode(action)
         at = int(self._context.wall_time())
         if op_id:
@@ -636,9 +641,13 @@ class Tags:
             return None
         return keep(token, self._context.entropy(SALT_BYTES), self._context.token_key)
 
-    async def _read_as(self, name: str, caller: Caller, *, stale_ok: bool) -> tuple[int, TagHead]:
+    async def _read(self, name: str, *, stale_ok: bool = False) -> RegisterValue:
+        self._context.check_tag(check_name(name), is_change=False)
         read = self._router.read_stale if stale_ok else self._router.read
-        value = await read(PREFIX + check_name(name))
+        return await read(PREFIX + name)
+
+    async def _read_as(self, name: str, caller: Caller, *, stale_ok: bool) -> tuple[int, TagHead]:
+        value = await self._read(name, stale_ok=stale_ok)
         head = open_content(name, value)
         if head is not None and head.deleted:
             raise TagDeleted(name)
@@ -646,8 +655,7 @@ class Tags:
 
     async def _head(self, name: str, *, stale_ok: bool) -> tuple[int, TagHead | None]:
         """Read a tag's version and stored state. The state is None for a missing or deleted tag."""
-        read = self._router.read_stale if stale_ok else self._router.read
-        value = await read(PREFIX + name)
+        value = await self._read(name, stale_ok=stale_ok)
         head = open_content(name, value)
         return value.version, head if head is not None and not head.deleted else None
 

@@ -29,7 +29,6 @@ from peerdisco_dht.tags.head import (
     open_content,
 )
 from peerdisco_dht.tags.tags import (
-    PREFIX,
     RACE_PAUSE_S,
     OpId,
     SegmentStore,
@@ -237,7 +236,7 @@ class VersionedTags(Tags):
         raise self._make_not_kept_error(name, change.version - 1)
 
     async def _read_head(self, name: str) -> tuple[int, TagHead]:
-        value = await self._router.read(PREFIX + check_name(name))
+        value = await self._read(name)
         head = open_content(name, value)
         if head is None:
             raise NoSuchTag(name)

@@ -34,7 +34,7 @@ from peerdisco.client.backup.restoring import TagRestorer
 from peerdisco.client.backup.selection import TagSelection
 from peerdisco.client.ddfs import DDFS
 from peerdisco.client.errors import BadInput, Incomplete, PeerdiscoError
-from peerdisco.client.resolve import Peer, find
+from peerdisco.client.resolve import Peer, find_tags
 from peerdisco.client.warnings import warn
 from peerdisco_common.plural import plural
 
@@ -87,7 +87,7 @@ class Backups:
                 tags are included. The tags that jobs create for themselves are included only by a
                 pattern that starts with `disco:`.
             exclude: Patterns of tags to skip.
-            peer: The `host:port` of any node, or a client string. No embedded node is started.
+            peer: The `host:port` of any node, or a client string.
             tokens: A mapping from patterns to the tokens of protected tags. The default token is
                 `DDFS_READ_TOKEN`.
             progress: A function that receives the report so far. It is called from different
@@ -127,7 +127,7 @@ class Backups:
             overwrite: Whether to replace existing tags that differ from the backup. By default,
                 such tags are left unchanged and reported as problems.
             unprotected: Whether to restore protected tags without protection if no token is given.
-            peer: The `host:port` of any node, or a client string. No embedded node is started.
+            peer: The `host:port` of any node, or a client string.
             tokens: A mapping from patterns of the original tag names to new tokens for protected
                 tags. The default token is `DDFS_WRITE_TOKEN`.
             progress: A function that receives the report so far, as for `create`.
@@ -357,12 +357,8 @@ def _id_of(files: DDFS) -> str:
 
 
 def _files(peer: Peer) -> DDFS:
-    """Return a DDFS client for an existing cluster.
-
-    An embedded node is never started, because it would lose the restored data when the program
-    exits.
-    """
-    return DDFS(find(peer))
+    """Return a DDFS client for an existing cluster, or for the existing local tags."""
+    return DDFS(find_tags(peer))
 
 
 def _raise_if_incomplete(report: Report, otherwise: str) -> Report:

@@ -6,12 +6,14 @@ The third form is Disco's way to pass a token with a name. Such a URL is never s
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
 from peerdisco.errors import PeerdiscoError
 from peerdisco_common.urls import TAG, split_token, tag_name, tag_url
 
+TAG_NAME = re.compile(r"[\w@:-]+")
 READ_TOKEN_VARIABLE, WRITE_TOKEN_VARIABLE = "DDFS_READ_TOKEN", "DDFS_WRITE_TOKEN"
 
 TagLike = str | Iterable[str]

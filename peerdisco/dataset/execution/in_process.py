@@ -22,7 +22,7 @@ from peerdisco.client.errors import NotFound
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.planning import collect_arguments
 from peerdisco.client.local_jobs import LOCAL_JOBS
-from peerdisco.client.resolve import EMBEDDED, Peer, would_start_node
+from peerdisco.client.resolve import NO_CLUSTER, Peer, would_start_node
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import deferred_warnings, warn
 from peerdisco.dataset.execution.finished import Result, build_result
@@ -95,7 +95,7 @@ def compute_here(
     if inline_job is None:
         return None
     status = inline_job.job(name)
-    result = build_result(Job(name, EMBEDDED), inline_job.cluster, status, plan, "")
+    result = build_result(Job(name, NO_CLUSTER), inline_job.cluster, status, plan, "")
     LOCAL_JOBS.add(status, partial(_publish, result, label))
     return result
 
@@ -105,7 +105,7 @@ def _publish(result: Result, label: Label) -> None:
 
     The copying job takes the name of the job that computed the rows.
     """
-    job = Job(result.job.name, EMBEDDED)
+    job = Job(result.job.name, NO_CLUSTER)
     try:
         job.status()  # An interrupted call may have submitted the job.
     except NotFound:
@@ -125,7 +125,7 @@ def _run_discreetly(name: str, arguments: dict[str, Any]) -> InlineJob | None:
         if not is_free:
             return None
         try:
-            job = InlineJob(EMBEDDED, name, arguments | {"runner": "inline"}, is_discreet=True)
+            job = InlineJob(NO_CLUSTER, name, arguments | {"runner": "inline"}, is_discreet=True)
         except TimeoutError:  # An alarm of the program has expired.
             raise
         except QUERY_ERRORS:

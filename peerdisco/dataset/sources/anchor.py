@@ -15,8 +15,8 @@ from pathlib import Path
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.jobs.inputs import Input, NamedPath, TableFile
+from peerdisco.client.tagging.tagnames import TAG_NAME
 from peerdisco.dataset.sources.files import pin_files
-from peerdisco.dataset.sources.listing import TAG_NAME
 from peerdisco.spec.writing.table_folders import name_in_table
 from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.urls import TAG, has_scheme

@@ -7,7 +7,6 @@ exactly the listed parts, instead of leaving the expansion of the tag to the nod
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -18,7 +17,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input, ProtectedEntry, find_inputs
 from peerdisco.client.jobs.output import committed_parts, parts_by_table
 from peerdisco.client.table_ids import table_id
-from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
+from peerdisco.client.tagging.tagnames import TAG_NAME, default_token, istag, parse_tag
 from peerdisco.dataset.sources.files import pin_files
 from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.writing.written_output import is_tag
@@ -26,8 +25,6 @@ from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import FILE, TAG, is_foreign
 
 Entries = Sequence[Sequence[str]]
-
-TAG_NAME = re.compile(r"[\w@:-]+")
 
 
 @dataclass(eq=False)

@@ -17,7 +17,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadInput, NotFound, Refused
+from peerdisco.client.errors import BadInput, Refused
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataflow.remembered import remembered_rows
@@ -73,11 +73,9 @@ def remembered_source(location: object, peer: Peer) -> Source | None:
     read = Read(decoding.as_read, True)
     try:
         inputs: list[Input] = [location] if CODE in cluster.attributes(name) else []
-    except NotFound:
+    except Refused:  # If a token is missing, for example, the ordinary path gives a better error.
         runs = FolderMemoStore(name).listing().runs if cluster.ends_with_us else ()
         inputs = [folder_of(name) / run for run in runs]
-    except Refused:  # For example, a token is missing. The ordinary path gives a better error.
-        return None
     return Source(location, inputs, read, remembered_rows) if inputs else None
 
 

@@ -1,6 +1,6 @@
 """Stores memoized results as local files, for programs that use an embedded node.
 
-The tags of such a node disappear when its program ends.
+Only one program at a time can use the tags of such a node, but all programs share these files.
 """
 
 from __future__ import annotations

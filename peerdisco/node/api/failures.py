@@ -25,6 +25,7 @@ from peerdisco_dht.errors import (
     StorageError,
     StorageFull,
     TagDeleted,
+    TagRefused,
     Unavailable,
 )
 
@@ -36,6 +37,7 @@ _TRANSLATIONS: tuple[tuple[type[Exception], Callable[[str], errors.ApiError]], .
     (NoSuchTag, lambda name: errors.NotFound(f"tag {name!r} does not exist")),
     (Denied, errors.TagTokenNeeded),
     (NoSuchBlob, lambda blob: errors.NotFound(f"blob {blob} does not exist on any reachable node")),
+    (TagRefused, errors.Conflict),
     (BadName, errors.BadRequest),
     (Conflict, errors.Conflict),
     (Limit, errors.TooLarge),

@@ -137,7 +137,7 @@ class Retention:
         update_warning: Callable[[bool], Awaitable[None]],
     ) -> None:
         self._update_warning = update_warning
-        self._uploads = StrayUploads(ports, config.upload_s)
+        self.uploads = StrayUploads(ports, config.upload_s)
         self._ports = ports
         self._jobs = jobs
         self._is_first = is_first
@@ -176,7 +176,7 @@ class Retention:
                     has_work = await self.sweep()
                 await self._update_warning(is_off)
                 if is_first:
-                    await self._uploads.sweep()
+                    await self.uploads.sweep()
             except STORAGE_ERRORS as error:
                 logger.info("event=retention_unknown error=%s", error)
             # Only back off when idle. Otherwise, each pause would leave more for the next sweep.

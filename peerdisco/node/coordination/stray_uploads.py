@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from peerdisco.node.coordination.catalog.job_records import JobRecords
@@ -34,6 +35,7 @@ class StrayUploads:
     """
 
     def __init__(self, ports: Ports, interval_s: float) -> None:
+        self._ports = ports
         self._tags = ports.tags
         self._job_records = JobRecords(ports.registers)
         self._interval_s = interval_s
@@ -63,13 +65,27 @@ class StrayUploads:
                     self._suspects[tag] = version
 
         try:
-            after: str | None = ""
-            while after is not None:
-                page = await self._tags.list(INPUT_TAG, after=after)
-                await each(page.names, check)
-                after = page.next
+            await self._visit_uploads(check)
         finally:
             self._checked_at = loop.time()
+
+    async def delete_all(self) -> None:
+        """Permanently delete all uploads without a job. Call this only if no client can submit."""
+
+        async def delete(tag: str) -> None:
+            job = tag.removeprefix(INPUT_TAG)
+            if await self._is_stray(job):
+                await self._tags.delete(tag, now=True)
+                await self._ports.blobs.release_owners([job], self._ports.members.alive())
+
+        await self._visit_uploads(delete)
+
+    async def _visit_uploads(self, visit: Callable[[str], Awaitable[None]]) -> None:
+        after: str | None = ""
+        while after is not None:
+            page = await self._tags.list(INPUT_TAG, after=after)
+            await each(page.names, visit)
+            after = page.next
 
     async def _is_stray(self, job: str) -> bool:
         if _GENERATED.fullmatch(job) is None:  # users may have tags with the same prefix

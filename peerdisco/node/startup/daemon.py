@@ -1,24 +1,21 @@
 """Runs one node as a process, from its command-line options until a signal stops it.
 
-The command `peerdisco` calls `run`, which blocks until the node has stopped. `start_embedded`
-instead runs a one-node cluster in a thread of a client's process. The checks before a node starts
-are in `startup.py`, and the node's components are in `node.py`.
+The command `peerdisco` calls `run`, which blocks until the node has stopped. The checks before a
+node starts are in `startup.py`, and the node's components are in `node.py`. `embedded.py` instead
+runs a node in a thread of a client's process.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import dataclasses
 import logging
 import os
 import platform
 import shlex
-import shutil
 import signal
 import sqlite3
 import sys
-import tempfile
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -45,8 +42,8 @@ from peerdisco.errors import (
     StoreFailed,
     UnwritableDirectory,
 )
+from peerdisco.host import local_tags
 from peerdisco.host.data_directory import data_directory
-from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware.client_port import choose_host_beside
 from peerdisco.host.hardware.own_address import (
     advertised_address,
@@ -67,7 +64,6 @@ from peerdisco.host.own_build import own_build
 from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco.host.processes.deployer import host_deployer
 from peerdisco.host.service_manager import ServiceManager
-from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 from peerdisco.host.worker_user import worker_user
 from peerdisco.machine import CorruptStore, Machine, Setting
 from peerdisco.node.access.client_access import local_users
@@ -77,9 +73,10 @@ from peerdisco.node.joining.seed_joiner import known_addresses
 from peerdisco.node.node import Node, run_node
 from peerdisco.node.recovery.advice import advise_rejoining
 from peerdisco.node.runner.config import NICENESS_MAX
-from peerdisco.node.startup.capacity import configure_capacity, read_embedded_options
+from peerdisco.node.startup.capacity import configure_capacity
 from peerdisco.node.startup.client_file import maintain_client_file
 from peerdisco.node.startup.invitation import Invitation, accept_invitation, read_invitation
+from peerdisco.node.startup.local_directory import adopt_local_tags, take_over
 from peerdisco.node.startup.settings import parse_settings, setting_lookup
 from peerdisco.node.startup.startup import (
     check_names,
@@ -108,8 +105,6 @@ STOP_TIMEOUT_S = 5.0
 STOP_CUT_SHORT = "stop_cut_short"
 """The last log event of a node that did not stop in time."""
 
-EMBEDDED_START_TIMEOUT_S = 20.0
-EMBEDDED_STOP_TIMEOUT_S = 10.0
 NICENESS = "execution.niceness"
 
 
@@ -182,6 +177,9 @@ def run(options: Options) -> int:
     Raises PeerdiscoError if the node cannot start.
     """
     root = data_directory(options.data)
+    is_invited = options.join or options.join_file or options.secret_file or options.seeds
+    if options.stores and not (options.data or is_invited or _is_ephemeral(options)):
+        adopt_local_tags(root)
     log = set_up_logging(
         options.log_level, options.log_format, predict_node_name(root, options.name)
     )
@@ -195,6 +193,7 @@ def run(options: Options) -> int:
     setting = setting_lookup(parse_settings(options.settings))
     try:
         with claim_directory(root):
+            take_over(root)
             user = worker_user(options.worker_user, root) if options.worker_user else None
             with (
                 host_machine(
@@ -237,6 +236,10 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
     def announce(node: Node) -> None:
         write_client_file(node)
         _print(_build_welcome(node, root))
+        if node.config.http_port == DEFAULT_HTTP_PORT and options.data:
+            local_tags.remember_own_node(root)
+        if hidden_tags := local_tags.describe_hidden_tags():
+            _print(f"Note: {hidden_tags}.")
         manager.notify("READY=1")
         reduce_gc()
         keep_collecting_cycles()
@@ -253,14 +256,16 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
             find_host = partial(own_host, first=config.advertise[0], saved=others)
             machine = replace(machine, own_host=find_host)
         with maintain_client_file(root) as write_client_file:
-            await _run_node(machine, config, announce)
+            await run_with_local_token(machine, config, announce)
     except asyncio.CancelledError:
         if not stop_signals.is_stopping:
             raise
     return 0
 
 
-async def _run_node(machine: Machine, config: NodeConfig, on_ready: Callable[[Node], None]) -> None:
+async def run_with_local_token(
+    machine: Machine, config: NodeConfig, on_ready: Callable[[Node], None]
+) -> None:
     """Run a node until it is stopped.
 
     If the kernel cannot identify the user of a local connection, a token is saved for the programs
@@ -338,7 +343,7 @@ def _build_config(
     except BadToken as error:
         raise ConfigurationError(f"--advertise: {error}") from None
     advertised = (parse_address(options.advertise, peer_port)[0],) if options.advertise else ()
-    is_ephemeral = bool(options.ephemeral or options.exit_when_idle or options.exit_after)
+    is_ephemeral = _is_ephemeral(options)
     config = NodeConfig(
         name=choose_node_name(root, options.name),
         advertise=advertise,
@@ -366,6 +371,10 @@ def _build_config(
     return configure_capacity(
         config, options.slots, memory=options.memory, gpus=options.gpus, labels=options.labels
     )
+
+
+def _is_ephemeral(options: Options) -> bool:
+    return bool(options.ephemeral or options.exit_when_idle or options.exit_after)
 
 
 def _check_worker_user(options: Options, users: LocalUsers) -> None:
@@ -489,71 +498,3 @@ class _StopSignals:
 def _exit_after_timeout() -> NoReturn:
     logger.error("%s after_s=%.0f", STOP_CUT_SHORT, STOP_TIMEOUT_S)
     os._exit(0)
-
-
-class Embedded:
-    """A one-node cluster that runs in a thread of this process. Its data is deleted on `close`."""
-
-    def __init__(self) -> None:
-        try:
-            self._directory = Path(tempfile.mkdtemp(prefix="peerdisco-embedded-"))
-        except OSError as error:
-            raise PeerdiscoError(
-                f"cannot create the embedded node's data directory: {error.strerror}. Set "
-                "TMPDIR to a writable directory, or PEERDISCO to a running cluster."
-            ) from error
-        self._ready = threading.Event()
-        self._failure: BaseException | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._running: asyncio.Task[object] | None = None
-        self.http_address: Address = (LOOPBACK, 0)
-        self._thread = threading.Thread(target=self._run, name="peerdisco", daemon=True)
-        self._thread.start()
-        if not self._ready.wait(EMBEDDED_START_TIMEOUT_S) or self._failure is not None:
-            self.close()
-            raise PeerdiscoError(f"the embedded node did not start: {self._failure or 'timed out'}")
-
-    def close(self) -> None:
-        """Stop the node and delete its data. Calling this again is harmless."""
-        if self._loop is not None and self._running is not None:
-            with contextlib.suppress(RuntimeError):  # The event loop has already ended.
-                self._loop.call_soon_threadsafe(self._running.cancel)
-        self._thread.join(EMBEDDED_STOP_TIMEOUT_S)
-        shutil.rmtree(self._directory, ignore_errors=True)
-
-    def _run(self) -> None:
-        try:
-            # The user is waiting for these tasks, and no peer can suspect this node.
-            setting = setting_lookup({NICENESS: 0})
-            with host_machine(self._directory, setting, durable=False) as machine:
-                embedded = dataclasses.replace(
-                    machine,
-                    memo_store=lambda name, _: FolderMemoStore(name),
-                    program_environment=os.environ.copy,
-                )
-                asyncio.run(self._main(embedded))
-        except BaseException as error:
-            self._failure = error
-            self._ready.set()
-
-    async def _main(self, machine: Machine) -> None:
-        peer_port, http_port = free_ports(LOOPBACK, 2)
-        self.http_address = (LOOPBACK, http_port)
-        config = NodeConfig(
-            name="embedded",
-            advertise=(LOOPBACK, peer_port),
-            listen_host=LOOPBACK,
-            peer_port=peer_port,
-            http_port=http_port,
-            local=True,
-        )
-        config = configure_capacity(config, None, **read_embedded_options())
-        self._loop = asyncio.get_running_loop()
-        self._running = _get_current_task()
-        with contextlib.suppress(asyncio.CancelledError):
-            await _run_node(machine, config, lambda _: self._ready.set())
-
-
-def start_embedded() -> Embedded:
-    """Start a one-node cluster in this process. Raises PeerdiscoError when it cannot start."""
-    return Embedded()

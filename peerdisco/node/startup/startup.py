@@ -39,6 +39,18 @@ DISK_FAULTS = (errno.EROFS, errno.EIO, errno.ENOSPC)
 
 PORT_TRIES = 50
 PORT_STEP = 10
+LOCK_FILE = "lock"
+
+
+class DirectoryInUse(ConfigurationError):
+    """Another process, whose ID is `owner`, has locked a data directory."""
+
+    def __init__(self, root: Path, owner: str) -> None:
+        super().__init__(
+            f"the data directory {root} is in use by another peerdisco (process id {owner}). Give "
+            "each node its own directory with --data."
+        )
+        self.owner = owner
 
 
 @contextlib.contextmanager
@@ -53,9 +65,11 @@ def claim_directory(root: Path) -> Iterator[None]:
             _make_directory(root)
             # This first check keeps the lock file out of an unrelated directory.
             _check_format(root)
-            lock = os.open(root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            lock = os.open(root / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             stack.callback(os.close, lock)
             _lock(root, lock)
+            # A forked child of an embedded node's program would otherwise keep the lock.
+            stack.callback(fcntl.flock, lock, fcntl.LOCK_UN)
             for number in range(_check_format(root), FORMAT):
                 STEPS[number](root)
                 _save(root / FORMAT_FILE, f"peerdisco {number + 1}\n")
@@ -85,10 +99,7 @@ def _lock(root: Path, lock: int) -> None:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         owner = os.pread(lock, 20, 0).decode(errors="replace").strip() or "unknown"
-        raise ConfigurationError(
-            f"the data directory {root} is in use by another peerdisco (process id {owner}). Give "
-            "each node its own directory with --data."
-        ) from None
+        raise DirectoryInUse(root, owner) from None
     os.truncate(lock, 0)
     os.pwrite(lock, str(os.getpid()).encode(), 0)
 
@@ -111,7 +122,7 @@ def _check_format(root: Path) -> int:
     marker = root / FORMAT_FILE
     if not marker.exists():
         # Every new ext4 file system contains `lost+found`.
-        harmless = ("lock", FORMAT_FILE + NEW, "lost+found")
+        harmless = (LOCK_FILE, FORMAT_FILE + NEW, "lost+found")
         names = (entry.name for entry in root.iterdir())
         others = sorted(name for name in names if not (name in harmless or name.startswith(ASIDE)))
         if others:

@@ -14,7 +14,7 @@ import concurrent.futures.thread, sys, threading
 {before}
 from peerdisco import DDFS
 
-files = DDFS()
+files = DDFS(":embedded:")
 files.push("t", __file__)
 print(len(files.urls("t")))
 """

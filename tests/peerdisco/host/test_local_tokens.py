@@ -9,7 +9,7 @@ from peerdisco.client.errors import Refused
 from peerdisco.client.target import Target
 from peerdisco.client.transport.session import Session
 from peerdisco.host.local_tokens import publish_token, read_local_token
-from peerdisco.node.startup.daemon import start_embedded
+from peerdisco.node.startup.embedded import start_temporary
 from peerdisco.security.socket_owner import SocketOwners
 
 pytestmark = pytest.mark.ci
@@ -39,7 +39,7 @@ def test_programs_use_the_local_token_without_configuration(home, monkeypatch):
     """As on macOS: nothing is known of any connection."""
 
     monkeypatch.setattr(SocketOwners, "from_own_user", lambda *_: False)
-    node = start_embedded()
+    node = start_temporary()
     try:
         cluster = Cluster(Session(Target((node.http_address,))))
         assert ["embedded"] == [member.name for member in cluster.members()]

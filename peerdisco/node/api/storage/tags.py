@@ -245,6 +245,7 @@ class TagsApi:
         With `deleted`, this lists the deleted tags that can still be restored.
         """
         with translate_storage_errors("the tag list"):
+            self._storage.tags.check_listing(prefix)
             page = await self._storage.tags.list(prefix, after=after, limit=limit, deleted=deleted)
         return TagPage(
             names=tuple(page.names),

@@ -21,7 +21,7 @@ from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
 from peerdisco.errors import PeerdiscoError
-from peerdisco.node.startup.daemon import start_embedded
+from peerdisco.node.startup.embedded import start_temporary
 from peerdisco_common.addresses import Address
 from tests.peerdisco.end_to_end.conftest import ForkedDaemon, forked_daemons
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root
@@ -130,7 +130,7 @@ def test_a_task_can_use_its_node(node: DaemonProcess) -> None:
 
 @needs_root
 def test_an_embedded_node_serves_only_the_user_of_its_program() -> None:
-    node = start_embedded()
+    node = start_temporary()
     try:
         assert 200 == ask(node.http_address, "/api/v1/members", user=0)
         assert 401 == ask(node.http_address, "/api/v1/members")
