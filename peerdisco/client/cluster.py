@@ -12,6 +12,7 @@ from types import NoneType
 
 from peerdisco.client.earlier_nodes import filter_job_page, newer_release, newer_route
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
+from peerdisco.client.leaks import check_pack
 from peerdisco.client.local_jobs import LOCAL_JOBS
 from peerdisco.client.names import unique_job_name
 from peerdisco.client.request_parts import (
@@ -256,8 +257,9 @@ class Cluster:
         """Submit a serialized job and return its name. A retry never creates a second job.
 
         Raises:
-            BadJob: No node has the resources that the job requests.
+            BadJob: The job contains a secret, or no node has the resources that it requests.
         """
+        check_pack(pack)
         if is_supervised():
             from peerdisco import jobpack  # It is slow to import.
 
@@ -701,7 +703,7 @@ class Cluster:
         return self.session.call("GET", path, QuotaList, timeout_s=COUNT_TIMEOUT_S).quotas
 
     def set_quota(self, quota: QuotaView) -> None:
-        """Set a storage quota, replacing any existing quota with the same kind and name."""
+        """Set the limits of a storage quota. A limit of None keeps its current value."""
         self.session.command("PUT", "/api/v1/quotas", value=quota)
 
     def remove_quota(self, kind: str, name: str) -> None:

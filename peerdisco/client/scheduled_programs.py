@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import PeerdiscoError
+from peerdisco.client.leaks import check_pack
 from peerdisco.client.names import input_tag, unique_job_name
 from peerdisco.client.runs.run import pack_program
 from peerdisco.client.schedules import ProgramUpload
@@ -17,6 +18,7 @@ def upload_program(cluster: Cluster, upload: ProgramUpload) -> None:
     pack, packages = pack_program(
         cluster, name, upload.program, upload.arguments, upload.files, upload.options
     )
+    check_pack(pack)
     packages.submit(pack, lambda complete: upload.store(cluster.put_blob(complete).id))
     if packages.lock:  # The schedule's own tag now lists the wheels.
         with suppress(PeerdiscoError):

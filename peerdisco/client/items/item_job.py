@@ -37,6 +37,7 @@ from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import REFUSALS, Job
 from peerdisco.client.jobs.future import Outages
 from peerdisco.client.jobs.progress import show_new
+from peerdisco.client.leaks import check_secrets
 from peerdisco.client.names import input_tag, owner, unique_job_name
 from peerdisco.client.opening import read_any
 from peerdisco.client.packages.submitting import Packages
@@ -133,6 +134,8 @@ class ItemJob:
         self.has_other_function = False
         self.echo = Echo(name)
         self._function_name = ""
+        self._env: Sequence[str] = ()
+        """The values of the job's `env`."""
         self._shown_warnings: set[str] = set()
         self._is_trusted = trusted
         self._maker: BlockMaker | None = None
@@ -280,6 +283,7 @@ class ItemJob:
         self = cls(unique_job_name(name), peer, trusted=True)
         self.echo = Echo(self.job.name, options.get("show_output"))
         self._packages = Packages(self.job.cluster, values)
+        self._env = [value.strip() for value in dict(values.get("env") or ()).values()]
         if calls is None:
             by_value = ByValue(PICKLING, resumes=resumes, provided=self._packages.provided)
             sharer = Sharer(by_value, copies=is_open, warn=lambda text: sys.stderr.write(text))
@@ -461,7 +465,7 @@ class ItemJob:
         self.count = maker.count
 
     def _check_secrets(self, pieces: Iterable[Part]) -> None:
-        Steps.current.check_secrets(f"the job {self.job.name.partition('@')[0]}", pieces)
+        check_secrets(f"the job {self.job.name.partition('@')[0]}", pieces, self._env)
 
     def _show_warnings(self) -> None:
         for message in list(self._warnings):  # another thread may add some

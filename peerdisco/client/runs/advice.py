@@ -5,17 +5,14 @@ from __future__ import annotations
 import inspect
 import os
 import traceback
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from types import FrameType
-from urllib.parse import urlsplit
 
 from peerdisco.client.runs.constants import Constant, name_constant
 from peerdisco.client.runs.current import Attempt
 from peerdisco.client.runs.volatile import VolatileValues
 
 WARNINGS_MAX = 20
-SECRET_BYTES_MIN = 8
-"""A shorter value, such as a port or a user name, could be in a job by chance."""
 VALUE_CHARACTERS_MAX = 80
 
 
@@ -25,9 +22,6 @@ class Advisor:
     def __init__(self, attempt: Attempt) -> None:
         self.volatile = VolatileValues(attempt)
         self._folder = attempt.folder
-        self._secrets = [
-            (name, form) for name in attempt.secrets for form in _list_forms(os.environ[name])
-        ]
         self._warned: set[tuple[str, str]] = set()
 
     def check_constants(self, action: str, constants: Sequence[Constant]) -> None:
@@ -43,18 +37,6 @@ class Advisor:
                 "that change. A value from the result of a job is safe.",
             )
 
-    def check_secrets(self, what: str, pieces: Iterable[bytes | memoryview]) -> None:
-        """Warn if data that is stored in the cluster contains one of the run's secrets."""
-        for data in map(bytes, pieces) if self._secrets else ():
-            for name, form in self._secrets:
-                if form in data:
-                    self.warn(
-                        name,
-                        f"{what} contains the secret {name}, which is therefore stored in the "
-                        "cluster without encryption. Read the secret from os.environ inside the "
-                        "function that needs it, and pass secrets=[...] to that function's job.",
-                    )
-
     def warn(self, kind: str, text: str) -> None:
         """Print a warning that names the program's current source line.
 
@@ -66,19 +48,6 @@ class Advisor:
         if (kind, place) not in self._warned and len(self._warned) < WARNINGS_MAX:
             self._warned.add((kind, place))
             os.write(2, f"peerdisco: warning: {place}{text}\n".encode(errors="backslashreplace"))
-
-
-def _list_forms(secret: str) -> list[bytes]:
-    """Return the byte strings that would reveal a secret if they appeared in stored data.
-
-    These are the secret itself and, if it is a URL, its password. Very short strings are left out.
-    """
-    try:
-        password = urlsplit(secret).password or ""
-    except ValueError:
-        password = ""
-    forms = (secret.strip().encode(), password.encode())
-    return [form for form in forms if len(form) >= SECRET_BYTES_MIN]
 
 
 def find_program_frames(folder: str) -> list[tuple[FrameType, int]]:

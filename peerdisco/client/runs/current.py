@@ -272,9 +272,6 @@ class Steps:
     def refuse_in_once(self, action: str) -> None:
         """Raise PeerdiscoError if the caller runs in a function that was passed to `once`."""
 
-    def check_secrets(self, what: str, pieces: Iterable[bytes | memoryview]) -> None:
-        """Warn if data that is about to be stored contains one of the run's secrets."""
-
     def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
         """Send a job pack to the cluster."""
         del pack

@@ -37,6 +37,7 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.client.errors import BadJob, NoCluster, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.future import Outages
+from peerdisco.client.leaks import check_secrets
 from peerdisco.client.runs import appends
 from peerdisco.client.runs.advice import Advisor, find_program_frames
 from peerdisco.client.runs.constants import PartsWithConstants, find_constants, to_texts
@@ -227,7 +228,11 @@ class Journal(Steps):
         return cast("T", result)
 
     def _check_call(self, function: str, result: bytes, written_files: Sequence[str]) -> None:
-        self.check_secrets(f"the result of {function}", [result])
+        try:
+            check_secrets(f"the result of {function}", [result])
+        except BadJob as error:
+            leak = str(error).partition(". ")[0]
+            raise PeerdiscoError(f"{leak}. Leave that value out of the result") from None
         if written_files:
             self._advisor.warn(
                 "files",
@@ -242,9 +247,6 @@ class Journal(Steps):
                 f"{function} cannot {action}, because it was passed to once(). Jobs and changes to "
                 "tags already happen exactly once, so move that code out of the function"
             )
-
-    def check_secrets(self, what: str, pieces: Iterable[bytes | memoryview]) -> None:
-        self._advisor.check_secrets(what, pieces)
 
     def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
         name = _job_name(pack)

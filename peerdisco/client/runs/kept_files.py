@@ -6,7 +6,6 @@ The files are one blob, which the tag `run_logs.files_tag` lists. The blob consi
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import stat
@@ -18,10 +17,10 @@ from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 from typing import IO, BinaryIO, cast
-from urllib.parse import quote, unquote, urlsplit
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NoCluster, PeerdiscoError, Refused, Unavailable
+from peerdisco.client.leaks import list_forms
 from peerdisco.client.runs.fenced_log import Interrupted
 from peerdisco.client.runs.folder import list_names
 from peerdisco.spec.reports import run_logs
@@ -30,8 +29,6 @@ from peerdisco_common.urls import blob_id
 
 FILES_MAX = 10_000
 BYTES_MAX = 256 << 20
-SECRET_BYTES_MIN = 8
-"""A shorter value, such as a port or a user name, could be in a file by chance."""
 BLOCK_BYTES = 1 << 20
 ADVICE = (
     "Write large results to a tag, an object store or a shared folder, and create scratch files "
@@ -118,16 +115,7 @@ def _write_archive(
 
 def _list_forms(secrets: Iterable[str]) -> list[bytes]:
     """Return the byte strings by which a file would reveal one of the secrets."""
-    texts = []
-    for secret in map(str.strip, secrets):
-        try:
-            password = urlsplit(secret).password or ""
-        except ValueError:
-            password = ""
-        for value in (secret, password, unquote(password)):
-            if len(value.encode()) >= SECRET_BYTES_MIN:
-                escaped = (json.dumps(value)[1:-1], repr(value)[1:-1], value.replace('"', '""'))
-                texts += [value, quote(value, safe=""), *escaped]
+    texts = [form for secret in secrets for form in list_forms(secret)]
     return [text.encode(encoding) for text in set(texts) for encoding in ("utf-8", "utf-16-le")]
 
 

@@ -32,7 +32,6 @@ def submit_in_run(
         return steps.choose_recorded([{"the ready-made job pack": f"hash {d}"} for d in digests])
 
     def perform() -> str:
-        steps.check_secrets(f"the job {spec.name.partition('@')[0]}", [data])
         return send(_add_masks(attempt, find_cluster_id, data, pack))
 
     if steps.is_in_step or spec.is_open:  # The calls of an Executor are repeated after a restart.

@@ -160,15 +160,20 @@ def test_secrets_are_masked_in_the_jobs_of_a_run_but_not_passed_to_them(start, f
     cluster.secrets.set("KEY", "open-sesame")
     source = """
         KEY = os.environ["KEY"]
-        def fail(_):
-            print("calling with", KEY)
-            raise ValueError(KEY, KEY in str(os.environ))
-        print(peerdisco.map(fail, [1], return_exceptions=True)[0])
+        for leak in (lambda: peerdisco.map(len, [KEY]), lambda: peerdisco.once(KEY.lower)):
+            try:
+                leak()
+            except peerdisco.PeerdiscoError as error:
+                print(str(error).partition(",")[0].partition(" contains ")[2])
+        def fail(reversed_key):
+            key = reversed_key[::-1]
+            print("calling with", key)
+            raise ValueError(key, key in str(os.environ))
+        print(peerdisco.map(fail, [KEY[::-1]], return_exceptions=True)[0])
         """
     run = finish(start(source, secrets=["KEY"]))
     cluster.secrets.remove("KEY")
-    assert run.stdout == "('***********', False)\n"
-    assert "the job map contains the secret KEY" in run.stderr
+    assert run.stdout == "the value of KEY\n" * 2 + "('***********', False)\n"
     events = str(cluster.events(run.jobs[0]))
     assert "calling with ***********" in events
     assert "open-sesame" not in events
