@@ -10,12 +10,11 @@ import re
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 
-from peerdisco.client.backup.folders import BackupTarget
+from peerdisco.client.backup.folders import BLOBS, BackupTarget
 from peerdisco.client.errors import PeerdiscoError
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.identity import Chunker
 
-BLOBS = "blobs"
 LOCKS = 1024
 _FILE = re.compile(r"(b3-[0-9a-f]{64})\.(0|[1-9][0-9]{0,18})")
 

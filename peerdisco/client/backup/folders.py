@@ -12,6 +12,7 @@ import re
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import partial
 from glob import has_magic
 from importlib.util import find_spec
 from pathlib import Path
@@ -26,9 +27,11 @@ from peerdisco_common.local_paths import is_windows
 from peerdisco_common.range_file import RangeFile
 from peerdisco_common.urls import FILE, file_path
 
-PARTIAL = "partial"
+BLOBS, MANIFESTS, PARTIAL = "blobs", "backups", "partial"
 PARTIAL_NAME = re.compile(r"[0-9a-f]{32}\.part(\.upload)?")
 NOT_OUTSIDE = ("ddfs://", "tag://")
+FILE_MODE = 0o600
+FOLDER_MODE = 0o700
 
 
 class BackupFolder(Protocol):
@@ -175,10 +178,7 @@ class _Reader(RangeFile):
 
 
 class _Local:
-    """A local backup folder.
-
-    It is created readable only by its owner, as backups are unencrypted.
-    """
+    """A local backup folder, whose contents only their owner can read, as they are unencrypted."""
 
     def __init__(self, root: Path) -> None:
         self._root = root.expanduser().absolute()
@@ -197,7 +197,7 @@ class _Local:
         return (self._root / path).open("rb", buffering=0)
 
     def create(self, path: str) -> IO[bytes]:
-        return self._with_folder(path).open("xb")
+        return open(self._with_folder(path), "xb", opener=partial(os.open, mode=FILE_MODE))
 
     @contextmanager
     def writing(self, path: str, scratch: str) -> Iterator[IO[bytes]]:
@@ -233,10 +233,20 @@ class _Local:
         if file.parent not in self._changed_folders or not file.parent.is_dir():
             if not self._root.parent.is_dir():
                 raise BadInput(f"{self._root.parent} is not a folder: create it, or mount its disk")
-            self._root.mkdir(0o700, exist_ok=True)
-            file.parent.mkdir(parents=True, exist_ok=True)
+            self._root.mkdir(FOLDER_MODE, exist_ok=True)
+            for inner in reversed(Path(path).parents[:-1]):
+                (self._root / inner).mkdir(FOLDER_MODE, exist_ok=True)
+            if not self._changed_folders:
+                self._close_earlier_folders()
             self._changed_folders.add(file.parent)
         return file
+
+    def _close_earlier_folders(self) -> None:
+        """Protect the backups that an earlier release has left readable by every user."""
+        for name in (BLOBS, MANIFESTS, PARTIAL):
+            with suppress(OSError):  # It may be missing, or its file system may have no modes.
+                if (self._root / name).stat().st_mode & 0o007:
+                    (self._root / name).chmod(FOLDER_MODE)
 
 
 def _sync(path: Path) -> None:

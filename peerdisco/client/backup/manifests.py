@@ -21,12 +21,12 @@ from typing import IO, Annotated
 import msgspec
 
 from peerdisco.client.backup.blob_files import blobs_in
-from peerdisco.client.backup.folders import BackupTarget
+from peerdisco.client.backup.folders import MANIFESTS, BackupTarget
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.storage.sources import COPY_BYTES
 
 FORMAT = 1
-MANIFESTS, SUFFIX = "backups", ".jsonl.gz"
+SUFFIX = ".jsonl.gz"
 LINE_BYTES_MAX = 2 << 30
 GZIP_LEVEL = 1
 _ID = re.compile(r"[0-9]{8}T[0-9]{6}\.[0-9]{3}Z-[0-9a-f]{4}")

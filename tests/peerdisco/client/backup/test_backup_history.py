@@ -47,6 +47,15 @@ def make(tmp_path):
     return made
 
 
+def test_only_the_owner_can_read_a_backup_in_a_shared_folder(tmp_path, make):
+    tmp_path.chmod(0o755)
+    (tmp_path / "blobs").mkdir()
+    (tmp_path / "blobs").chmod(0o755)
+    make(1, "aa", a=b"1")
+    assert {path.stat().st_mode & 0o077 for path in tmp_path.rglob("*")} == {0}
+    assert tmp_path.stat().st_mode & 0o077 == 0o055
+
+
 def test_backups_are_ordered_by_creation_despite_wrong_clocks(backups, make):
     made = [make(20, "", a=b"1"), make(9, "aa", a=b"1"), make(5, "aa", a=b"2")]
     assert made == [one.id for one in backups.list()]
