@@ -8,6 +8,8 @@ from peerdisco_common.rest.errors import Conflict
 from peerdisco_common.rest.messages import Level
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_dht.blobs.identity import chunk_list_of
+from peerdisco_dht.blobs.messages import Copy, Stored
+from peerdisco_dht.blobs.service import BlobService
 from peerdisco_dht.layout.layout import Placement, RequestRegisterReplicas
 from peerdisco_sim.measure.big_job import follow
 from peerdisco_sim.measure.small_job import small_pack
@@ -208,6 +210,21 @@ def test_a_job_with_five_voters_shrinks_to_three_when_four_nodes_remain(world):
     large.until(lambda: len(large.job_voters()) == 3, 2 * DEAD_AFTER_S)
     large.until_it_can_lose(1)
     large.finish_job()
+
+
+@pytest.mark.ci
+def test_an_upload_waits_for_three_copies_if_three_nodes_accept_it(world, monkeypatch):
+    large = Large(world, 7)
+    large.until_it_can_lose(2)
+    assert large.do(large.storage.blobs.put_bytes(b"first")).copies == 3
+
+    full = {large.node(name).identity.node_id for name in large.up[2:]}
+
+    async def refuse_if_full(service, *, vital=False):
+        return Stored(Copy.FULL) if service._context.me in full else None
+
+    monkeypatch.setattr(BlobService, "_refuse_if_full", refuse_if_full)
+    assert large.do(large.storage.blobs.put_bytes(b"second")).copies == 2
 
 
 def test_two_failure_tolerance_can_be_toggled_while_jobs_run(world):

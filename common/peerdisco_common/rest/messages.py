@@ -503,7 +503,7 @@ class Durability(enum.StrEnum):
     LOCAL = "local"
     """One node has the blob on disk: enough for what can be recreated."""
     QUORUM = "quorum"
-    """Two nodes have the blob on disk, in two zones if possible: any one node may be lost."""
+    """Two nodes have the blob on disk, or three if the cluster tolerates two failures."""
     ALL = "all"
     """Every replica has the blob on disk; puts fail while one of them is down."""
 

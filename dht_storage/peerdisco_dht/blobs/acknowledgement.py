@@ -18,7 +18,10 @@ class Durability(enum.StrEnum):
     LOCAL = "local"
     """The receiving node has a synced copy. Use this for data that can be recreated."""
     QUORUM = "quorum"
-    """Two nodes have synced copies, in different zones if possible. A lone node needs one."""
+    """Two nodes have synced copies, in different zones if possible. A lone node needs one.
+
+    A cluster that tolerates two failures waits for a third copy, if a third node accepts it.
+    """
     ALL = "all"
     """Every node of the replica set has a synced copy."""
 
@@ -31,7 +34,8 @@ class Targets:
         replica_set: The nodes where the blob belongs, in order of preference.
         now: The nodes to send the blob to immediately.
         spares: The nodes to try next, in order, if one of those fails.
-        copies: The number of synced copies that are needed to acknowledge the upload.
+        copies: The number of synced copies that the upload waits for.
+        copies_min: The number that suffices if no further node accepts a copy.
         zones: The number of zones that those copies must span, if enough zones are available.
     """
 
@@ -39,6 +43,7 @@ class Targets:
     now: tuple[NodeId, ...]
     spares: tuple[NodeId, ...]
     copies: int
+    copies_min: int
     zones: int
 
     def satisfied(self, holders: Sequence[NodeId], zone: Callable[[NodeId], str]) -> bool:
@@ -57,6 +62,7 @@ def choose_targets(
     replicas: int,
     durability: Durability,
     survives: int = 0,
+    is_vital: bool = False,
 ) -> Targets:
     """Choose the nodes that should receive a new blob, and how many copies to wait for.
 
@@ -72,18 +78,20 @@ def choose_targets(
         zone: Returns a node's zone.
         replicas: The requested number of copies.
         durability: How many copies must be on disk before the upload is acknowledged.
-        survives: How many node failures the blob must survive as soon as it is acknowledged. This
-            is used for a blob that replaces existing data, and must be as safe as that data.
+        survives: How many node failures the blob should survive as soon as it is acknowledged.
+        is_vital: Whether that is required, because the blob replaces existing data, and must be as
+            safe as that data.
     """
     replica_set = tuple(candidates[:replicas])
     if durability is Durability.LOCAL:
         receivers = tuple(dict.fromkeys((me, *replica_set)))
-        return Targets(replica_set, now=receivers, spares=(), copies=1, zones=1)
+        return Targets(replica_set, now=receivers, spares=(), copies=1, copies_min=1, zones=1)
     live_replicas = [node for node in replica_set if node in alive]
     others = [node for node in nodes if node in alive and node not in replica_set]
     spares = sorted(others, key=lambda node: (node != me, rank(blob, node)))
     if durability is Durability.ALL:
-        return Targets(replica_set, now=replica_set, spares=(), copies=len(replica_set), zones=1)
+        copies = len(replica_set)
+        return Targets(replica_set, replica_set, (), copies=copies, copies_min=copies, zones=1)
     safe_copies = min(survives + 1, len(live_replicas) + len(spares))
     copies = min(max(QUORUM_COPIES, safe_copies), len(replica_set))
     zones = dict.fromkeys(zone(node) for node in (*live_replicas, *spares))
@@ -92,9 +100,8 @@ def choose_targets(
     # Replicas that seem dead are the last resort, because the failure detector may be wrong.
     rest += [node for node in replica_set if node not in live_replicas]
     wanted_zones = max(1, min(copies, QUORUM_COPIES, len(zones)))
-    return Targets(
-        replica_set, now=tuple(now), spares=tuple(rest), copies=copies, zones=wanted_zones
-    )
+    copies_min = copies if is_vital else min(copies, QUORUM_COPIES)
+    return Targets(replica_set, tuple(now), tuple(rest), copies, copies_min, wanted_zones)
 
 
 def rank(blob: str, node: NodeId) -> bytes:

@@ -239,7 +239,8 @@ class Putter:
             zone=self._context.layouts.zone,
             replicas=options.replicas or layout.replicas,
             durability=durability,
-            survives=layout.failures_tolerated if options.vital else 0,
+            survives=layout.failures_tolerated,
+            is_vital=options.vital,
         )
 
     async def _spread(
@@ -274,10 +275,10 @@ class Putter:
                     node for node in spares if self._context.layouts.zone(node) not in zones
                 )
             if not waiting and not spares:
-                if len(holders) >= targets.copies:
-                    break  # all available nodes are in one zone; repair continues
+                if len(holders) >= targets.copies_min:
+                    break  # No further node or zone accepts a copy, so repair continues.
                 raise Unavailable(
-                    f"cannot store {blob}: {len(holders)} of {targets.copies} copies written; "
+                    f"cannot store {blob}: {len(holders)} of {targets.copies_min} copies written; "
                     f"{reason}"
                 )
             stored = None

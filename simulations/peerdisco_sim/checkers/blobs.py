@@ -170,7 +170,12 @@ class BlobChecker:
                 zones = dict.fromkeys(map(zone, ids))
                 elsewhere = [n for n in (*targets.now, *targets.spares) if zone(n) not in zones]
                 all_tried = all((blob, node) in asked for node in elsewhere)
-                enough = len(ids) >= targets.copies and (len(zones) >= targets.zones or all_tried)
+                # Fewer copies suffice only if every node was asked.
+                has_asked_all = all(
+                    node in ids or (blob, node) in asked for node in (*targets.now, *targets.spares)
+                )
+                copies = targets.copies_min if has_asked_all else targets.copies
+                enough = len(ids) >= copies and (len(zones) >= targets.zones or all_tried)
                 self.rules.acked(name, blob, owner, holders, enough=enough)
 
             return acked
