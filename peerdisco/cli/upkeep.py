@@ -233,7 +233,10 @@ def set_quota(
     cluster: Cluster,
     output: Printer,
 ) -> None:
-    """Limit the tags of an owner, or those that begin with a prefix."""
+    """Limit the tags of an owner, or those that begin with a prefix.
+
+    A limit that you leave out keeps its value. To lift a limit, remove the quota first.
+    """
     from peerdisco_common.rest.upkeep import QuotaKind, QuotaView
 
     if bytes_max is None and tags_max is None:

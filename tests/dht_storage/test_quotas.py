@@ -78,8 +78,8 @@ async def test_a_quota_that_is_changed_or_removed_holds_everywhere_soon(cluster)
     first, second = cluster[0].storage.quotas, cluster[1].storage.quotas
     await first.set(PREFIX)
     assert await second.find_applicable("logs:x", "") == [PREFIX]
-    larger = Quota(QuotaKind.PREFIX, "logs:", bytes_max=10_000)
-    await first.set(larger)
+    await first.set(Quota(QuotaKind.PREFIX, "logs:", bytes_max=10_000))
+    larger = Quota(QuotaKind.PREFIX, "logs:", bytes_max=10_000, tags_max=PREFIX.tags_max)
     await asyncio.sleep(TABLE_AGE_S)
     await second.find_applicable("other", "")
     await asyncio.sleep(0.1)

@@ -131,7 +131,7 @@ class Quotas:
         return (await self._read())[1].items
 
     async def set(self, quota: Quota) -> None:
-        """Store a quota, replacing any existing quota of the same kind and name.
+        """Store a quota. A limit of None keeps that limit of an existing quota.
 
         Raises Limit if there are too many quotas, and BadName for an invalid tag prefix.
         """
@@ -282,7 +282,8 @@ class Quotas:
         for _ in range(TRIES_MAX):
             version, table = await self._read()
             items = [other for other in table.items if _key(other) != (kind, name)]
-            items += [quota] if quota is not None else []
+            old = next((other for other in table.items if _key(other) == (kind, name)), None)
+            items += [] if quota is None else [_with_limits_of(old, quota)]
             if len(items) > QUOTAS_MAX:
                 raise Limit(f"too many quotas: a cluster can have at most {QUOTAS_MAX}")
             changed = QuotaTable(tuple(sorted(items, key=_key)))
@@ -298,6 +299,18 @@ def _valid_for_s(took_s: float) -> float:
     A slow count is repeated less often. `took_s` is the duration of the count.
     """
     return max(COUNT_AGE_S, COUNT_SHARE * took_s)
+
+
+def _with_limits_of(old: Quota | None, new: Quota) -> Quota:
+    """Return a new quota, with the limits that it lacks taken from the old quota."""
+    if old is None:
+        return new
+    return Quota(
+        new.kind,
+        new.name,
+        old.bytes_max if new.bytes_max is None else new.bytes_max,
+        old.tags_max if new.tags_max is None else new.tags_max,
+    )
 
 
 def _key(quota: Quota) -> tuple[QuotaKind, str]:

@@ -44,6 +44,7 @@ async function hasLines({ name, file }) {
   try {
     const head = new Uint8Array(await file.slice(0, HEAD_BYTES).arrayBuffer());
     new TextDecoder("utf-8", { fatal: true }).decode(head, { stream: true });
+    if (head[0] === 0xef && head[1] === 0xbb && head[2] === 0xbf) return false; // keeps the byte order mark
     return !head.includes(0) && (head.includes(10) || file.size < HEAD_BYTES);
   } catch {
     return false;
@@ -72,7 +73,9 @@ async function sendAll() {
   lastTag = tag;
   const { signal } = (sending = new AbortController());
   setBusy(true);
-  for (const item of queue) {
+  // Parquet files go last, because a tag that has only such files refuses other formats.
+  const isParquet = ({ name }) => /\.(parquet|parq|pq)$/i.test(name);
+  for (const item of [...queue].sort((one, other) => isParquet(one) - isParquet(other))) {
     if (item.isDone || signal.aborted) continue;
     reveal(item);
     await send(item, tag, signal);

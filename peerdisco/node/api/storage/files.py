@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import enum
 import io
+from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 
 from aiohttp import hdrs, web
 
@@ -24,7 +26,15 @@ from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.chunks import CHUNK_BYTES
 from peerdisco.node.api.storage.tags import TagsApi
-from peerdisco_common.rest.errors import ApiError, BadRequest, Conflict, NotFound, TooSlow
+from peerdisco.spec.writing.table_folders import PARQUET
+from peerdisco_common.rest.errors import (
+    ApiError,
+    BadRequest,
+    Conflict,
+    NotFound,
+    TagTokenNeeded,
+    TooSlow,
+)
 from peerdisco_common.rest.file_names import Part, chunk_url, file_name, file_url, printable_name
 from peerdisco_common.rest.messages import Append, BlobView, Replace, TagView
 from peerdisco_dht import Storage
@@ -88,7 +98,9 @@ class FilesApi:
         """Stream the request body into a tag, as a named file.
 
         By default, the file is stored whole, as with `ddfs push`. Chunking requires uncompressed
-        text with lines of at most 4 MiB, and never splits a row of a `.csv` or `.tsv` file.
+        text with lines of at most 4 MiB, and never splits a row of a `.csv` or `.tsv` file. A file
+        with a UTF-8 byte order mark is always stored whole. A tag that contains only Parquet files
+        accepts no other format.
 
         If the tag already contains that file name, the status is 409 unless `existing` is `replace`
         or `keep`. A file appears in the tag only after it has been stored completely.
@@ -113,14 +125,16 @@ class FilesApi:
             raise BadRequest(f"invalid existing {existing[:40]!r}: use {', '.join(Existing)}")
         with translate_storage_errors(f"tag {tag!r}"):
             await self._storage.admit(tag, caller.user)
-        if existing == Existing.REFUSE:
-            urls = (await self._read_tag_or_empty(tag, caller)).urls
-            if len(await _exclude_file(urls, name)) < len(urls):
-                raise Conflict(f"tag {tag!r} already has a file named {printable_name(name)}")
+        await self._check_fit(tag, name, caller, may_exist=existing != Existing.REFUSE)
         if query_safety_flag(request, "dry_run"):
             return web.Response(status=204)
         entries: Entries = ()
-        if query_flag(request, "chunk"):
+        is_chunked = query_flag(request, "chunk")
+        if is_chunked:
+            # Chunks have no byte order mark, without which Excel would misread the download.
+            head, body = await _peek(body, len(BOM_UTF8))
+            is_chunked = not head.startswith(BOM_UTF8)
+        if is_chunked:
             text = (piece async for piece in body if isinstance(piece, bytes))
             entries = await self._store_chunks(text, name, tag, caller)
         # An empty text has no chunks. It is stored whole, so that the tag still lists it.
@@ -131,6 +145,27 @@ class FilesApi:
             return json_response(await self._replace_file(tag, name, entries, caller), status=201)
         changed = await self._tags.append(tag, Append(urls=entries, brief=True), caller=caller)
         return json_response(changed, status=201)
+
+    async def _check_fit(self, tag: str, name: str, caller: Caller, *, may_exist: bool) -> None:
+        """Raise ApiError if a file's name is taken, or if the file would break a Parquet table."""
+        try:
+            urls = (await self._read_tag_or_empty(tag, caller)).urls
+        except TagTokenNeeded:
+            if may_exist:  # A caller who may only write can still add files.
+                return
+            raise
+        if (
+            urls
+            and not _is_parquet(name)
+            and await offload(len(urls) << 10, partial(_is_table, urls))
+        ):
+            raise BadRequest(
+                f"tag {tag!r} is a Parquet table, which could not be read with "
+                f"{printable_name(name)} in it. Upload the file to another tag. To add its rows, "
+                f"use read(FILE).write('tag://{tag}', mode='append')"
+            )
+        if not may_exist and len(await _exclude_file(urls, name)) < len(urls):
+            raise Conflict(f"tag {tag!r} already has a file named {printable_name(name)}")
 
     async def _read_tag_or_empty(self, tag: str, caller: Caller) -> TagView:
         with suppress(NotFound):
@@ -283,6 +318,29 @@ async def _exclude_file(entries: Sequence[tuple[str, ...]], name: str) -> Entrie
         return tuple(filter(is_other_file, entries))
 
     return await offload(len(entries) << 10, select)
+
+
+def _is_table(entries: Sequence[tuple[str, ...]]) -> bool:
+    return all(file is not None and _is_parquet(file.name) for file in map(file_name, entries))
+
+
+def _is_parquet(name: str) -> bool:
+    return name.lower().endswith(PARQUET)
+
+
+async def _peek(body: AsyncIterator[Piece], size: int) -> tuple[bytes, AsyncIterator[Piece]]:
+    """Return at least the first `size` bytes of a body if it has them, and the whole body."""
+    head = b""
+    while len(head) < size and (piece := await anext(body, None)) is not None:
+        head += piece if isinstance(piece, bytes) else b""
+
+    async def rejoin() -> AsyncIterator[Piece]:
+        if head:
+            yield head
+        async for rest in body:
+            yield rest
+
+    return head, rejoin()
 
 
 async def _yield_once(data: bytes) -> AsyncIterator[bytes]:

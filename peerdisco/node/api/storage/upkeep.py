@@ -554,7 +554,7 @@ class StorageApi:
 
     @Operation("set_quota", "PUT /api/v1/quotas", Access.ADMIN, body=QuotaView)
     async def _handle_set_quota(self, request: web.Request) -> web.Response:
-        """Set the quota of an owner or a prefix, replacing any quota of the same kind and name."""
+        """Set the limits of an owner or a prefix. A limit that is left out keeps its value."""
         quota = await read_json(request, QuotaView)
         limits = [limit for limit in (quota.bytes, quota.tags) if limit is not None]
         if not limits or min(limits) < 0:

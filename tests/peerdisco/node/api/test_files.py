@@ -112,3 +112,20 @@ def test_only_a_clearly_false_dry_run_replaces_a_file(whole_node, ddfs):
         assert (204, [b"old"]) == replace(value)
     assert (400, [b"old"]) == replace("maybe") == replace("")
     assert (201, [b"new"]) == replace(False)
+
+
+def test_a_byte_order_mark_is_downloaded_again(whole_node):
+    table = "id,city\n1,Köln\n".encode("utf-8-sig")
+    assert 201 == post(whole_node, "marked", table, name="a.csv", chunk=1)[0]
+    with urlopen(f"http://{whole_node.address}/api/v1/tags/marked/download") as download:
+        assert download.read() == table
+
+
+def test_a_parquet_table_accepts_no_other_format(whole_node):
+    for name in ("a.parquet", "b.parquet"):
+        assert 201 == post(whole_node, "table", b"PAR1", name=name)[0]
+    for query in ({"dry_run": 1}, {"existing": "keep"}):
+        status, reason = post(whole_node, "table", b"id\n1\n", name="c.csv", **query)
+        assert (status, "is a Parquet table" in reason) == (400, True)
+    for name in ("c.csv", "a.parquet", "d.csv"):
+        assert 201 == post(whole_node, "mixed", b"1", name=name)[0]
