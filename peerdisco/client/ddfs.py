@@ -161,9 +161,10 @@ class DDFS:
                 or if two files have the same name.
             token: The tag's write token.
             durability: How many copies must exist before the call returns. `local` waits for one
-                node, which is enough for data that you can recreate. `quorum` waits for two nodes.
-                `all` waits for every replica, and fails while a replica's node is down. The default
-                is the tag's `ddfs:durability` attribute, or else `quorum`.
+                node, which is enough for data that you can recreate. `quorum` waits for two nodes,
+                or three in a cluster that tolerates two failures. `all` waits for every replica,
+                and fails while a replica's node is down. The default is the tag's `ddfs:durability`
+                attribute, or else `quorum`.
 
         Returns:
             A pair of the updated tag and the new entries. Its `left_out` attribute lists the files
@@ -265,7 +266,7 @@ class DDFS:
         """
         # These modules are slow to import, because they load the decompressors.
         from peerdisco.client.storage.chunk_contents import parse_chunking
-        from peerdisco.client.storage.chunking import former_urls, store
+        from peerdisco.client.storage.chunking import former_urls, name_chunks, store
 
         del forceon, retries
         check_durability(durability)
@@ -287,8 +288,8 @@ class DDFS:
             known=changes.blobs if changes is not None else (),
         )
         new_files = [
-            NewFile(name, [entry_of(chunk.blob, name, chunk.part) for chunk in chunks])
-            for name, chunks in zip((source.blob_name for source in sources), stored, strict=True)
+            name_chunks(source, chunks, is_update=update)
+            for source, chunks in zip(sources, stored, strict=True)
         ]
         if changes is not None:
             return Stored(*changes.apply(new_files, replicas), changes.left_out)
@@ -390,7 +391,7 @@ class DDFS:
             for source in sources_of(as_file_list(files))
         ]
         sources = list_push_sources(named, distinct=True)
-        urls = []
+        urls: list[list[str]] = []
         while batch := self._push_batch(sources, partial(upload, self.cluster, tag=tag)):
             urls += (entry for file in batch for entry in file.entries)
         self.tag(tag, urls, token, update=True)

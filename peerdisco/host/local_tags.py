@@ -42,7 +42,7 @@ def describe_hidden_tags() -> str:
     return (
         f"this machine's node lacks the tags that programs without a cluster have stored in "
         f"{directory()}. To use them, set PEERDISCO={PEER}. To copy them to the node, run "
-        f"`peerdisco backup create --peer {PEER} copy && peerdisco backup restore copy`, and then "
+        f"`peerdisco backup create --peer {PEER} copy && peerdisco restore copy`, and then "
         f"delete {shlex.quote(str(directory()))}"
     )
 

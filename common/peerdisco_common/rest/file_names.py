@@ -29,6 +29,8 @@ DISCO_NAME_MAX = 511
 """The maximum length of a name for Disco's clients."""
 HOST = "localhost"
 NAMED = "name="
+OPEN_END = "-open"
+"""Ends the Disco name of a file's last chunk, if the chunk's final newline is not in the file."""
 WRITTEN = "@written"
 """Ends the Disco name of a table's part, which a pushed file could otherwise imitate."""
 
@@ -217,9 +219,10 @@ def is_written_part(entry: Sequence[str]) -> bool:
     return any(f"{WRITTEN}$" in url for url in entry)
 
 
-def chunk_url(blob: str, name: str, part: Part) -> str:
+def chunk_url(blob: str, name: str, part: Part, *, is_open: bool = False) -> str:
     """Build a URL that records which file a chunk came from, and the chunk's position in it."""
-    end = f"{part.unit}-{part.first}-{part.last}" if part.first else part.unit
+    end = f"{part.unit}-{part.first}-{part.last}" if part.first or is_open else part.unit
+    end += OPEN_END if is_open else ""
     return disco_blob_url(HOST, blob, f"{disco_name(name)}:{end}", _volume(name))
 
 

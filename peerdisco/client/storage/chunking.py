@@ -7,6 +7,7 @@ inputs. `chunk_contents.py` decides what goes into a chunk.
 
 from __future__ import annotations
 
+import os
 import tempfile
 import threading
 from codecs import BOM_UTF8
@@ -31,7 +32,9 @@ from peerdisco.client.storage.chunk_contents import (
 )
 from peerdisco.client.storage.chunk_writers import Format
 from peerdisco.client.storage.chunks import Piece, Stopped, chunk_sizes, cut, whole
+from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.sources import COPY_BYTES, UploadSource
+from peerdisco.client.storage.updating import NewFile
 from peerdisco.client.storage.upload import identify_blob
 from peerdisco.client.waiting import wait_for_result
 from peerdisco.client.warnings import warn
@@ -86,6 +89,26 @@ def store(
         return blob if blob.url in known else put(body)
 
     return chunk_and_put(cluster, sources, chunking, put_unknown if known else put)[0]
+
+
+def name_chunks(source: UploadSource, chunks: Sequence[Chunk], *, is_update: bool) -> NewFile:
+    """Return the tag entries of an input's chunks.
+
+    An update records whether the last line is unfinished, so that the next update may complete it.
+    """
+    name = source.blob_name
+    entries = [entry_of(chunk.blob, name, chunk.part) for chunk in chunks]
+    if is_update and chunks and _has_unfinished_line(source):
+        entries[-1] = entry_of(chunks[-1].blob, name, chunks[-1].part, is_open=True)
+    return NewFile(name, entries)
+
+
+def _has_unfinished_line(source: UploadSource) -> bool:
+    if source.path is None or format_of(source.path) is not PLAIN:
+        return False
+    with source.path.open("rb") as file:
+        file.seek(max(0, file.seek(0, os.SEEK_END) - 1))
+        return file.read(1) != b"\n"
 
 
 def former_urls(cluster: Cluster, source: UploadSource, chunking: Chunking) -> list[str]:

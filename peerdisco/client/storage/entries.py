@@ -70,12 +70,14 @@ def without_second_urls(inputs: Iterable[T]) -> Iterator[T]:
         previous = entry
 
 
-def entry_of(blob: BlobView, name: str, part: Part | None = None) -> list[str]:
+def entry_of(
+    blob: BlobView, name: str, part: Part | None = None, *, is_open: bool = False
+) -> list[str]:
     """Return the tag entry for a file or one of its chunks. `name` may be empty."""
     if not name:
         return [blob.url]
     if part is not None:
-        return [blob.url, chunk_url(blob.id, name, part)]
+        return [blob.url, chunk_url(blob.id, name, part, is_open=is_open)]
     return [blob.url, file_url(blob.id, name, time.time_ns() / 1e9)]
 
 

@@ -29,7 +29,7 @@ def list_push_sources(
     """
     check = _check_distinct_names if distinct else iter
     if isinstance(files, Iterator) and not hasattr(files, "read"):
-        return check(map(source_of, with_tables(files)))
+        return check(map(source_of, with_tables(cast("Iterator[File | NamedFile]", files))))
     return iter(list(check(sources_of(with_tables(as_file_list(files))))))
 
 

@@ -50,8 +50,8 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
         if name.endswith(PARQUET) and (folders := partition_folders(name)):
             raise BadInput(
                 f"{name} would be stored without its partition columns, {'/'.join(folders)}. Push "
-                "the folder of the whole table without -r (--recursive), or choose the files' names "
-                "with --keep-paths or (file, name) pairs"
+                "the folder of the whole table without -r (--recursive), or choose the files' "
+                "names with --keep-paths or (file, name) pairs"
             )
         yield file
 

@@ -7,14 +7,13 @@ import gzip
 import zlib
 from collections.abc import Generator, Sequence
 from contextlib import closing
-from functools import partial
 from typing import BinaryIO, cast
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.opening import open_any
 from peerdisco.dataflow.errors import NoText
 from peerdisco.dataflow.formats import ReadOptions, identify
-from peerdisco_common.rest.file_names import file_name, is_file
+from peerdisco_common.rest.file_names import OPEN_END, file_name, is_file
 
 BLOCK_BYTES = 1 << 20
 
@@ -67,4 +66,11 @@ def _read(cluster: Cluster, entries: Entries) -> Generator[bytes]:
             elif name is not None and name.name.endswith(".gz"):
                 # Compressing the same contents again results in other bytes.
                 content = cast("BinaryIO", gzip.GzipFile(fileobj=content))
-            yield from iter(partial(content.read, BLOCK_BYTES), b"")
+            block = content.read(BLOCK_BYTES)
+            while following := content.read(BLOCK_BYTES):
+                yield block
+                block = following
+            if entry[-1].endswith(OPEN_END):
+                block = block.removesuffix(b"\n")
+            if block:
+                yield block

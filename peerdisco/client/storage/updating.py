@@ -106,7 +106,7 @@ class Update:
             except Refused as refusal:
                 if refusal.status != HTTPStatus.CONFLICT:
                     raise
-                time.sleep(pauses.next())
+                time.sleep(pauses.next())  # noqa: TID251 - a client, not a node
                 self._known = self._read()
                 continue
             self.left_out += plan.left_out
@@ -202,7 +202,7 @@ class Update:
             return _TagContents(TagView(name=self._name, version=0))
         except TokenNeeded:
             raise BadInput(
-                f"an update must read {self._name}, which needs its read token: set "
+                f"comparing files with {self._name} needs the tag's read token. Provide it in "
                 "DDFS_READ_TOKEN, or leave out --update (update=True)"
             ) from None
 

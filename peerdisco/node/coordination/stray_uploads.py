@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 
 from peerdisco.node.coordination.catalog.job_records import JobRecords
@@ -80,7 +80,7 @@ class StrayUploads:
 
         await self._visit_uploads(delete)
 
-    async def _visit_uploads(self, visit: Callable[[str], Awaitable[None]]) -> None:
+    async def _visit_uploads(self, visit: Callable[[str], Coroutine[None, None, None]]) -> None:
         after: str | None = ""
         while after is not None:
             page = await self._tags.list(INPUT_TAG, after=after)

@@ -92,14 +92,6 @@ def test_a_file_that_is_rewritten_under_a_reader_is_refused(ddfs, log):
         ddfs.chunk("t", log, reader=reader)
 
 
-def test_an_update_warns_of_a_grown_file_of_one_chunk(ddfs, log):
-    ddfs.chunk("t", log, update=True)
-    assert ddfs.chunk("t", log, update=True).left_out == ["app.log"]
-    grow(log)
-    with pytest.warns(UserWarning, match=r"app\.log: t already has chunks .* stored twice"):
-        ddfs.chunk("t", log, update=True)
-
-
 def edit_and_grow(path):
     with path.open("r+b") as file:
         for offset in (9000, 171_000):

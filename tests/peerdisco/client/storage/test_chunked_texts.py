@@ -229,27 +229,16 @@ def test_an_update_sends_only_new_chunks(ddfs, write, puts):
     first = ddfs.chunk("t", write("app.log.1", content), chunk_size=30_000, update=True)
     assert (first.left_out, len(first[1]) > 3) == ([], True)
     received = puts.received
-    # Rotated meanwhile, so that the same text has another name.
-    with pytest.warns(UserWarning, match=r"app\.log\.2 was skipped: .* from app\.log\.1"):
-        again = ddfs.chunk("t", write("app.log.2", content), chunk_size=30_000, update=True)
-    assert (again.left_out, again[1]) == (["app.log.2"], [])
+    twin = ddfs.chunk("t", write("app.log.2", content), chunk_size=30_000, update=True)
+    assert (twin.left_out, len(twin[1])) == ([], len(first[1]))
     assert puts.received == received
-    with pytest.warns(UserWarning, match=r"app\.log\.2: t already has some of its chunks.* twice"):
-        ddfs.chunk("t", write("app.log.2", content + b"x\n"), chunk_size=30_000, update=True)
-
-
-def test_an_update_says_that_lines_of_another_file_are_missing(ddfs, write):
-    ddfs.chunk("t", write("a.log", b"ok\n" * 100), chunk_size=30, update=True)
-    with pytest.warns(UserWarning, match=r"b\.log: .* from a\.log, .* skipped.* missing"):
-        ddfs.chunk("t", write("b.log", b"ok\n" * 100 + b"end\n"), chunk_size=30, update=True)
 
 
 @pytest.mark.quick
 def test_an_update_adds_equal_chunks_that_a_file_has_gained(ddfs, write):
     ddfs.chunk("t", write("a.log", b"ok\n" * 20), chunk_size=30, update=True)
     grown = write("a.log", b"ok\n" * 50)
-    with pytest.warns(UserWarning, match="some of its chunks"):
-        ddfs.chunk("t", grown, chunk_size=30, update=True)
+    ddfs.chunk("t", grown, chunk_size=30, update=True)
     assert ddfs.chunk("t", grown, chunk_size=30, update=True).left_out == ["a.log"]
     assert text(ddfs) == grown.read_bytes()
 

@@ -55,7 +55,7 @@ def test_an_open_file_is_stored_under_its_name(ddfs, write):
 
 def test_an_update_sends_only_new_files(ddfs, write, puts):
     ddfs.push("t", write("big.log", "old"))
-    stored = ddfs.push("t", [write("big.log", "changed"), write("new.log", "new")], update=True)
+    stored = ddfs.push("t", [write("big.log", "old"), write("new.log", "new")], update=True)
     assert stored.left_out == ["big.log"]
     assert held(ddfs) == {"new.log": b"new", "big.log": b"old"}
     assert puts.received == len("oldnew")
@@ -69,12 +69,12 @@ def of_an_earlier_release(ddfs, name, content):
 def test_an_update_recognizes_files_of_an_earlier_release(ddfs, write):
     of_an_earlier_release(ddfs, "big_log", b"old")
     of_an_earlier_release(ddfs, "_____csv", b"june")
-    files = [write("big.log", "changed"), write("июнь.csv", "june"), write("июль.csv", "july")]
+    files = [write("big.log", "old"), write("июнь.csv", "june"), write("июль.csv", "july")]
     stored = ddfs.push("t", files, update=True)
     assert stored.left_out == ["big.log", "июнь.csv"]
     assert held(ddfs) == {"июль.csv": b"july", "_____csv": b"june", "big_log": b"old"}
-    with pytest.raises(BadInput, match=r"named big_log, which may be big\.log or big log"):
-        ddfs.push("t", [write("big.log", "one"), write("big log", "two")], update=True)
+    with pytest.raises(BadInput, match=r"has another big\.log"):
+        ddfs.push("t", [write("big.log", "changed")], update=True)
     assert len(ddfs.urls("t")) == 3
 
 
@@ -89,14 +89,17 @@ def test_an_update_is_repeated_after_a_conflict(ddfs, write, monkeypatch):
         return await append(api, name, change, **more)
 
     monkeypatch.setattr(TagsApi, "append", raced)
-    stored = ddfs.push("t", [write("a.txt", "ours"), write("b.txt", "ours")], update=True)
+    stored = ddfs.push("t", [write("a.txt", "theirs"), write("b.txt", "ours")], update=True)
     assert stored.left_out == ["a.txt"]
     assert list(held(ddfs)) == ["b.txt", "a.txt"]
 
 
-def test_a_tag_that_cannot_be_read_can_be_updated(ddfs, write):
+def test_an_update_needs_the_read_token(ddfs, write, monkeypatch):
     ddfs.push("t", write("a", "a"))
     ddfs.setattr("t", "ddfs:read-token", "secret")
+    with pytest.raises(BadInput, match="DDFS_READ_TOKEN"):
+        ddfs.push("t", write("b", "b"), update=True)
+    monkeypatch.setenv("DDFS_READ_TOKEN", "secret")
     stored = ddfs.push("t", write("b", "b"), update=True)
     assert len(stored[1]) == 1
     assert len(ddfs.urls("t", token="secret")) == 2
