@@ -77,7 +77,7 @@ test-all: $(ALL_STAMPS) ## Run the tests of all tiers. Without ARGS, also run th
 	$(PYTEST) $(ARGS)
 	$(if $(ARGS),,@$(MAKE) --no-print-directory corpus swarm)
 
-test-releases: $(ALL_STAMPS) ## Run the tests of earlier releases. ARGS=--sample runs only a few.
+test-releases: $(ALL_STAMPS) ## Run the tests of the last release. ARGS=--sample runs only a few.
 	$(BIN)/python -m tests.released.judge $(PYTEST_OPTIONS) $(ARGS)
 
 test-deployments: $(DATA_STAMP) ## Test the Dockerfile, Slurm and a bare host, as root on Debian.

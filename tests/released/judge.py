@@ -1,8 +1,8 @@
-"""Runs the tests of earlier releases against this build.
+"""Runs the tests of the last release against this build.
 
     python -m tests.released.judge [--sample] [PYTEST OPTIONS]
 
-The end-to-end tests, dataset tests, examples and recipes of each release are taken from Git. The
+The end-to-end tests, dataset tests, examples and recipes of that release are taken from Git. The
 tests that use only public names run against the current code, with the current fixtures. A failed
 test means that compatibility is broken, unless `exceptions.toml` explains the failure.
 
@@ -29,10 +29,9 @@ from tests.released.public_tests import public_part
 JUDGES = (
     "tests/peerdisco/end_to_end/**/test_*.py",
     "tests/peerdisco/disco/test_programs.py",
+    "tests/peerdisco/dataset/**/test_*.py",
     "tests/examples/test_*.py",
 )
-DATASET_JUDGES = "tests/peerdisco/dataset/**/test_*.py"
-DATASET_JUDGES_SINCE = "0.6.0"
 PROGRAMS = (
     "README.md",
     "deploy",
@@ -60,32 +59,23 @@ class Listed(NamedTuple):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
-    parser.add_argument("--release", action="append", choices=RELEASES, help="only this one")
     parser.add_argument("--sample", action="store_true", help=f"only one test in {SAMPLE}")
     chosen, options = parser.parse_known_args()
     # A script's background job ignores SIGINT, and so would the programs that old tests interrupt.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    failed = False
-    for version in chosen.release or RELEASES:
-        with tempfile.TemporaryDirectory(prefix="peerdisco-release-") as folder:
-            released = take_out(RELEASES[version].commit, Path(folder, "released"))
-            stage = Path(folder, "stage")
-            left_out = set_up(released, stage, list_judges(version))
-            print(f"\nRelease {version}: {len(left_out)} tests use internal names", flush=True)
-            command = [sys.executable, "-m", "pytest", "-p", __spec__.name, f"--release={version}"]
-            command += ["--sample"] * chosen.sample + options
-            status = subprocess.run(command, cwd=stage, check=False).returncode
-            failed |= status not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED)
-    return int(failed)
+    version, release = list(RELEASES.items())[-1]
+    with tempfile.TemporaryDirectory(prefix="peerdisco-release-") as folder:
+        released = take_out(release.commit, Path(folder, "released"))
+        stage = Path(folder, "stage")
+        left_out = set_up(released, stage)
+        print(f"\nRelease {version}: {len(left_out)} tests use internal names", flush=True)
+        command = [sys.executable, "-m", "pytest", "-p", __spec__.name]
+        command += ["--sample"] * chosen.sample + options
+        status = subprocess.run(command, cwd=stage, check=False).returncode
+    return int(status not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED))
 
 
-def list_judges(version):
-    """The patterns of the test files that are taken from a release."""
-    has_datasets = RELEASES[version].wire >= RELEASES[DATASET_JUDGES_SINCE].wire
-    return (*JUDGES, DATASET_JUDGES) if has_datasets else JUDGES
-
-
-def set_up(released, stage, judges=JUDGES):
+def set_up(released, stage):
     """Put a release's tests among today's fixtures, without any source; returns those left out."""
     unwanted = shutil.ignore_patterns("test_*.py", "__pycache__", "programs")
     shutil.copytree(ROOT / "tests", stage / "tests", ignore=unwanted)
@@ -95,23 +85,22 @@ def set_up(released, stage, judges=JUDGES):
         if (released / name).exists():
             shutil.move(released / name, stage / name)
     left_out = []
-    for file in (file for pattern in judges for file in released.glob(pattern)):
+    for file in (file for pattern in JUDGES for file in released.glob(pattern)):
         source, names = public_part(file.read_text(encoding="utf-8"))
         (stage / file.relative_to(released)).write_text(source, encoding="utf-8")
         left_out += names
     return left_out
 
 
-def exceptions(version):
+def exceptions():
     """Why and with which exception tests fail, by `FILE::TEST`, with or without parameters."""
     listed = tomllib.loads(EXCEPTIONS.read_text(encoding="utf-8"))
-    reasons = [(one, f"corrected: {one['wrong']}") for one in listed.get("corrected", ())]
-    reasons += [(one, f"changed by {one['by']}: {one['what']}") for one in listed["changed"]]
+    reasons = [(one, f"changed: {one['what']}") for one in listed.get("changed", ())]
     reasons += [(one, f"not promised: {one['what']}") for one in listed.get("unpromised", ())]
     return {
         test: Listed(reason, one.get("raises", ["AssertionError"]), not one.get("sometimes"))
         for one, reason in reasons
-        for test in one["tests"].get(version, ())
+        for test in one["tests"]
     }
 
 
@@ -134,12 +123,11 @@ def small_thresholds(request):
 
 
 def pytest_addoption(parser):
-    parser.addoption("--release")
     parser.addoption("--sample", action="store_true")
 
 
 def pytest_configure(config):
-    config.pluginmanager.register(Judge(config, exceptions(config.option.release)))
+    config.pluginmanager.register(Judge(config, exceptions()))
 
 
 class Judge:

@@ -19,9 +19,8 @@ judge.EXCEPTIONS = Path("exceptions.toml")
 """
 LISTED = """
 [[changed]]
-by = "0.2.0"
 what = "it is another"
-tests."0.1.0" = ["test_old.py::test_listed"]
+tests = ["test_old.py::test_listed"]
 """
 PASSES = "def test_kept(): pass\n"
 FAILS = "def test_listed(): assert False\n"
@@ -50,7 +49,6 @@ def test_only_the_listed_failures_are_excused(tmp_path, tests, options, fault):
             "xdist",
             "-p",
             "judged",
-            "--release=0.1.0",
             *options,
         ],
         cwd=tmp_path,
