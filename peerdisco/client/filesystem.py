@@ -243,8 +243,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             except NoFile:
                 continue
             except (BadInput, TokenNeeded) as error:
-                warnings.warn(f"{tag} was not searched for {pattern}: {error}", stacklevel=2)
-                continue
+                raise BadInput(
+                    f"cannot search {tag} for {pattern}: {error}. Narrow the pattern to leave that "
+                    "tag out"
+                ) from None
             files = (f"{tag}/{name}" for name in names if fnmatchcase(name, pattern))
             found |= {file: _file_without_size(file) for file in files}
         return dict(sorted(found.items())) if detail else sorted(found)

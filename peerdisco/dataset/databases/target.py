@@ -56,6 +56,7 @@ class TableReport:
         numeric_columns: The names of the table's `numeric` columns.
         float_columns: The names of the table's `real` and `double precision` columns.
         identity: If the table exists, its name in the form `database.schema.table`.
+        has_rows: For an append, whether the table has rows that this user may read.
     """
 
     text_columns: tuple[str, ...] = ()
@@ -64,6 +65,7 @@ class TableReport:
     numeric_columns: tuple[str, ...] = ()
     float_columns: tuple[str, ...] = ()
     identity: str = ""
+    has_rows: bool = False
 
 
 def build_target(

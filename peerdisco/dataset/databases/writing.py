@@ -42,12 +42,17 @@ from peerdisco.dataset.writes.json_documents import (
     keep_long_decimals,
     list_inferred_structs,
 )
+from peerdisco.dataset.writes.repeating import check_first_append
 from peerdisco.dataset.writes.rewriting import is_distinct
 from peerdisco.functions.task import put
+from peerdisco.spec.table_changes import UPSERT
 
 REPEATED_KEY = "repeated"
 REPORT_KEY = "report"
 MERGED_KEY = "merged"
+
+_own_tables: set[str] = set()
+"""The tables whose rows this run has all written. A restarted run notes them again."""
 
 
 def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[str, Any]) -> Job:
@@ -79,6 +84,7 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
     report = msgspec.json.decode(encoded, type=TableReport)
     jobs.discard(check.name)
     _warn_of_similar_tables(target, report)
+    _check_first_append(rows, target, report)
     rows = read_as_strings(
         rows, lambda inferred: [name for name in report.text_columns if name.lower() in inferred]
     )
@@ -120,6 +126,15 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
         _warn_of_merged_keys(target, job)
     jobs.discard_staged(staged)
     return job
+
+
+def _check_first_append(rows: Node, target: Target, report: TableReport) -> None:
+    """Raise BadQuery if a schedule's first run would append all history to earlier rows."""
+    table = identify_table(target.address, target.path)
+    if report.has_rows and table not in _own_tables and not is_repeatable(rows, target):
+        check_first_append(str(target))
+    if current_run() and target.mode != UPSERT and not report.has_rows:
+        _own_tables.add(table)
 
 
 def _check_simulation_allows(target: Target) -> None:

@@ -15,8 +15,6 @@ from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Union
 from peerdisco.dataset.plan.sql_steps import Filter, Sort
 from peerdisco.dataset.sources.listing import Listing
-from peerdisco.dataset.writes.reloading import has_only_own_rows
-from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery
 from peerdisco.spec.writing.write_target import WriteTarget
 
@@ -73,13 +71,13 @@ def keeps_all_rows(rows: Node, target: WriteTarget) -> bool:
     return len(readers) == 1 and readers[0].source is not None
 
 
-def check_first_append(table: Table, target: WriteTarget) -> None:
-    """Raise BadQuery if a schedule's first run would append all history to earlier rows."""
+def check_first_append(target: str) -> None:
+    """Raise BadQuery if this is a schedule's first run, whose interval covers all history.
+
+    Call this before appending to a table that has rows which the run did not write.
+    """
     attempt = current_attempt()
-    if attempt is None or not attempt.schedule or attempt.since:
-        return
-    parts = [table.parts[path] for path in table.paths_with_rows]
-    if not has_only_own_rows(parts) and uses_interval():
+    if attempt is not None and attempt.schedule and not attempt.since and uses_interval():
         raise BadQuery(
             f"the run's interval has no start, so this append could double the rows that {target} "
             "already has. Nothing was written. Set a start with `peerdisco schedule add --replace "

@@ -58,6 +58,7 @@ from peerdisco.spec.table_changes import (
     REPLACE_WHERE,
     kind_of,
 )
+from peerdisco.spec.writing.output_guards import parts_with_rows
 from peerdisco.spec.writing.write_target import WriteTarget
 from peerdisco.spec.writing.written_output import PARQUET
 from peerdisco_common.local_paths import with_slashes
@@ -189,8 +190,9 @@ def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) ->
         change = replace(change, is_repeatable=True)
     if request.mode != APPEND and repeating.keeps_all_rows(rows, request.target):
         change = replace(change, keeps_all_rows=True)
-    if request.mode == APPEND and not change.is_repeatable:
-        repeating.check_first_append(table, request.target)
+    has_earlier_rows = not reloading.has_only_own_rows(parts_with_rows(table.parts))
+    if request.mode == APPEND and has_earlier_rows and not change.is_repeatable:
+        repeating.check_first_append(str(request.target))
     result = commit(run, rows, request, layout, change)
     if known is None:
         notices.warn_of_missing_columns(request.target, layout, result.schema)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from peerdisco.node.node import Node
 from peerdisco_common.urls import BLOB, blob_id
@@ -166,16 +166,7 @@ class BlobChecker:
                 credited = [*holders, *(n for n in names if self._had_corrupt(n, blob, began))]
                 ids = [i for i, m in self._arena.ready.names.items() if m in credited]
                 ids += self._lost_disks.ids
-                # One zone suffices if no node in another zone could store the blob.
-                zones = dict.fromkeys(map(zone, ids))
-                elsewhere = [n for n in (*targets.now, *targets.spares) if zone(n) not in zones]
-                all_tried = all((blob, node) in asked for node in elsewhere)
-                # Fewer copies suffice only if every node was asked.
-                has_asked_all = all(
-                    node in ids or (blob, node) in asked for node in (*targets.now, *targets.spares)
-                )
-                copies = targets.copies_min if has_asked_all else targets.copies
-                enough = len(ids) >= copies and (len(zones) >= targets.zones or all_tried)
+                enough = _are_enough(ids, targets, zone, lambda other: (blob, other) in asked)
                 self.rules.acked(name, blob, owner, holders, enough=enough)
 
             return acked
@@ -329,3 +320,21 @@ class BlobChecker:
 
 def _blobs_in(urls: Sequence[Sequence[str]]) -> list[str]:
     return [blob_id(url) for entry in urls for url in entry if url.startswith(BLOB)]
+
+
+def _are_enough(
+    holders: Sequence[str],
+    targets: Targets,
+    zone: Callable[[str], str],
+    was_asked: Callable[[str], bool],
+) -> bool:
+    """Return True if an upload may be acknowledged with copies on these nodes.
+
+    Fewer copies, or one zone, suffice only if every node that could have helped was asked.
+    """
+    others = [node for node in (*targets.now, *targets.spares) if node not in holders]
+    copies = targets.copies_min if all(map(was_asked, others)) else targets.copies
+    zones = dict.fromkeys(map(zone, holders))
+    elsewhere = [node for node in others if zone(node) not in zones]
+    has_zones = len(zones) >= targets.zones or all(map(was_asked, elsewhere))
+    return len(holders) >= copies and has_zones

@@ -105,6 +105,13 @@ class DatabaseTable:
             )
         return kind is not None
 
+    def has_readable_rows(self) -> bool:
+        """Return True if the user may read the table, and it has a row."""
+        privilege = "SELECT has_any_column_privilege(%s, 'SELECT')"
+        ((may_read,),) = self._connection.execute(privilege, [str(self)])
+        first_row = f"SELECT FROM {self} LIMIT 1"
+        return bool(may_read) and self._connection.execute(first_row).rowcount > 0
+
     def create(self, definition: str) -> None:
         """Create the table, unless a concurrent write creates it first.
 

@@ -55,6 +55,7 @@ def check_write(target: Target, schema: pa.Schema) -> TableReport:
             numeric_columns=tuple(name for name, column in types if column.name == "numeric"),
             float_columns=tuple(name for name, column in types if column.name.startswith("float")),
             identity=f"{database}.{table.schema}.{table.name}",
+            has_rows=target.mode == APPEND and table.has_readable_rows(),
         )
 
 

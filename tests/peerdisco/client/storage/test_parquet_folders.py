@@ -66,7 +66,7 @@ def test_a_pattern_finds_each_row_of_several_tags_once(files):
     assert tags == files.glob("days/*") == files.find("days") == files.ls("days", detail=False)
     assert files.cat("days/2.parquet").startswith(b"PAR1")
     files.ddfs.setattr("days:1", "ddfs:read-token", "secret")
-    with pytest.warns(UserWarning, match="days/1 was not searched"):
+    with pytest.raises(BadInput, match="cannot search days/1"):
         files.glob("days/*/*.parquet")
 
 

@@ -1,5 +1,7 @@
 """A failed run holds its schedule only if its append to PostgreSQL could be doubled."""
 
+from datetime import UTC, datetime
+
 import pytest
 
 import peerdisco
@@ -25,8 +27,9 @@ def test_only_a_committed_plain_append_holds_its_schedule(nodes, database, tmp_p
     database.run("create table orders (id bigint check (id > 0))")
     (program := tmp_path / "load.py").write_text(PROGRAM)
 
-    def fail(*arguments):
-        cluster.schedules.add("load", program, arguments, cron="0 0 29 2 *", replace=True)
+    def fail(*arguments, **options):
+        options |= {"cron": "0 0 29 2 *", "replace": True}
+        cluster.schedules.add("load", program, arguments, **options)
         with pytest.raises(PeerdiscoError, match="did not succeed"):
             cluster.schedules.trigger("load", wait=True)
         return cluster.schedules.show("load")
@@ -35,7 +38,10 @@ def test_only_a_committed_plain_append_holds_its_schedule(nodes, database, tmp_p
         refused = fail("plain", "-1")
         assert (refused.state, "check constraint" in refused.error) == ("failed", True)
         assert fail("anti", "1").state == "failed"
-        assert fail("plain", "2").held_run.tables == ("orders",)
+        assert "could double the rows that orders already has" in fail("plain", "2").error
+        assert fail("plain", "2", since=datetime(2026, 1, 1, tzinfo=UTC)).held_run.tables == (
+            "orders",
+        )
         with pytest.raises(Refused, match=r"orders is in a database.*Nothing was changed"):
             cluster.schedules.resolve("load", "undo")
         assert database.run("select id from orders order by id") == [(1,), (2,)]

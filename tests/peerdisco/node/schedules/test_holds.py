@@ -21,6 +21,7 @@ MAIL = """
 if not os.path.exists(sys.argv[1]):
     sys.exit("the mail server is down")
 """
+SINCE = datetime.fromisoformat("2024-01-01")
 RAW = "peerdisco.run_interval()\npeerdisco.DDFS().tag('log', [['raw://a'], ['raw://b']])\n"
 
 
@@ -62,11 +63,10 @@ def entries(cluster):
 
 def test_undo_keeps_later_changes_and_repeats_the_interval(cluster, add, mail, nodes):
     write(cluster, 0)
-    add(f"{LOAD}rows.write('tag://sales', mode='append'){MAIL}", mail)
+    add(f"{LOAD}rows.write('tag://sales', mode='append'){MAIL}", mail, since=SINCE)
     held = fail(cluster)
     assert (held.state, held.next_time, held.held_run.tables) == ("held", 0, ("tag://sales",))
-    printed = peerdisco.Run(held.runs[0].name, cluster).printed()
-    assert b"tag://sales already has rows" in b"".join(data for _, data in printed)
+
     with pytest.raises(Refused, match=r"held.*tag://sales"):
         cluster.schedules.trigger("load")
     wait_until(lambda: "Held schedules: load" in str(cluster.status().facts.notices), "a notice")
@@ -105,7 +105,7 @@ def test_an_append_that_only_looks_up_a_value_in_its_target_holds_the_schedule(c
     write(cluster, 5)
     numbered = "select id + (select max(id) from sales) as id from new"
     query = f"peerdisco.query('{numbered}', new=rows, sales=peerdisco.read('tag://sales'))"
-    add(f"{LOAD}{query}.write('tag://sales', mode='append'){MAIL}", mail)
+    add(f"{LOAD}{query}.write('tag://sales', mode='append'){MAIL}", mail, since=SINCE)
     assert fail(cluster).held
 
 
@@ -180,7 +180,7 @@ except peerdisco.Refused:
     pass
 rows.map(lambda row: 1 / 0, schema={"id": int}).write("tag://sales", mode="append")
 """
-    add(LOAD + program, repeat_failed=1, repeat_delay=0)
+    add(LOAD + program, repeat_failed=1, repeat_delay=0, since=SINCE)
     failed = fail(cluster)
     assert "division by zero" in failed.error
     assert (failed.state, len(failed.runs), read(cluster)) == ("failed", 1, [1, 2])
@@ -305,15 +305,15 @@ def test_a_replacement_warns_of_dropped_options_and_can_be_rolled_back(cluster, 
     assert b"".join(data for _, data in peerdisco.Run(run.name, cluster).printed()) == b"old\n"
 
 
-def test_repeating_the_first_start_warns_that_the_position_moves_back(cluster, add):
+def test_the_start_can_be_corrected_only_until_a_run_has_covered_it(cluster, add):
     options = {"since": datetime.fromisoformat("2024-01-01"), "timezone": "Asia/Tokyo"}
-    assert add(**options).since == datetime.fromisoformat("2024-01-01T00:00+09:00").timestamp()
+    add(since=datetime.fromisoformat("2025-01-01"))
+    first = add(replace=True, **options).since
+    assert first == datetime.fromisoformat("2024-01-01T00:00+09:00").timestamp()
     position = cluster.schedules.trigger("load", wait=True).since
-    with pytest.warns(UserWarning, match="moved load back") as caught:
+    with pytest.raises(PeerdiscoError, match="would load those rows twice"):
         add(replace=True, **options)
-    advised = str(caught[0].message).rpartition("with --since ")[2].partition(",")[0]
-    restored = add(replace=True, since=datetime.fromisoformat(advised))
-    assert restored.since == pytest.approx(position, abs=1e-6)
+    assert cluster.schedules.show("load").since == position
 
 
 @pytest.mark.ci
