@@ -109,7 +109,9 @@ def splits_of(reader: object) -> tuple[bool, Dialect | None]:
     kind = kind_of(reader)
     options = getattr(reader, "keywords", {})
     # Splitting converts to UTF-8, but a reader with its own encoding needs the original bytes.
-    if kind is not ReaderKind.ROWS or "encoding" in options:
+    # A footer can be found only by a task that sees the end of the file.
+    has_footer = getattr(options.get("extent"), "footer", 0)
+    if kind is not ReaderKind.ROWS or "encoding" in options or has_footer:
         return kind is ReaderKind.LINES, None
     quoting = has_quoting(options.get("quoting"))
     return True, Dialect(options.get("delimiter"), options.get("skip", 0), quoting)

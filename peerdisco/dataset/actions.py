@@ -24,7 +24,7 @@ from peerdisco.dataset.databases.target import build_target
 from peerdisco.dataset.databases.writing import write_to_database
 from peerdisco.dataset.execution.head import compute_head
 from peerdisco.dataset.execution.running import Run
-from peerdisco.dataset.execution.streams import reuse_or_collect
+from peerdisco.dataset.execution.streams import KeptRows, reuse_or_collect
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import check_sort_lasts
 from peerdisco.dataset.plan.python_steps import (
@@ -242,13 +242,13 @@ class DatasetActions:
         return self.collect(**options).to_arrow()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return self._streamed_rows().__arrow_c_stream__(requested_schema)
+        return self._streamed_rows().open_stream().__arrow_c_stream__(requested_schema)
 
     def __arrow_c_schema__(self) -> object:
         # DuckDB would otherwise trust `schema`, whose types a later row of a CSV file can widen.
-        return self._streamed_rows().schema.__arrow_c_schema__()
+        return self._streamed_rows().rows.schema.__arrow_c_schema__()
 
-    def _streamed_rows(self) -> Rows:
+    def _streamed_rows(self) -> KeptRows:
         return reuse_or_collect(self._table, LazyCluster(self._peer), self.collect)
 
     def explain(self, **options: Any) -> str:

@@ -57,7 +57,7 @@ DATASET_HINTS = {
     "reset_index set_index index": "a dataset has no index",
     "isna isnull null_count": "describe() counts the nulls of each column",
     "corr quantile": 'use agg(r="corr(x, y)", q="quantile_cont(x, 0.9)")',
-    "melt unpivot": "use with_columns(name=\"unnest(['a', 'b'])\", value=\"unnest([a, b])\")",
+    "melt unpivot": "use with_columns(name=\"unnest(['a', 'b'])\", value='unnest([\"a\", \"b\"])')",
     "resample group_by_dynamic": "use group_by(month=\"date_trunc('month', t)\")",
     "sql create_or_replace_temp_view": 'use peerdisco.query("select * from t", t=ds)',
     "iterrows iter_rows to_dicts to_pylist": "iterate over collect()",

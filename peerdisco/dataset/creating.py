@@ -42,6 +42,7 @@ def read(
     header: Sequence[str] | bool | None = None,
     delimiter: str | None = None,
     skip: int | None = None,
+    footer: int | None = None,
     quoting: bool | None = None,
     thousands: str | None = None,
     null_values: str | Sequence[str] | None = None,
@@ -76,6 +77,8 @@ def read(
             after any skipped lines.
         delimiter: The CSV field separator. By default, it is detected.
         skip: The number of lines above a CSV or Excel header. By default, it is detected.
+        footer: The number of rows to skip at the end of each CSV file or sheet. By default, a file
+            that seems to end with a total is refused. Pass 0 to read such a row as data.
         quoting: Pass False to treat quotes in CSV as ordinary characters.
         thousands: The thousands separator in CSV or Excel text: `","` for numbers like `1,234.5`,
             or `"."` for numbers like `1.234,5`. By default, it is detected.
@@ -106,7 +109,12 @@ def read(
     """
     dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
     options = collect_options(
-        **dialect, thousands=thousands, null_values=null_values, sheet=sheet, decompress=decompress
+        **dialect,
+        footer=footer,
+        thousands=thousands,
+        null_values=null_values,
+        sheet=sheet,
+        decompress=decompress,
     )
     resolved = None if format or version is not None else remembered_source(source, peer)
     if resolved and filename:

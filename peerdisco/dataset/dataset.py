@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property, reduce
+from functools import cached_property, partial, reduce
 from inspect import isasyncgenfunction
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
@@ -59,6 +59,7 @@ from peerdisco.dataset.building import (
     warn_if_random_step_repeats,
 )
 from peerdisco.dataset.execution.running import Run, pin_listings
+from peerdisco.dataset.plan.doubts import inherit_doubts
 from peerdisco.dataset.plan.nodes import Node, is_from_csv, walk
 from peerdisco.dataset.plan.order import break_ties, plan_limit
 from peerdisco.dataset.plan.python_steps import (
@@ -82,19 +83,18 @@ from peerdisco.dataset.plan.sql_steps import (
     Step,
     precompute_random_terms,
 )
+from peerdisco.dataset.plan.text_dates import sample_times
 from peerdisco.dataset.plan.windows import plan_filter, plan_projection
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.declared import Columns, declared_schema
 from peerdisco.dataset.sources.items import items_source
 from peerdisco.dataset.sources.json_lines import is_json
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import (
     Expression,
     Sql,
     column,
     expression,
-    order_terms,
     split_aggregates,
 )
 from peerdisco.dataset.summary import Cells, NumericCells, Summary, describe_cells, summarize_cells
@@ -104,6 +104,7 @@ from peerdisco.dataset.tables.schemas import (
     visible_names,
     visible_schema,
 )
+from peerdisco.dataset.terms import Terms
 from peerdisco.dataset.writes.reloading import is_filtered_by_interval
 from peerdisco.dataset.writes.repeating import note_filters
 from peerdisco.dataset.writes.rewriting import may_compute_values
@@ -144,7 +145,8 @@ class Dataset(DatasetActions):
     `runner`. A query that fits one machine runs as one task, unless you pass `single_task=False`.
 
     A dataset also exports an Arrow stream, so PyArrow, Polars, DuckDB and Narwhals accept it. The
-    first request runs the query. Later requests reuse its rows until a file or a function changes.
+    first request runs the query. Later requests reuse its rows until a file changes, unless the
+    query has Python functions.
 
     Example:
         >>> import peerdisco
@@ -184,7 +186,8 @@ class Dataset(DatasetActions):
                 f"only a Python function takes {min(resources)}=. To pass values to a SQL "
                 "condition, use sql(...)"
             )
-        return Dataset(plan_filter(check_depth(self._table), condition), self._peer)
+        term = Terms(self._table).resolve(condition)
+        return Dataset(plan_filter(check_depth(self._table), term), self._peer)
 
     def select(self, /, *names: Names, **columns: Result) -> Dataset:
         """Choose columns and compute new ones, dropping all other columns.
@@ -205,7 +208,7 @@ class Dataset(DatasetActions):
         """
         results = {
             **dict.fromkeys(check_column_names("select", *names, *columns)),
-            **constants_to_sql(columns),
+            **self._resolve_results(columns),
         }
         return Dataset(
             plan_projection(check_depth(self._table), results, keeps_others=False), self._peer
@@ -229,7 +232,7 @@ class Dataset(DatasetActions):
         """
         check_column_names("with_columns", *columns)
         node = plan_projection(
-            check_depth(self._table), constants_to_sql(columns), keeps_others=True
+            check_depth(self._table), self._resolve_results(columns), keeps_others=True
         )
         return Dataset(node, self._peer)
 
@@ -254,6 +257,8 @@ class Dataset(DatasetActions):
         if not isinstance(olds or {}, Mapping):
             raise TypeError(f'rename takes names as in rename(new="old"); got {olds!r:.100}')
         pairs = [*((new, old) for old, new in (olds or {}).items()), *names.items()]
+        if olds is not None and not pairs:
+            return self
         new, old = (
             check_column_names("rename", *(pair[side] for pair in pairs)) for side in (0, 1)
         )
@@ -463,7 +468,7 @@ class Dataset(DatasetActions):
             schema: The names and types of all output columns. By default, they are inferred.
             stack_vectors: For the format `numpy`, whether one-dimensional arrays of equal length
                 from `map` or `flat_map` arrive as one two-dimensional array. If False, they arrive
-                as an array of objects. By default, they are stacked, and the job warns of that.
+                as an array of objects. By default, they are stacked.
             resources: `cpus`, `gpus`, `memory` and `labels`, as in `Stage`. `parallel`, `task_rows`
                 and `call_timeout` work as in `map`.
 
@@ -508,7 +513,7 @@ class Dataset(DatasetActions):
         keys = flatten_arguments(keys)
         if keys or named:
             check_column_names("group_by", *keys, *named)
-        return Groups(self, flatten_arguments(keys), constants_to_sql(named))
+        return Groups(self, flatten_arguments(keys), self._resolve_results(named))
 
     @with_keyword_hint('total="sum(amount)"')
     def agg(self, /, **columns: Result) -> Dataset:
@@ -551,7 +556,7 @@ class Dataset(DatasetActions):
             )
         if keys and keep is None:
             check_unsorted(self._node, "distinct", "pass the order as keep=")
-        order = [] if keep is None else order_terms(keep)
+        order = [] if keep is None else Terms(self._table).parse_order(keep)
         if not keys:
             return self._then(Distinct(EVERY, order, is_final=True))
         names = check_column_names("distinct", *keys)
@@ -611,8 +616,9 @@ class Dataset(DatasetActions):
         """
         if left_on is not None or right_on is not None:
             on = pair_keys(on, left_on, right_on)
-        step = build_join(on, how, broadcast, suffix, where, asof)
         right = _as_dataset(other)
+        where = Terms(self._table, right._table).resolve(where)
+        step = build_join(on, how, broadcast, suffix, where, asof)
         return Dataset(add_step(step, self._table, right._table), self._peer or right._peer)
 
     def union(self, *others: Dataset) -> Dataset:
@@ -656,7 +662,7 @@ class Dataset(DatasetActions):
         terms = [
             reverse_term(term) if is_reversed else term
             for clause, is_reversed in zip(clauses, directions, strict=True)
-            for term in self._parse_order(clause)
+            for term in Terms(self._table).parse_order(clause)
         ]
         if not terms:
             raise TypeError("sort needs an order, such as 'n desc'")
@@ -693,6 +699,8 @@ class Dataset(DatasetActions):
             is_from_csv=is_from_csv(query),
             may_hide_totals=may_compute_values(query),
             is_interval=is_filtered_by_interval(query),
+            doubts=inherit_doubts(query),
+            sample_column=partial(sample_times, query),
         )
         return dataset_from_source(source, options.get("peer") or self._peer)
 
@@ -733,9 +741,10 @@ class Dataset(DatasetActions):
         Returns:
             A list that prints as a table. It has one dictionary per column, with the keys `column`,
             `type`, `count` (of non-null values), `nulls`, `distinct`, `min` and `max`. The minimum
-            and maximum are strings, or None for lists and structs.
+            and maximum are strings, or None for lists, structs, and numbers or
+            dates that were read as text.
         """
-        return describe_cells(self._then(Cells()), options)
+        return describe_cells(self._then(Cells()), options).without_ranges(self._list_unordered())
 
     def summary(self, **options: Any) -> Summary:
         """Like `describe`, but add the mean, standard deviation and quartiles of numbers.
@@ -756,7 +765,9 @@ class Dataset(DatasetActions):
             >>> numbers["mean"], numbers["50%"]
             (4.0, 2.5)
         """
-        return summarize_cells(self._then(NumericCells()), options)
+        return summarize_cells(self._then(NumericCells()), options).without_ranges(
+            self._list_unordered()
+        )
 
     @cached_property
     def schema(self) -> pa.Schema:
@@ -815,13 +826,12 @@ class Dataset(DatasetActions):
                 'group_by("a").count(). To get rows, use head(10)'
             )
 
-    def _parse_order(self, clause: str | Sql) -> list[Expression]:
-        try:
-            return order_terms(clause)
-        except BadQuery:
-            if not (isinstance(clause, str) and clause.lower() in self._table.names):
-                raise
-        return order_terms(quoted(clause))
+    def _resolve_results(self, results: Mapping[str, Result]) -> dict[str, str | Sql]:
+        return Terms(self._table).resolve_results(constants_to_sql(results))
+
+    def _list_unordered(self) -> list[str]:
+        """Return the lowercase names of the columns whose order as text is in doubt."""
+        return [name for name, doubt in inherit_doubts(self._table).items() if doubt.is_about_order]
 
     def _apply_sample(self, draw: Draw) -> Dataset:
         draw = make_independent(draw, self._table)
@@ -910,7 +920,8 @@ class Groups:
         keys = (*self._keys, *self._named)
         check_column_names("agg", *keys, *check_column_names("agg", *columns))
         definitions = constants_to_sql(columns).items()
-        results = {name: expression(sql, aggregates=True) for name, sql in definitions}
+        check = Terms(self._keyed._table).check
+        results = {name: expression(check(sql), aggregates=True) for name, sql in definitions}
         rows = self._rows._table
         if not self._named or (
             has_known_schema(rows) and rows.names.isdisjoint(lowercase_names(self._named))

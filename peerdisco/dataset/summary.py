@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from operator import itemgetter
 from typing import Any
@@ -39,6 +39,11 @@ class Summary(list[dict[str, Any]]):
 
     def _repr_html_(self) -> str:
         return build_preview(iter(self._rounded()), len(self)).html("Summary of the columns")
+
+    def without_ranges(self, names: Collection[str]) -> Summary:
+        """Return a copy without the range of the columns with these lowercase names."""
+        unknown = dict.fromkeys(_RANGE)
+        return Summary(row | unknown if row["column"].lower() in names else row for row in self)
 
     def _rounded(self) -> list[dict[str, Any]]:
         return [{name: _round(value) for name, value in row.items()} for row in self]

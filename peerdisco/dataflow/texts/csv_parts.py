@@ -38,6 +38,16 @@ _ON_ONE_LINE = re.compile(rb'"(?<=[,\n]")[^"\n]*"(?=[,\r\n]|\Z)')
 """Matches a quoted field without a line end; a leading quote makes the search fast."""
 _TABLE_NAME = re.compile(r"\.(csv|tsv)(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
 _NAME = re.compile(r"[\w .()%/-]*")
+_MISSING = ("", "NA", "N/A", "null", "NULL", "\\N")
+_VALUE = re.compile(
+    r"""(?P<time>(\d{1,4}([-/.])\w{1,3}\3\d{2,4}|\d\d?[ ][a-z]{3,9}[ ]\d{4}
+        |[a-z]{3,9}[ ]\d\d?,[ ]\d{4})([ T]\d\d?:\d\d.*)?|\d\d?:\d\d(:[\d.]+)?([ ]?[ap]m)?)
+    |(?P<number>-?[$€£¥]?[ ]?-?\d[\d.,]*[ ]?[$€£¥%]?)
+    |(?P<boolean>true|false)
+    |(?P<address>[^\s@]+@[^\s@]+\.\w+|https?://\S+|[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12})""",
+    re.IGNORECASE | re.VERBOSE,
+)
+"""Matches the kinds of values that are unlikely names for a column of such values."""
 
 
 class Layout:
@@ -110,14 +120,31 @@ class Layout:
     def has_header(self) -> tuple[bool, bool]:
         """Return whether the first row is a header, and whether that answer is certain.
 
-        A name above numbers indicates a header. A number above numbers suggests data, less surely.
+        A name above numbers or dates indicates a header. A value above others of its kind suggests
+        data, less surely.
         """
-        names = numbers = 0
-        for name, *values in zip(*self._rows, strict=False):
-            if values and all(map(_is_number, values)):
-                names += not _is_number(name)
-                numbers += _is_number(name) and (not _is_year(name) or any(map(_is_year, values)))
-        return bool(names or not numbers), bool(names and not numbers and not self._has_notes)
+        names = data = 0
+        for position, (name, *cells) in enumerate(zip(*self._rows, strict=False)):
+            values = [cell for cell in cells if cell.strip() not in _MISSING]
+            kind = _kind_of(values[0]) if values else ""
+            if not kind or any(_kind_of(value) != kind for value in values):
+                continue
+            if _kind_of(name) == kind:
+                data += not _is_year(name) or any(map(_is_year, values))
+            elif not position or name.strip() not in _MISSING:  # An index has no name.
+                names += 1
+        return bool(names or not data), bool(names and not data and not self._has_notes)
+
+    def has_named_values(self) -> bool:
+        """Return True if the first row has a name above numbers or dates, as only a header can."""
+        return (
+            any(
+                _kind_of(name) != _kind_of(value) != ""
+                for name, value, *_ in zip(*self._rows, strict=False)
+            )
+            if self._rows[1:]
+            else False
+        )
 
     def begins_widest(self) -> bool:
         """Return True if the first row fills every column that any row uses.
@@ -239,6 +266,11 @@ def _count_padded_notes(rows: Sequence[Sequence[str]]) -> int:
         for name, *values in columns
     )
     return notes if has_names or max(filled[:notes]) == 1 else 0
+
+
+def _kind_of(text: str) -> str:
+    match = _VALUE.fullmatch(text.strip())
+    return "number" if _is_number(text) else str(match.lastgroup) if match else ""
 
 
 def _is_number(text: str) -> bool:

@@ -26,11 +26,15 @@ from peerdisco.spec.running_task import RUNNING, RowWatcher
 from peerdisco.spec.writing.written_output import is_part
 
 Parser = TypeVar("Parser", bound="TableParser")
+Skip = int | tuple[str, ...]
+"""The number of lines above the header, or the possible texts of the header's line."""
 
 DELIMITERS = ",;\t|"
 """The delimiters that are looked for in the first row."""
 LINES_AHEAD = 20
 """Lines examined to decide whether a first row without a delimiter is the header."""
+TITLE_LINES_MAX = 1000
+"""How far down a header is searched by its text."""
 
 SEPARATOR = re.compile(r"sep=(.)(\r\n|\s)", re.IGNORECASE)
 """The first line with which spreadsheets declare their delimiter."""
@@ -83,8 +87,8 @@ def csv_reader(
         skip: The number of lines to skip before the first row.
         encoding: The text encoding. The default is UTF-8, unless the file has a byte order mark.
         quoting: Pass False if quotes are ordinary characters, as in many tab-separated files. By
-            default, quotes enclose fields, and a warning appears if a quoted field spans lines of a
-            tab-separated file.
+            default, quotes enclose fields, but a tab-separated file is refused if quotes join lines
+            that could be rows of their own.
 
     Raises:
         BadRow: A row is malformed.
@@ -112,13 +116,13 @@ def opened_table(
     url: str,
     header: bool | Sequence[str] = True,
     delimiter: str | None = None,
-    skip: int = 0,
+    skip: Skip = 0,
     encoding: str | None = None,
     quoting: bool | None = None,
 ) -> tuple[Parser, list[str] | None]:
     """Open a CSV file, and return a parser at its first data row and the column names.
 
-    See `csv_reader` for the options.
+    See `csv_reader` and `Skip` for the options.
     """
     name = url or str(getattr(fd, "name", "a table"))
     form, fd = identify_content(fd, name)
@@ -134,7 +138,7 @@ def opened_table(
         top = make(file, above, quoting)
         if top.begin(skip, delimiter):
             table.delimiter, table.spaced = top.delimiter, top.spaced
-        elif header is True or skip > max(lines_before, len(beginning.splitlines())):
+        elif header is True or _exceeds(skip, max(lines_before, len(beginning.splitlines()))):
             raise BadRow(_without_header(name, is_table=bool(beginning)))
         else:
             table.advice = f". The file was split as plain lines, maybe within a row. {_AS_CSV}"
@@ -150,6 +154,10 @@ def opened_table(
     table.is_output = top.is_output
     table.watcher = skipping_watcher()  # only now, since a bad header cannot be skipped
     return table, None if columns is False else list(columns)
+
+
+def _exceeds(skip: Skip, lines: int) -> bool:
+    return not isinstance(skip, int) or skip > lines
 
 
 def _without_header(name: str, *, is_table: bool) -> str:
@@ -219,9 +227,13 @@ class TableParser:
     def read_ahead(self) -> None:
         self._text = chain(list(islice(self._text, 1)), self._text)
 
-    def begin(self, skip: int, delimiter: str | None) -> bool:
+    def begin(self, skip: Skip, delimiter: str | None) -> bool:
         """Advance to the first row and detect the delimiter. Return False if there is no row."""
         delimiter = delimiter or ("," if self.is_output else None)
+        if isinstance(skip, tuple):
+            start = list(islice(self._text, TITLE_LINES_MAX))
+            self._text = chain(start, self._text)
+            skip = next((number for number, line in enumerate(start) if line.strip() in skip), 0)
         self.passed += sum(1 for _ in islice(self._text, skip))
         first_line = next(self._text, "")
         if declared := SEPARATOR.fullmatch(first_line):
@@ -356,18 +368,22 @@ class TableParser:
         self.watcher.set_aside(error, text, count=count, file=file, line=self.line())
 
     def _watched(self, parser: Any) -> Iterator[list[str]]:
-        """Yield the rows of a tab-separated table, warning once if a quoted field spans lines."""
-        for number, fields in enumerate(parser, 1):
-            if parser.line_num > number:
-                _warn(
-                    f"{self._place(self.passed)}: a quote joins {parser.line_num - number + 1} "
-                    f"lines into one row; {_NO_QUOTING}, otherwise quoting=True"
-                )
-                self._quoting = True
-                yield fields
-                break
+        """Yield the rows of a tab-separated table, in which quotes may be ordinary characters.
+
+        Raises BadRow if quotes join lines that would also be complete rows without them.
+        """
+        lines_read = 0
+        for fields in parser:
+            if parser.line_num > lines_read + 1:
+                joined = filter(str.strip, _LINE_END.split("\t".join(fields)))
+                tabs = {line.count("\t") for line in joined}
+                if len(tabs) == 1 and min(tabs) >= len(fields) - 1:
+                    raise BadRow(
+                        f"{self._place(self.passed)}: a quote joins {parser.line_num - lines_read} "
+                        f"lines into one row; {_NO_QUOTING}, otherwise quoting=True"
+                    )
+            lines_read = parser.line_num
             yield fields
-        yield from parser
 
     def _meaning(self, error: str) -> str:
         meaning = next((words for part, words in _MEANINGS.items() if part in error), None)

@@ -24,6 +24,10 @@ NUMBERS = frozenset({int, float, bool})
 _SIMPLE = NUMBERS | {str, bytes, type(None)}
 
 
+class NotFinite(ValueError):
+    """A number is NaN or infinite, which JSON cannot hold."""
+
+
 def chunks_of(records: Iterable[Any]) -> Iterator[list[Any]]:
     """Split records into lists of limited memory."""
     rest = iter(records)
@@ -171,7 +175,7 @@ def _elements(array: Any) -> Any:
 def as_json(value: Any) -> Any:
     """Convert a value to JSON-compatible types.
 
-    NaN and infinity become None, unknown types strings.
+    Unknown types become strings. Raises NotFinite.
     """
     if (fields := _fields(value)) is not None:
         value = fields
@@ -184,9 +188,9 @@ def as_json(value: Any) -> Any:
             return {_as_name(key): as_json(item) for key, item in value.items()}
         case list() | tuple() | set() | frozenset():
             return [as_json(item) for item in value]
-        case float():
-            return value if math.isfinite(value) else None
-        case None | int() | str():
+        case float() if not math.isfinite(value):
+            raise NotFinite(value)
+        case None | int() | float() | str():
             return value
         case _:
             return as_text(value)

@@ -14,6 +14,7 @@ from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.snapshot_records import PairColumns
 from peerdisco.dataflow.writing.cells import (
     NUMBERS,
+    NotFinite,
     as_json,
     as_text,
     columns_of,
@@ -168,4 +169,14 @@ def _json_line(row: Sequence[Any], columns: Sequence[str]) -> str:
     try:
         return _JSON.encode(fields) + "\n"
     except (TypeError, ValueError):  # few records need the slower way
-        return _JSON.encode(as_json(fields)) + "\n"
+        return _JSON.encode({name: _as_json(name, fields[name]) for name in fields}) + "\n"
+
+
+def _as_json(name: str, value: Any) -> Any:
+    try:
+        return as_json(value)
+    except NotFinite as error:
+        raise BadRecord(
+            f"the column {name!r} has the number {error}, which JSON cannot hold. Write Parquet "
+            "or CSV, or replace such numbers with nulls, as in if(isfinite(x), x, null)"
+        ) from None

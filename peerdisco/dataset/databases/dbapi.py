@@ -10,7 +10,8 @@ import pyarrow as pa
 
 from peerdisco.dataflow.columns.conversion import array_as
 from peerdisco.dataflow.columns.nesting import types_within
-from peerdisco.dataset.databases.drivers.duckdb import ROW_CHANGES, list_keywords
+from peerdisco.dataset.databases.drivers.checks import Checks
+from peerdisco.dataset.databases.drivers.duckdb import ROW_CHANGES, DuckdbRowChecks, list_keywords
 from peerdisco.dataset.databases.drivers.result import ArrowResult, choose_adbc_checks
 from peerdisco.dataset.databases.statement import BATCH_BYTES, Statement
 from peerdisco.dataset.tables.rows import chunk_to_table, rows_to_chunk
@@ -50,11 +51,13 @@ def read_rows(
                 result = ArrowResult(cursor, statement, checks, keeps_error_types=True)
                 tables = _convert_batches(result, statement.declared)
                 return _store_tables(result.schema.names, tables, statement.declared, store)
-        statement.execute(cursor)
-        names = [column[0] for column in cursor.description or ()]
-        statement.check_columns(names)
-        tables = _fetch_tables(cursor, names, statement.declared)
-        return _store_tables(names, tables, statement.declared, store)
+        checks = DuckdbRowChecks() if is_duckdb(connection) else Checks()
+        with checks.translating_errors():
+            checks.execute(cursor, statement)
+            names = [column[0] for column in cursor.description or ()]
+            statement.check_columns(names)
+            tables = _fetch_tables(cursor, names, statement.declared)
+            return _store_tables(names, tables, statement.declared, store)
 
 
 def _store_tables(

@@ -63,7 +63,7 @@ def database_source(
     if isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence | Mapping | None):
         raise TypeError("params must be a list or a dictionary of values, as in params=[5]")
     declared = {
-        name: common_column_type(name, [arrow_type(name, given)])
+        name: common_column_type(name, [arrow_type(name, given, is_stored_as_text=True)])
         for name, given in types_of(columns or {}).items()
     }
     database = _check_connection(connection)

@@ -22,7 +22,7 @@ import pyarrow as pa
 from peerdisco.dataset.execution import totals
 from peerdisco.dataset.execution.direct_scans import DirectScan, open_direct_scan
 from peerdisco.dataset.execution.dividing import pickle_each_row
-from peerdisco.dataset.execution.image_frames import warn_of_lost_frames
+from peerdisco.dataset.execution.image_frames import refuse_lost_frames
 from peerdisco.dataset.execution.inference import (
     Bindings,
     apply_inferred_schema,
@@ -60,7 +60,6 @@ from peerdisco.dataset.plan.python_steps import (
 from peerdisco.dataset.plan.row_growth import never_adds_rows
 from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
 from peerdisco.dataset.plan.totals import Totals
-from peerdisco.dataset.plan.vectors import warn_of_stacking
 from peerdisco.dataset.sql.engine import Query, Stream, estimate_hashed_bytes
 from peerdisco.dataset.tables.json_originals import list_json_columns
 from peerdisco.dataset.tables.rows import PICKLES, iter_rows, pickle_rows, take_bytes, unpickle_rows
@@ -153,7 +152,7 @@ class Evaluation:
         is_divided = isinstance(exchange.step, Divide)
         tables = self._read(node)
         if node.gives_rows:
-            tables = warn_of_lost_frames(tables, node.step)
+            tables = refuse_lost_frames(tables, node.step)
         if node.gives_rows and is_divided:
             locate = partial(self._row_places.of_output, node)
             tables = pickle_each_row(tables, locate, node.step, partial(self._reject, node))
@@ -212,7 +211,7 @@ class Evaluation:
             self._held.add(node)
             output = self._compute_timed(node)
             if node.gives_rows:
-                output = pickle_rows(warn_of_lost_frames(output, node.step))
+                output = pickle_rows(refuse_lost_frames(output, node.step))
             for table in output:
                 self._spools.add(node, table)
         return (
@@ -280,8 +279,7 @@ class Evaluation:
             case RowFunction():
                 return self._apply(node)
             case BatchFunction():
-                batches = warn_of_stacking(node, self._read(child))
-                return step.apply(batches, reject, self._watches[node].call_with_batch)
+                return step.apply(self._read(child), reject, self._watches[node].call_with_batch)
             case Tabulate():
                 tabulate = partial(self._tabulate, node, step)
                 is_by_file = step.schema is None or not self._row_places.is_parallel

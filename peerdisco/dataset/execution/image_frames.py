@@ -1,7 +1,6 @@
-"""Warns when an image with several frames is about to be pickled.
+"""Refuses to pickle an image with several frames.
 
-Pillow pickles only the current frame, and the copy then claims to have no others. That is no error,
-because many functions need only the current frame.
+Pillow pickles only the current frame, and the copy then claims to have no others.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from peerdisco.dataset.plan.sql_steps import Step
-from peerdisco.dataset.task_warnings import warn_in_task
+from peerdisco.errors import BadQuery
 from peerdisco.native import types_of
 
 DEPTH_MAX = 4
@@ -22,23 +21,19 @@ _DEFINITIONS = (type, FunctionType, ModuleType)
 """These are not searched, because they can refer to whole libraries."""
 
 
-def warn_of_lost_frames(rows: Iterable[Any], step: Step) -> Iterator[Any]:
-    """Pass on the rows of `step`, and warn at the first image that has several frames."""
-    remaining = iter(rows)
-    for row in remaining:
+def refuse_lost_frames(rows: Iterable[Any], step: Step) -> Iterator[Any]:
+    """Pass on the rows of `step`, and raise BadQuery at an image that has several frames."""
+    for row in rows:
         # The step may import Pillow at any row, and other jobs should not pay for a search.
         image_class = getattr(sys.modules.get("PIL.ImageFile"), "ImageFile", None)
         if image_class and any(map(_has_several_frames, _find_instances([row], image_class))):
-            warn_in_task(
+            raise BadQuery(
                 f"the step '{step}' returns an image with several frames or pages, but later steps "
-                "receive only its current frame, because Pillow pickles no others. To use all "
-                "frames, pass the file's bytes and open the image in the step that needs them. To "
-                "confirm that one frame is enough, return image.copy()"
+                "would receive only its current frame, because Pillow pickles no others. If one "
+                "frame is enough, return image.copy(). Otherwise, pass the file's bytes and open "
+                "the image in the step that needs it"
             )
-            yield row
-            break
         yield row
-    yield from remaining
 
 
 def _find_instances(values: Any, kind: type, depth: int = DEPTH_MAX) -> Iterator[Any]:
@@ -57,6 +52,8 @@ def _find_instances(values: Any, kind: type, depth: int = DEPTH_MAX) -> Iterator
 
 
 def _has_several_frames(image: Any) -> bool:
+    if image.format == "MPO":  # Cameras add a preview or a depth map to an ordinary photo.
+        return False
     # A GIF answers by seeking, which would discard the changes that the user has made to it.
     probe = object.__new__(type(image))
     vars(probe).update(vars(image), info=dict(image.info))

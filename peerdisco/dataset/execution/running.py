@@ -60,6 +60,7 @@ from peerdisco.dataset.execution.text_inputs import (
     may_be_caused_by_ranges,
 )
 from peerdisco.dataset.plan.describing import FIRST_STAGE, Description
+from peerdisco.dataset.plan.doubts import check_doubts
 from peerdisco.dataset.plan.hints import suggest_json_column
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import push_limit_before_calls
@@ -67,6 +68,7 @@ from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.dataset.plan.stages import PhysicalPlan
 from peerdisco.dataset.plan.statement_steps import Obstacle
+from peerdisco.dataset.plan.text_dates import check_text_dates
 from peerdisco.dataset.sources.listing import Lister, Listing
 from peerdisco.errors import BadQuery
 from peerdisco.messages import JobSpec
@@ -321,6 +323,7 @@ class Run:
         if self._resumed is not None:
             query = restore_times(query, recorded_query_times(self._resumed))
         query = map_sources(query, lambda source: source.with_fixed_files(self.cluster))
+        query = check_text_dates(check_doubts(query))
         is_costly = any(node.limits or get_parallel(node) for node in walk(query))
         # With `max_bad_records`, extra rows may be needed to replace bad records.
         if is_costly and not self._options.get("max_bad_records"):

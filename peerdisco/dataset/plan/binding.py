@@ -23,6 +23,7 @@ from peerdisco.dataset.plan.hints import (
     about_dates_in_strings,
     about_missing_column,
     about_parsed_dates,
+    about_text_columns,
 )
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, walk
@@ -40,6 +41,7 @@ from peerdisco.dataset.plan.sql_steps import (
 from peerdisco.dataset.plan.staged_aggregates import DistinctParts
 from peerdisco.dataset.sql.engine import Engine, planning_engine, quoted
 from peerdisco.dataset.sql.expressions import Expression
+from peerdisco.dataset.sql.rounded_strings import check_rounded_strings
 from peerdisco.dataset.sql.time_comparisons import check_interval_columns, check_offsets
 from peerdisco.dataset.sql.types import AS_TEXT, result_type
 from peerdisco.dataset.sql.uses import check_uses, computable_schema, is_function
@@ -167,7 +169,7 @@ def _bind_sql(
         statement = step.statement(engine, *typed)
         copies = step.list_copies(*typed) if all(map(has_only_common_types, typed)) else ()
         columns = [] if copies else output_columns(engine, statement, *typed)
-        _check_offsets(step, engine, typed)
+        _check_strings(step, engine, typed)
         if isinstance(step, Aggregate) and step.division:
             statement = step.merge_statement(engine, *typed)
         named = _index_inputs(step, step.named(*written_for))
@@ -186,6 +188,7 @@ def _bind_sql(
             _check_parts(step, node.inputs[0], outputs)
     except BadQuery as error:
         words = [*_explain_error(str(error), step, typed), *_inference_hint(node)]
+        words += about_text_columns(str(error), [node], step.reads(0))
         raise BadQuery(f"{step}: {' '.join(words)}") from None
     selected = (
         f"{'NULL' if name == FILLER else results[name][1]} AS {quoted(name)}"
@@ -217,7 +220,7 @@ def check_time_comparisons(step: SqlStep, engine: Engine, inputs: Sequence[pa.Sc
     This depends on the column types of the step's inputs.
     """
     check_interval_columns(*_expressions_and_fields(step, inputs))
-    _check_offsets(step, engine, inputs)
+    _check_strings(step, engine, inputs)
 
 
 def _expressions_and_fields(
@@ -227,13 +230,15 @@ def _expressions_and_fields(
     return expressions, [field for schema in inputs for field in schema]
 
 
-def _check_offsets(step: SqlStep, engine: Engine, inputs: Sequence[pa.Schema]) -> None:
+def _check_strings(step: SqlStep, engine: Engine, inputs: Sequence[pa.Schema]) -> None:
     def explain(edit: Callable[[str], str]) -> str:
         statement = edit(step.statement(engine, *inputs))
         views = {f"t{side}": schema for side, schema in enumerate(inputs)}
         return engine.explain(substitute_inputs(statement, list(views)), views)
 
-    check_offsets(*_expressions_and_fields(step, inputs), explain)
+    expressions, fields = _expressions_and_fields(step, inputs)
+    check_offsets(expressions, fields, explain)
+    check_rounded_strings(expressions, explain)
 
 
 def _check_parts(step: PartialAggregate, child: Node, parts: list[pa.Field]) -> None:

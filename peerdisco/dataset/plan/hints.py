@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import pyarrow as pa
 
@@ -76,3 +76,11 @@ def about_dates_in_strings(message: str, step: Step, inputs: Sequence[pa.Schema]
             f"\nIf a string column contains dates, cast it as in {cast}. For CSV and Parquet, you "
             f"can also pass schema={{{name!r}: 'date'}} to read."
         )
+
+
+def about_text_columns(message: str, nodes: Iterable[Node], names: Iterable[str]) -> Iterator[str]:
+    """Yield why `read` has left some columns as text, if DuckDB's message is about strings."""
+    sources = [node.source for node in walk(*nodes) if node.source] if "VARCHAR" in message else []
+    for name in sorted(lowercase_names(names)):
+        doubts = filter(None, (source.doubts.get(name) for source in sources))
+        yield from {f"\nNote that {doubt.problem}." for doubt in doubts if doubt.is_about_order}

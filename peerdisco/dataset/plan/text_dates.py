@@ -1,35 +1,56 @@
-"""Warnings about dates in partition folders and in JSON that are compared as strings.
+"""Refuses to compare or sort times as strings, unless their text has the order of the times.
 
-DuckDB reads such columns as dates or timestamps, but `read` returns strings. Both select the same
-rows if the operands are written in one format. Otherwise, `day >= '2026-01-05 00:00:00'` would
-silently lose a day.
+JSON and partition folders have no type for times. Comparing their strings is right if all have one
+ISO format and zone. Otherwise, `day >= '2026-01-05 00:00:00'` would silently lose a day.
+
+A sample shows the formats of a column. Only the first rows of JSON are sampled, so an added
+filter fails at a later time in another format.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import cache
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from peerdisco.client.warnings import warn
+from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, walk
-from peerdisco.dataset.plan.python_steps import Function
-from peerdisco.dataset.plan.sql_steps import SqlStep
-from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.sql.expressions import Tree, Use, find_uses, parse_tree, walk_tree
-from peerdisco.dataset.tables.schemas import find_field
-
-_DATE = re.compile(
-    r"(?P<local>(\d{4}[-/]\d\d?[-/]\d\d?|\d\d?[-/]\d\d?[-/]\d{4})"
-    r"([T ]\d\d?:\d\d(:\d\d(\.\d+)?)?)?)(?P<zone> ?(Z|UTC|[+-]\d\d(:?\d\d)?))?"
+from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
+from peerdisco.dataset.plan.origins import (
+    CHOOSING,
+    Origin,
+    find_origins,
+    list_ordered_columns,
+    list_owners,
 )
-_UTC = re.compile(r" ?(Z|UTC|[+-][0:]+)?")
+from peerdisco.dataset.plan.sql_steps import Filter, SqlStep
+from peerdisco.dataset.sources.text_times import (
+    DAY,
+    TimeFormat,
+    find_format,
+    list_formats,
+    sort_as_text,
+)
+from peerdisco.dataset.sql.engine import literal, quoted
+from peerdisco.dataset.sql.expressions import (
+    Tree,
+    Use,
+    expression,
+    find_uses,
+    parse_tree,
+    walk_tree,
+)
+from peerdisco.errors import BadQuery
+
 _COMPARES = re.compile(r"[<>=]|\b(IN|BETWEEN|DISTINCT)\b")
-_CHOOSING = frozenset({"min", "max", "first", "last", "any_value", "operator_coalesce", "unnest"})
-"""The operations whose result is one of their input values."""
+_REMEDY = (
+    "Cast the column with ::date, ::timestamp or ::timestamptz to compare times, or with ::varchar "
+    "to compare text"
+)
 _LOWER_BOUNDS = {
     "COMPARE_GREATERTHANOREQUALTO": "right",
     "COMPARE_LESSTHAN": "right",
@@ -38,9 +59,19 @@ _LOWER_BOUNDS = {
 }
 """The operand at which a range of the other operand starts inclusively, or ends exclusively."""
 
-_Path = tuple[str | None, ...]
-_Examples = dict[tuple[str, str], str]
-"""An example of each date format."""
+
+class _Column(NamedTuple):
+    """A column that a step refers to, and the nodes that may produce it."""
+
+    owners: Sequence[Node]
+    use: Use
+
+    @property
+    def name(self) -> str:
+        return ".".join(filter(None, [self.use.column, *self.use.keys]))
+
+    def find_origins(self) -> Iterator[Origin]:
+        return find_origins(self.owners, self.use, CHOOSING)
 
 
 class _Comparison(NamedTuple):
@@ -49,71 +80,130 @@ class _Comparison(NamedTuple):
     `is_start` is True for `column >= other` and `column < other`, which need no time of day.
     """
 
-    column: Use
-    other: Use | str
+    column: _Column
+    other: _Column | str
     is_start: bool = False
 
 
-class _Samples:
-    """The samples of a plan's sources, each of which is read at most once."""
+def check_text_dates(root: Node) -> Node:
+    """Raise BadQuery if a query compares or sorts strings that are times in unsuitable formats.
+
+    Returns the query with filters that check the JSON rows after the sample.
+    """
+    nodes = walk(root)
+    sources = (node.source for node in nodes if node.source)
+    if not any(each.folders or each.sample_rows or each.sample_column for each in sources):
+        return root
+    checker = _Checker()
+    for node in nodes:
+        if isinstance(node.step, SqlStep):
+            for comparison in _find_comparisons(node, node.step):
+                checker.check_comparison(node, comparison)
+            for owners, use in list_ordered_columns(node, CHOOSING):
+                checker.check_order(node, _Column(owners, use))
+    return rewrite_plan(root, checker.add_filters)
+
+
+def sample_times(root: Node, name: str) -> list[Any]:
+    """Return sampled values of an output column of a query, if its sources have any."""
+    return _Checker().sample(_Column([root], Use(name)))
+
+
+class _Checker:
+    """Checks the steps of one query, reading each sample at most once."""
 
     def __init__(self) -> None:
-        self._rows: dict[Callable[[], Sequence[Any]], Sequence[Any]] = {}
+        self._call = cache(lambda sample, *arguments: sample(*arguments))
+        self._conditions: dict[tuple[Node, Node], dict[str, str]] = {}
+        """For a node and one of its inputs, the SQL of each check and the column that it checks."""
 
-    def find_dates(self, node: Node, use: Use) -> _Examples:
-        """Return the date formats in the sources of one of a step's input columns."""
-        examples: _Examples = {}
-        for source, path in _find_origins(node, use):
-            values = [value for value in _values_at(self._read(source), path) if value is not None]
-            if all(isinstance(value, str) and _DATE.fullmatch(value) for value in values):
-                examples |= {_format_of(value): value for value in reversed(values)}
-        return examples
+    def sample(self, column: _Column, *, opens_parquet: bool = False) -> list[Any]:
+        """Return some values of a column. Most strings in Parquet are not worth a request."""
+        values = []
+        for source, name, keys in column.find_origins():
+            rows: Iterable[Any] = source.folders.values()
+            if source.sample_rows:
+                rows = self._call(source.sample_rows)
+            elif source.sample_column and not any(name in folder for folder in rows):
+                if source.stored is not None and not source.stored_rows and not opens_parquet:
+                    continue
+                rows = ({name: value} for value in self._call(source.sample_column, name))
+            values += _values_at(rows, (name, *keys))
+        return [value for value in values if value is not None]
 
-    def _read(self, source: Source) -> Iterable[Any]:
-        if source.sample_rows is None:
-            return source.folders.values()
-        if source.sample_rows not in self._rows:
-            self._rows[source.sample_rows] = source.sample_rows()
-        return self._rows[source.sample_rows]
+    def check_order(self, node: Node, column: _Column) -> None:
+        formats = list_formats(self.sample(column))
+        if formats and not sort_as_text(formats):
+            shapes = {(time.shape, time.zone, time.is_iso): text for time, text in formats.items()}
+            examples = " and ".join(map(repr, list(shapes.values())[:2]))
+            raise BadQuery(
+                f"{node.step}: {column.name!r} contains strings such as {examples}, whose order as "
+                f"text is not their order in time. {_REMEDY}. For other formats, use strptime"
+            )
+        if formats and not column.use.within[0].startswith("compare_"):
+            self._require(node, column, next(iter(formats)))
 
+    def check_comparison(self, node: Node, comparison: _Comparison) -> None:
+        column, other, is_start = comparison
+        theirs = list_formats([other] if isinstance(other, str) else self.sample(other))
+        values = self.sample(column, opens_parquet=isinstance(other, str)) if theirs else []
+        ours = list_formats(values)
+        for own, example in ours.items():
+            if not all(own.matches(each) or (is_start and own.extends(each)) for each in theirs):
+                raise BadQuery(
+                    f"{node.step}: {column.name!r} contains strings such as {example!r}, which "
+                    f"would be compared as text with a time in another format. {_REMEDY}"
+                )
+        if theirs and (ours or not values):
+            self._require(node, column, next(iter(theirs)), is_start=is_start)
 
-def warn_of_text_dates(nodes: Iterable[Node]) -> None:
-    """Warn if these steps compare date strings that have different formats.
-
-    There is one warning for each affected column.
-    """
-    messages: dict[str, str] = {}
-    samples = _Samples()
-    for node in nodes:
-        if isinstance(node.step, SqlStep) and any(map(_may_have_dates, walk(node))):
-            for comparison in _find_comparisons(node.step):
-                if example := _find_mismatch(node, comparison, samples):
-                    name = ".".join(
-                        filter(None, [comparison.column.column, *comparison.column.keys])
-                    )
-                    messages.setdefault(name, example)
-    for name, example in messages.items():
-        warn(
-            f"{name!r} contains strings such as {example!r}, which are compared as text with a "
-            "date in another format, so the result may be wrong. Cast the column with ::date, "
-            "::timestamp or ::timestamptz to compare times, or with ::varchar to compare text"
+    def _require(
+        self, node: Node, column: _Column, wanted: TimeFormat, *, is_start: bool = False
+    ) -> None:
+        """Have the tasks check that all times in a JSON column suit the format `wanted`."""
+        if not wanted.is_iso or None in column.use.keys:
+            return
+        text = ".".join(map(quoted, map(str, (column.use.column, *column.use.keys)))) + "::VARCHAR"
+        problem = f"{column.name!r} contains times in several formats, such as "
+        pattern = literal(wanted.to_regex(is_start=is_start))
+        condition = (
+            f"CASE WHEN NOT regexp_full_match({text}, {pattern}) "
+            f"AND regexp_matches({text}, {literal(f'^(?:{DAY})')}) "
+            f"THEN error({literal(problem)} || {text} || {literal(f'. {_REMEDY}')}) ELSE true END"
         )
+        for child in column.owners:
+            origins = _Column([child], column.use).find_origins()
+            is_sampled = any(origin.source.sample_rows for origin in origins)
+            # Of two inputs whose columns are unknown, one may lack the column.
+            is_owner = len(column.owners) == 1 or bool(self.sample(_Column([child], column.use)))
+            if is_sampled and is_owner:
+                self._conditions.setdefault((node, child), {})[condition] = column.name
+
+    def add_filters(self, node: Node, inputs: tuple[Node, ...]) -> Node:
+        checked = []
+        for original, child in zip(node.inputs, inputs, strict=True):
+            rows = child
+            for condition, name in self._conditions.get((node, original), {}).items():
+                shown = f"that the times in {name} have one format"
+                rows = build_node(Filter(replace(expression(condition), shown=shown)), rows)
+            checked.append(rows)
+        return node.over(*checked)
 
 
-def _may_have_dates(node: Node) -> bool:
-    return bool(node.source and (node.source.folders or node.source.sample_rows))
-
-
-def _find_comparisons(step: SqlStep) -> Iterator[_Comparison]:
+def _find_comparisons(node: Node, step: SqlStep) -> Iterator[_Comparison]:
     expressions = step.expressions
     if isinstance(step, Join):
         expressions = [step.where] if step.where else []
-        yield from (_Comparison(Use(a), Use(b)) for a, b in zip(*step.keys, strict=True))
+        for names in zip(step.reads(0), step.reads(1), strict=True):
+            left, right = (
+                _Column([child], Use(name)) for child, name in zip(node.inputs, names, strict=True)
+            )
+            yield from (_Comparison(left, right), _Comparison(right, left))
     trees = [parse_tree(each.text) for each in expressions if _COMPARES.search(each.text)]
-    for node in walk_tree(trees):
-        for first, second, is_start in _operand_pairs(node):
-            column = _as_column(first)
-            other = _as_column(second) or _as_date(second)
+    for tree in walk_tree(trees):
+        for first, second, is_start in _operand_pairs(tree):
+            column = _as_column(node, first)
+            other = _as_column(node, second) or _as_date(second)
             if column and other:
                 yield _Comparison(column, other, is_start)
 
@@ -130,12 +220,11 @@ def _operand_pairs(node: Tree) -> Iterator[tuple[Tree, Tree, bool]]:
         yield from ((node["children"][0], item, False) for item in node["children"][1:])
 
 
-def _as_column(tree: Tree) -> Use | None:
-    return _chosen_column(list(find_uses(tree, ())))
-
-
-def _chosen_column(uses: Sequence[Use]) -> Use | None:
-    return uses[0] if uses and all(_CHOOSING.issuperset(use.within) for use in uses) else None
+def _as_column(node: Node, tree: Tree) -> _Column | None:
+    uses = list(find_uses(tree, ()))
+    if uses and all(CHOOSING.issuperset(use.within) for use in uses):
+        return _Column(list_owners(node, uses[0]), uses[0])
+    return None
 
 
 def _as_date(tree: Tree) -> str | None:
@@ -144,66 +233,11 @@ def _as_date(tree: Tree) -> str | None:
         # SQL casts the column to DATE too, which drops its time of day.
         return "2000-01-01" if tree["type_expr"]["type_name"].upper() == "DATE" else None
     constant = tree.get("literal", {})
-    is_date = constant.get("kind") == "STRING" and _DATE.fullmatch(constant["text"])
+    is_date = constant.get("kind") == "STRING" and find_format(constant["text"])
     return constant["text"] if is_date else None
 
 
-def _find_mismatch(node: Node, comparison: _Comparison, samples: _Samples) -> str | None:
-    """Return a value of the column whose format does not suit the other operand, if any."""
-    column, other, is_start = comparison
-    ours = samples.find_dates(node, column)
-    if not ours:
-        return None
-    theirs = (
-        samples.find_dates(node, other) if isinstance(other, Use) else {_format_of(other): other}
-    )
-    for (local, zone), example in ours.items():
-        for other_local, other_zone in theirs:
-            is_prefix = local.startswith(other_local) and not other_zone and _UTC.fullmatch(zone)
-            if (local, zone) != (other_local, other_zone) and not (is_start and is_prefix):
-                return example
-    return None
-
-
-def _format_of(date: str) -> tuple[str, str]:
-    """Return the format of a date string, and its time zone.
-
-    The format is the date with every digit replaced by zero.
-    """
-    match = _DATE.fullmatch(date)
-    assert match is not None
-    return re.sub(r"\d", "0", match["local"]), match["zone"] or ""
-
-
-def _find_origins(reader: Node, use: Use) -> Iterator[tuple[Source, _Path]]:
-    """Yield each source from which an input column is copied, and the column's path in there."""
-    pending = [(child, use.column, use.keys) for child in reader.inputs]
-    visited = set()
-    while pending:
-        node, name, keys = current = pending.pop()
-        if current in visited or isinstance(node.step, Function):
-            continue
-        visited.add(current)
-        if node.schema is not None:
-            if name.lower() not in node.names:
-                continue
-            field = find_field(node.schema, name)
-            name = field.name
-            if field.type != pa.string() and not pa.types.is_nested(field.type):
-                continue
-        if node.source:
-            yield node.source, (name, *keys)
-            continue
-        origin = node.step.origin(name) if isinstance(node.step, SqlStep) else None
-        if origin is None or origin.is_column:
-            earlier: Use | None = Use(origin.columns[0] if origin else name)
-        else:
-            earlier = _chosen_column(origin.uses)
-        if earlier:
-            pending += ((child, earlier.column, (*earlier.keys, *keys)) for child in node.inputs)
-
-
-def _values_at(rows: Iterable[Any], path: _Path) -> list[Any]:
+def _values_at(rows: Iterable[Any], path: Iterable[str | None]) -> list[Any]:
     values = list(rows)
     for key in filter(None, path):
         members = (item for value in values if isinstance(value, dict) for item in value.items())

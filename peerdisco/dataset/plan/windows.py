@@ -13,7 +13,6 @@ from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.order import break_sort_ties, check_sort_lasts, had_order, has_order
 from peerdisco.dataset.plan.sql_steps import Filter, Project, Ties, Window
-from peerdisco.dataset.plan.text_dates import warn_of_text_dates
 from peerdisco.dataset.sql.conditions import upper_bound
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import Expression, Sql, column
@@ -37,7 +36,6 @@ def plan_filter(node: Node, sql: str | Sql) -> Node:
     windows = Windows()
     condition = windows.extract(sql)
     node = build_node(Filter(condition), add_window_steps(node, windows))
-    warn_of_text_dates([node])
     if not windows.calls:
         return node
     return build_node(Project({}, keeps_others=True, drops=_hidden_columns(windows)), node)
@@ -66,9 +64,7 @@ def plan_projection(node: Node, definitions: Results, *, keeps_others: bool) -> 
     if windows.calls:
         _check_unnested([*results.values()])
     step = Project(results, keeps_others, _hidden_columns(windows))
-    node = build_node(step, add_window_steps(node, windows))
-    warn_of_text_dates([node])
-    return node
+    return build_node(step, add_window_steps(node, windows))
 
 
 def _add_columns_first(node: Node, results: Results, used: str) -> Node:

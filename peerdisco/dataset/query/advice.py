@@ -9,6 +9,7 @@ _READ_OPTIONS = {
     r"\bschema=": "types=",
     r"\bheader=\[\.\.\.\]": "header=false, names=[...]",
     r"\bquoting=False": "quote=''",
+    r"\bquoting=True": "quote='\"'",
     r"\bnull_values=": "nullstr=",
     r"\bto read with\b": "with",
     r"\bread\(\.\.\., '(csv|json|parquet)'\)": r"read_\1(...)",
@@ -16,7 +17,7 @@ _READ_OPTIONS = {
 }
 """How SQL writes the arguments of `read`."""
 _NAMES_AN_OPTION = re.compile(
-    r"\b(types|header|skip|encoding|delimiter|thousands|nullstr|quote|sheet)="
+    r"\b(types|header|skip|footer|encoding|delimiter|thousands|nullstr|quote|sheet)="
 )
 
 _PYTHON_ADVICE = {

@@ -31,6 +31,7 @@ def query(text: str, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
     The query is checked immediately, and runs when you call an action such as `collect`. It can
     also name files and tags, as in `from 'tag://orders'` or `from read_csv('a.txt', delim=';')`.
     `now()` and `current_date` return the time of this call in UTC, or in a run its `run_time()`.
+    A run in another time zone must pass its date as a parameter instead of using `current_date`.
 
     Args:
         text: One SELECT statement, which may follow CREATE VIEW statements. DESCRIBE and SHOW

@@ -42,14 +42,14 @@ _SYNONYMS = {
 _TYPES = {
     **dict.fromkeys(("header", "all_varchar", "auto_detect", "hive_partitioning"), "BOOLEAN"),
     **dict.fromkeys(("delim", "quote", "encoding", "thousands", "format", "sheet"), "VARCHAR"),
-    "skip": "UINTEGER",
+    **dict.fromkeys(("skip", "footer"), "UINTEGER"),
     "names": "VARCHAR[]",
 }
 """The types to which options are cast, so that `header=1` and a string parameter work too."""
-_CSV_OPTIONS = "header delim skip quote encoding thousands nullstr names columns all_varchar"
+_CSV_OPTIONS = "header delim skip footer quote encoding thousands nullstr names columns all_varchar"
 _OPTIONS = {
     "csv": f"{_CSV_OPTIONS} types auto_detect dateformat timestampformat",
-    "excel": "types sheet header",
+    "excel": "types sheet header skip footer nullstr",
     "parquet": "types hive_partitioning hive_types",
     **dict.fromkeys(("json", "jsonl"), "columns format"),
 }
@@ -91,10 +91,10 @@ def call_file_function(table: Tree, parameters: Mapping[str, Any], peer: Peer) -
             case "parquet":
                 return _read_parquet(call)
             case "excel":
-                chosen = call.options.keys() & {"sheet", "header"}
-                return call.read(
-                    "excel", call.types("types"), **{n: call.options[n] for n in chosen}
-                )
+                chosen = call.options.keys() & {"sheet", "header", "skip", "footer"}
+                options = {name: call.options[name] for name in chosen}
+                nulls = call.options.get("nullstr")
+                return call.read("excel", call.types("types"), null_values=nulls, **options)
         return _read_json(call)
     except (BadInput, BadQuery) as error:
         raise type(error)(advise_for_sql(str(error))) from None
@@ -198,7 +198,7 @@ class _CsvCall:
         dialect = {
             "delimiter": options["delim"].replace("\\t", "\t") if "delim" in options else None,
             "skip": options.get("skip"),
-            "quoting": False if options.get("quote") == "" else None,
+            "quoting": bool(options["quote"]) if "quote" in options else None,
         }
         self._dialect = {name: value for name, value in dialect.items() if value is not None}
         self._names: list[str] = options.get("names") or list(call.types("columns"))
@@ -211,7 +211,9 @@ class _CsvCall:
         if "nullstr" in options:
             nulls = options["nullstr"]
             settings["null_values"] = nulls if isinstance(nulls, list) else [nulls]
-        settings |= {name: options[name] for name in ("encoding", "thousands") if name in options}
+        settings |= {
+            name: options[name] for name in ("encoding", "thousands", "footer") if name in options
+        }
         types = self._declared_types()
         if not (self._names and self._has_header):
             return self._read_typed(types, settings)

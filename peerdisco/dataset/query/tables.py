@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.hints import about_text_columns
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.plan.reshaping import Drop
@@ -38,9 +39,10 @@ from peerdisco.dataset.query.statements import (
     parse_statement,
     query_to_sql,
 )
+from peerdisco.dataset.sql.bare_names import check_names_are_quoted
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import Tree, tree_to_sql
-from peerdisco.dataset.tables.schemas import lowercase_names
+from peerdisco.dataset.tables.schemas import lowercase_names, visible_names
 from peerdisco.errors import BadQuery
 from peerdisco_common.local_paths import with_slashes
 
@@ -134,10 +136,13 @@ class Tables:
     def bind(self) -> list[ResultColumn]:
         """Return the columns of the query's result, or raise BadQuery if DuckDB rejects it."""
         schemas = {name: node.schema for name, node in self._nodes.items()}
+        self._check_names()
         namespace = Namespace(schemas, self.views, self.script.schema)
         try:
             return bind_statement(self.query, self._catalog.parameters, namespace)
         except BadQuery as error:
+            if hints := list(about_text_columns(str(error), self._nodes.values(), self._mentioned)):
+                raise BadQuery("".join([str(error), *hints])) from None
             steps = (node.step for node in walk(*self._nodes.values()))
             unsampled = {name for step in steps if isinstance(step, Read) for name in step.unseen}
             if "VARCHAR" not in str(error) or not unsampled:
@@ -147,6 +152,22 @@ class Tables:
                 f"{', '.join(sorted(unsampled))}. Cast them, or pass their types to read with "
                 "schema="
             ) from None
+
+    def _check_names(self) -> None:
+        """Raise BadQuery if a statement has the unquoted name of a column, such as `2020`."""
+        statements = self.script.statements
+        names = [name for node in self._nodes.values() for name in visible_names(node.schema)]
+        names += (name for view in self.script.views.values() for name in view.columns)
+        for part in walk_syntax([statement.tree for statement in statements]):
+            names += (*part.get("aliases", ()), *part.get("column_name_alias", ()))
+        outermost = _list_branches(self.query.tree["node"])
+        selects = walk_syntax([self.query.tree, *(view.query.tree for view in self.views.values())])
+        for select in selects:
+            if "select_list" in select and not any(select is branch for branch in outermost):
+                names += (item["alias"] for item in select["select_list"])
+        by_lowercase = {name.lower(): name for name in names}
+        for statement in statements:
+            check_names_are_quoted(statement.text, statement.tree, lambda: by_lowercase)
 
     def _resolve_statement(self, statement: Statement, home: Name) -> Statement:
         """Open the tables of a statement, and return the form of it that DuckDB can bind."""

@@ -8,8 +8,7 @@ from functools import partial
 
 from pyarrow import types
 
-from peerdisco.dataset.plan.nodes import Node, walk
-from peerdisco.dataset.plan.text_dates import warn_of_text_dates
+from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.query.analysis.queries import analyze_query, prepare_view
 from peerdisco.dataset.query.analysis.scopes import Context, Result
 from peerdisco.dataset.query.catalog import single_row_table
@@ -51,7 +50,6 @@ def translate(source: Sql, tables: Tables, expected: Sequence[ResultColumn]) -> 
     else:
         node = planner.plan(relation, Columns(columns))
     _check_types(steps, node, columns, expected)
-    warn_of_text_dates(walk(node))
     return steps.select(node, dict(zip(titles, map(reference, columns), strict=True)))
 
 

@@ -22,6 +22,7 @@ from peerdisco.dataflow.texts.streams import peek
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, check_declared, declared_schema
+from peerdisco.dataset.sources.doubts import doubt_renamed_columns
 from peerdisco.dataset.sources.drift import Drift, fingerprint_files
 from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.formats import FEATHER_1
@@ -48,8 +49,10 @@ def arrow_source(
     def find_columns(cluster: Cluster, files: Sequence[File]) -> pa.Schema:
         return _unite(source.name, declared, _read_schemas(cluster, source.name, files))
 
+    columns = ((file.name, own.names) for file, own in zip(files, schemas, strict=True))
     return replace(
         source,
+        doubts=doubt_renamed_columns(columns, declared),
         read=Read(decoding.tables, False, schema, declared=tuple(declared)),
         reader=arrow_tables,
         schema=schema,
@@ -71,7 +74,7 @@ def _unite(name: str, declared: Columns, schemas: Sequence[pa.Schema]) -> pa.Sch
     check_declared(name, declared, known)
     # Names that differ only in case are one column, named as in the first file that has it.
     canonical = {column.lower(): column for column in (*reversed(known), *declared)}
-    overrides = {field.name: field.type for field in declared_schema(declared)}
+    overrides = {field.name: field.type for field in declared_schema(declared, schemas)}
 
     def normalize(field: pa.Field) -> pa.Field:
         column = canonical[field.name.lower()]

@@ -9,7 +9,10 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.client.warnings import did_you_mean
+from peerdisco.dataflow.columns.casts import is_text
+from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataset.sql.engine import planning_engine
+from peerdisco.dataset.sql.types import result_type
 from peerdisco.dataset.tables.schemas import unify_schemas
 from peerdisco.errors import BadQuery
 
@@ -27,30 +30,36 @@ _PYTHON_TYPES: dict[type, str] = {
 }
 
 
-def arrow_type(name: str, declared: Any) -> pa.DataType:
-    """Convert a column type from `schema=` to an Arrow type, raising BadQuery if it is invalid."""
+def arrow_type(name: str, declared: Any, *, is_stored_as_text: bool = False) -> pa.DataType:
+    """Convert a column type from `schema=` to an Arrow type, raising BadQuery if it is invalid.
+
+    A string that already contains JSON text stays as it is, if `is_stored_as_text` is set.
+    """
     if isinstance(declared, pa.DataType):
         return declared
     try:
         text = str(_PYTHON_TYPES.get(declared, declared))
-        ((field, _),) = planning_engine().columns(f"SELECT CAST(NULL AS {text})", {})
+        ((field, sql_type),) = planning_engine().columns(f"SELECT CAST(NULL AS {text})", {})
     except (BadQuery, TypeError, ValueError):
         raise BadQuery(
             f"schema= has no type for {name!r}: use a type such as int, 'decimal(9, 2)' or "
             f"'varchar[]', or a PyArrow type; got {declared!r:.100}"
         ) from None
+    if "JSON" in str(sql_type) and not is_stored_as_text:
+        return result_type(field.type, sql_type, [JSON])
     return pa.duration("us") if pa.types.is_interval(field.type) else field.type
 
 
-def declared_schema(columns: Columns) -> pa.Schema:
-    """Convert the user's `schema=` argument to an Arrow schema."""
-    return unify_schemas(
-        [
-            pa.schema(
-                {name: arrow_type(name, declared) for name, declared in types_of(columns).items()}
-            )
-        ]
-    )
+def declared_schema(columns: Columns, stored: Iterable[pa.Schema] = ()) -> pa.Schema:
+    """Convert the user's `schema=` argument to an Arrow schema, given any schemas of the files."""
+    types = types_of(columns)
+    fields = (field for schema in stored for field in schema) if types else ()
+    strings = {field.name for field in fields if is_text(field.type)}
+    converted = {
+        name: arrow_type(name, declared, is_stored_as_text=name in strings)
+        for name, declared in types.items()
+    }
+    return unify_schemas([pa.schema(converted)])
 
 
 def types_of(columns: Any) -> Columns:

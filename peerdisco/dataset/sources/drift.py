@@ -17,6 +17,10 @@ from peerdisco.errors import BadQuery
 from peerdisco_common.urls import FILE, file_path
 
 
+class DoubtfulRows(BadInput):
+    """It is unclear which rows of a file are data, so no query may read it."""
+
+
 @dataclass(frozen=True)
 class Drift:
     """Detects whether a source's columns have changed since `read` inspected its files.
@@ -32,12 +36,14 @@ class Drift:
     find_columns: Callable[[Cluster, Sequence[File]], pa.Schema | None]
 
     def describe(self, cluster: Cluster, inputs: Sequence[Input]) -> str:
-        """Describe how the inputs' columns have changed, or return "" if they have not."""
+        """Describe how the inputs' columns have changed, or return "". Raises DoubtfulRows."""
         try:
             files = list_files(cluster, inputs)
             if not files or fingerprint_files(files) == self.fingerprints:
                 return ""
             current = self.find_columns(cluster, files)
+        except DoubtfulRows:
+            raise
         except BadQuery as error:
             return str(error)
         # The job reports this error, or skips the input under `max_failed_inputs`.

@@ -14,12 +14,14 @@ import pyarrow as pa
 from peerdisco.client.jobs.records import Records
 from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.arrays import values_of
+from peerdisco.dataflow.columns.casts import is_text
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.tables import as_table, copy_table
 from peerdisco.dataflow.snapshot_records import deep_copy as snapshot
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema
+from peerdisco.dataset.sources.json_files import SAMPLE_ROWS
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sources.statistics import ROW_BYTES, statistics_from_size
 from peerdisco.dataset.tables.data_frames import (
@@ -121,15 +123,29 @@ def _source_from_frame(frame: Any, schema: Columns | None, tasks: int) -> Source
 
 def _build_source(data: list[Any] | pa.Table, tasks: int) -> Source:
     has_rows = isinstance(data, list)
-    inferred = None
+    inferred = sample_column = None
     size = ROW_BYTES * len(data)
     with suppress(BadQuery):  # Items that Arrow cannot store can still be passed to a function.
         table = chunk_to_table(rows_to_chunk(data)) if isinstance(data, list) else data
         inferred = unify_schemas([table.schema] if data or not has_rows else [])
         size = table.nbytes
+        sample_column = partial(_sample_column, table[:SAMPLE_ROWS])
     count = max(1, min(tasks, len(data)))
     ends = pairwise(len(data) * number // count for number in range(count + 1))
     step = Read(partial(decoding.items, data), has_rows, None if has_rows else inferred)
     inputs = [f"raw://{start}-{end}" for start, end in ends]
     statistics = statistics_from_size(size, len(data))
-    return Source("items", inputs, step, schema=inferred, is_files=False, statistics=statistics)
+    return Source(
+        "items",
+        inputs,
+        step,
+        schema=inferred,
+        is_files=False,
+        statistics=statistics,
+        sample_column=sample_column,
+    )
+
+
+def _sample_column(table: pa.Table, name: str) -> list[Any]:
+    has_text = name in table.column_names and is_text(table[name].type)
+    return values_of(table[name]) if has_text else []

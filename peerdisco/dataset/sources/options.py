@@ -16,7 +16,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 FORMATS_OF_OPTIONS = {
-    **dict.fromkeys(("header", "skip", "thousands", "null_values"), ("csv", EXCEL)),
+    **dict.fromkeys(("header", "skip", "footer", "thousands", "null_values"), ("csv", EXCEL)),
     **dict.fromkeys(("delimiter", "quoting"), ("csv",)),
     "sheet": (EXCEL,),
     "decompress": ("files",),
@@ -40,7 +40,7 @@ HINTS = {
     'detected. For an unusual or ambiguous format, use schema={"day": "%d/%m/%Y"}',
     "decimal decimal_separator decimal_comma": 'for numbers like 1.234,5, use thousands="."',
     "nrows n_rows": "use read(...).limit(10)",
-    "skipfooter": "remove the last rows with read(...).filter(...)",
+    "skipfooter": "use footer=1, the number of rows to skip at the end of each file",
     "index_col": "a dataset has no index: leave it out",
     "on_bad_lines ignore_errors": "pass max_bad_records= to the action, as in "
     "collect(max_bad_records=10)",
@@ -86,6 +86,11 @@ def collect_options(**options: Any) -> dict[str, Any]:
     skip = given.get("skip", 0)
     if not hasattr(skip, "__index__") or skip < 0:
         raise TypeError(f"skip must be the number of lines above the header; got {skip!r:.100}")
+    footer = given.get("footer", 0)
+    if not hasattr(footer, "__index__") or footer < 0:
+        raise TypeError(
+            f"footer must be the number of rows to skip at the end; got {footer!r:.100}"
+        )
     if given.get("thousands", ",") not in (",", "."):
         raise ValueError(
             f'thousands must be "," or "."; got {given["thousands"]!r:.100}. Spaces and '

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import groupby, islice
@@ -13,6 +14,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.client.storage.folders import TEXT, with_partition_types
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.parquet import read_parquet
@@ -21,9 +23,10 @@ from peerdisco.dataflow.columns.value_ranges import empty_columns
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, check_declared, declared_schema
+from peerdisco.dataset.sources.doubts import doubt_renamed_columns
 from peerdisco.dataset.sources.drift import Drift, fingerprint_files
 from peerdisco.dataset.sources.far_times import Nanoseconds
-from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
+from peerdisco.dataset.sources.files import File, inspect_files, limit_read_ahead, warn_of_folders
 from peerdisco.dataset.sources.footers import inspect_columns
 from peerdisco.dataset.sources.geometry import mark_geometries, warn_of_geometries
 from peerdisco.dataset.sources.source import Source
@@ -31,6 +34,7 @@ from peerdisco.dataset.tables.schemas import lowercase_names, unify_schemas, vis
 from peerdisco.dataset.tables.uniting import unite_files
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.spec.writing.table_folders import partition_values
+from peerdisco.spec.writing.written_output import is_part
 
 
 def parquet_source(
@@ -75,12 +79,12 @@ def _with_columns(
         return mark_geometries(empty.schema, footers[0]), partitions
 
     inspected = inspect_columns(cluster, files, inspect)
-    overrides = declared_schema(declared)
     if isinstance(inspected, Exception):
-        schema = overrides if declared else None
+        schema = declared_schema(declared) if declared else None
         read = Read(decoding.tables, False, schema, declared=tuple(declared))
         return replace(source, read=read, reader=reader, schema=schema)
     schemas, groups = _group_by_schema(files, [file_schema for file_schema, _ in inspected])
+    overrides = declared_schema(declared, schemas)
     folders = {file.name: values for file, (_, values) in zip(files, inspected, strict=True)}
     known = list(dict.fromkeys(name for file_schema in schemas for name in file_schema.names))
     check_declared(source.name, declared, known)
@@ -112,6 +116,7 @@ def _with_columns(
     others = [name for name in known if name not in schema.names]
     return replace(
         source,
+        doubts=doubt_renamed_columns(_list_foreign_columns(schemas, groups), declared),
         read=read,
         # With declared types, errors should name the stored types, not compact ones.
         reader=reader if declared else partial(reader, compact=True),
@@ -122,6 +127,15 @@ def _with_columns(
         uneven_columns=_find_uneven_columns(schema, schemas).difference(*folders.values()),
         folders=folders if all(folders.values()) else {},
     )
+
+
+def _list_foreign_columns(
+    schemas: Sequence[pa.Schema], groups: Sequence[Sequence[File]]
+) -> Iterator[tuple[str, Sequence[str]]]:
+    """Yield the columns of other programs' files. An append may omit some and add others."""
+    for schema, (file, *_) in zip(schemas, groups, strict=True):
+        if not is_part(file.name.rpartition("/")[2]):
+            yield file.name, schema.names
 
 
 def _find_uneven_columns(united: pa.Schema, schemas: Sequence[pa.Schema]) -> set[str]:
@@ -147,3 +161,15 @@ def _find_empty_columns(cluster: Cluster, groups: Sequence[Sequence[File]]) -> l
         raise empty
     remaining = iter(empty)
     return [set.intersection(*islice(remaining, len(group))) for group in groups]
+
+
+def sample_bounds(peer: Peer, file: File, declared: Collection[str], name: str) -> list[Any]:
+    """Return the least and the greatest value of a column in a file's first row group, if known."""
+    # The job reports a damaged or missing file, and fsspec's exceptions have no common base class.
+    with suppress(Exception), file.open(LazyCluster(peer)) as content:
+        limit_read_ahead(content)
+        group = metadata_of(content).row_group(0)
+        chunks = map(group.column, range(group.num_columns))
+        found = next(chunk.statistics for chunk in chunks if chunk.path_in_schema == name)
+        return [found.min, found.max] if name not in declared else []
+    return []

@@ -45,7 +45,7 @@ from peerdisco.dataset.sources.json_files import sample_rows, with_documents
 from peerdisco.dataset.sources.json_lines import json_tables
 from peerdisco.dataset.sources.listing import list_version
 from peerdisco.dataset.sources.options import check_options_fit
-from peerdisco.dataset.sources.parquet import parquet_source
+from peerdisco.dataset.sources.parquet import parquet_source, sample_bounds
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sources.warc import warc_source
 from peerdisco.dataset.tables.schemas import VALUE
@@ -197,17 +197,18 @@ def _with_reader(
     if file_format == ARROW:
         return arrow_source(cluster, replace(source, encoding=None), files, declared)
     if file_format == "parquet":
-        table_formats.warn_if_in_table(source.inputs, files)
+        table_formats.check_named_files(source.inputs, files)
         source = check_direct_read(source, files)
+        if files:
+            sample = partial(sample_bounds, peer, _with_absolute_path(files[0]), tuple(declared))
+            source = replace(source, sample_column=sample)
         return parquet_source(cluster, replace(source, encoding=None), files, declared)
     if file_format in ("json", "jsonl"):
         warn_of_folders(source.name, files, declared)
         source = _json_lines_source(source, columns)
         if files and columns is None:
             encoding = source.encoding or None
-            first = files[0]
-            if isinstance(first.place, Path):
-                first = replace(first, place=first.place.absolute())
+            first = _with_absolute_path(files[0])
             source = replace(source, sample_rows=partial(sample_rows, peer, first, encoding))
         return with_documents(cluster, source, files) if file_format == "json" else source
     if declared:
@@ -222,6 +223,10 @@ def _with_reader(
         raise BadInput("decompress=False reads the exact bytes of files, so it takes no encoding=")
     reader = decoding.exact_file_reader if is_exact else file_reader
     return replace(source, read=Read(decoding.files, True), reader=reader, schema=schema)
+
+
+def _with_absolute_path(file: File) -> File:
+    return replace(file, place=file.place.absolute()) if isinstance(file.place, Path) else file
 
 
 def _expand_home(entry: Input) -> Input:

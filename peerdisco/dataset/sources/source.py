@@ -20,6 +20,7 @@ from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.anchor import Anchor
+from peerdisco.dataset.sources.doubts import Doubts
 from peerdisco.dataset.sources.drift import Drift
 from peerdisco.dataset.sources.files import File, list_files, pin_files
 from peerdisco.dataset.sources.listing import Lister, Listing
@@ -75,6 +76,8 @@ class Source:
         with_documents: For a data frame with dictionaries, a function that rebuilds the source with
             the named columns as JSON. The names are lowercase.
         sample_rows: For JSON without a schema, a function that returns the first few rows.
+        sample_column: For other sources, a function that returns a few values of a string column.
+        doubts: What `read` could not decide about single columns.
         anchor: The folder to which the relative paths in `inputs` refer.
         stored_rows: The job that holds the rows, if they are the result of an earlier query.
         may_hide_totals: Whether that query may have aggregated or changed the values that it read.
@@ -115,6 +118,8 @@ class Source:
     libraries: Sequence[str] = ()
     uneven_columns: Collection[str] = ()
     has_chosen_tasks: bool = False
+    sample_column: Callable[[str], Sequence[Any]] | None = None
+    doubts: Doubts = field(default_factory=dict)
 
     @property
     def anchored_inputs(self) -> Sequence[Input]:
@@ -127,6 +132,14 @@ class Source:
         names = [*self._columns(wanted), *(n for n in self.spellings if is_wanted(n, wanted))]
         reader = partial(self.reader, columns=None if wanted is None else names)
         return partial(reader, skip_unless=self.bounds) if self.bounds else reader
+
+    def with_ordered(self, names: Collection[str]) -> Source:
+        """Tell a CSV or Excel reader the lowercase names of the columns whose order matters."""
+        guess = getattr(self.reader, "keywords", {}).get("guess")
+        if not names or guess is None or self.reader is None:
+            return self
+        ordered = replace(guess, ordered=tuple(sorted(names)))
+        return replace(self, reader=partial(self.reader, guess=ordered))
 
     def _columns(self, wanted: RequiredColumns) -> list[str]:
         return [name for name in visible_names(self.schema) if is_wanted(name, wanted)]

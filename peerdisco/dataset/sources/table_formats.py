@@ -1,4 +1,4 @@
-"""Warns if `read` is about to take the files of an Iceberg or Hudi table for plain Parquet files.
+"""Refuses to take the files of an Iceberg or Hudi table for plain Parquet files.
 
 Such a table keeps the files of its earlier versions. It is recognized only by the names of its
 metadata files, which are never parsed.
@@ -14,7 +14,6 @@ from contextlib import contextmanager, suppress
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.warnings import warn
 from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, list_locations
 from peerdisco.spec.writing.table_folders import is_partition
 from peerdisco.spec.writing.written_output import shown
@@ -34,12 +33,12 @@ _REMEDIES = {
 }
 
 
-def warn_if_in_table(given: Sequence[Input], files: Sequence[File]) -> None:
-    """Warn if the files belong to such a table, unless the user has named exactly one file."""
+def check_named_files(given: Sequence[Input], files: Sequence[File]) -> None:
+    """Raise BadInput for the files of such a table, unless the user has named exactly one."""
     names = list(list_locations(file.place for file in files))
     is_one_named_file = len(names) == 1 and names[0] in list_locations(given)
     if not is_one_named_file and (problem := _describe_table(names)):
-        warn(problem)
+        raise BadInput(problem)
 
 
 def refuse_if_in_table(files: Sequence[File]) -> None:

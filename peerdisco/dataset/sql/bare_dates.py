@@ -23,15 +23,20 @@ _MULTIPLICATIONS = ("*", "/", "%")
 
 def check_dates_are_quoted(text: str) -> None:
     """Raise BadQuery if SQL contains a date without quotes."""
-    code = _QUOTED_OR_COMMENT.sub(" ", text)
-    for match in _JOINED_NUMBERS.finditer(code):
+    for match in _JOINED_NUMBERS.finditer(remove_quoted_text(text)):
         if _is_date(match):
             raise BadQuery(
                 f"cannot use {text!r}: {match[0]} looks like a date or a code, but without quotes "
                 f"SQL reads it as arithmetic. Write '{match[0]}' in single quotes for a string, or "
-                'pass a datetime.date, as in day=value or sql("day = $d", d=value). For '
-                "arithmetic, put spaces around the operators"
+                'pass a datetime.date, as in day=value or sql("day = $d", d=value). For a column '
+                f'of that name, write "{match[0]}" in double quotes. For arithmetic, put spaces '
+                "around the operators"
             )
+
+
+def remove_quoted_text(text: str) -> str:
+    """Replace the strings, quoted names and comments in SQL with spaces."""
+    return _QUOTED_OR_COMMENT.sub(" ", text)
 
 
 def _is_date(match: re.Match[str]) -> bool:

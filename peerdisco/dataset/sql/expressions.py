@@ -180,9 +180,9 @@ def order_terms(source: str | Sql) -> list[Expression]:
         )
     terms = []
     for term in node["modifiers"][0]["orders"]:
-        if term["expression"]["class"] in ("CONSTANT", "PARAMETER"):
-            raise BadQuery(f"{source.text!r} orders by a constant: name a column, as in 'n desc'")
         terms.append(check_expression(term["expression"], source, order=direction(term)))
+        if not (terms[-1].columns or terms[-1].is_random):
+            raise BadQuery(f"{source.text!r} orders by a constant: name a column, as in 'n desc'")
     return terms
 
 

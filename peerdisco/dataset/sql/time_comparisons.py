@@ -56,9 +56,9 @@ def check_offsets(
         if _TIME_OF_DAY.search(expression.text):  # Most expressions need not be parsed again.
             tree = parse_tree(expression.text)
             if tree["class"] != "CONSTANT" and any(map(_has_offset, walk_tree(tree))):
-                probed = replace_nodes(tree, partial(_insert_probes, untyped, False))
+                probed = replace_nodes(tree, partial(_insert_stand_ins, untyped, False))
                 probes[expression.text] = tree_to_sql(probed)
-    if probes and _LOST_OFFSET.search(explain(partial(_replace_expressions, probes))):
+    if probes and _LOST_OFFSET.search(explain(partial(insert_probes, probes))):
         raise BadQuery(
             "the string's UTC offset would be ignored, because the other values have no time zone. "
             "Use run_interval().contains(COLUMN), or pass a datetime, as in "
@@ -66,7 +66,9 @@ def check_offsets(
         )
 
 
-def _replace_expressions(probes: Mapping[str, str], statement: str) -> str:
+def insert_probes(probes: Mapping[str, str], statement: str) -> str:
+    """Replace the SQL of some expressions in a statement with SQL whose plan is to be seen."""
+
     def replace(match: re.Match[str]) -> str:
         # A plan shows only the name of a named result, so add the probe as an unnamed result.
         return f"{probes[match[1]]}, {match[0]}" if match[2] else probes[match[1]]
@@ -80,7 +82,7 @@ def _has_offset(node: Tree) -> bool:
     return constant.get("kind") == "STRING" and bool(_TIME_WITH_OFFSET.fullmatch(constant["text"]))
 
 
-def _insert_probes(untyped: Collection[str], is_compared: bool, node: Tree) -> Tree | None:
+def _insert_stand_ins(untyped: Collection[str], is_compared: bool, node: Tree) -> Tree | None:
     """Replace each timestamp string whose UTC offset matters with a marker string."""
     if _has_offset(node):
         return parse_tree(literal(_OTHER))
@@ -96,7 +98,7 @@ def _insert_probes(untyped: Collection[str], is_compared: bool, node: Tree) -> T
     return {
         key: parse_tree(literal(_ORDERED))
         if is_ordering and isinstance(part, dict) and _has_offset(part)
-        else replace_nodes(part, partial(_insert_probes, untyped, True))
+        else replace_nodes(part, partial(_insert_stand_ins, untyped, True))
         for key, part in node.items()
     }
 

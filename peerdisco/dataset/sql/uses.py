@@ -16,7 +16,7 @@ from peerdisco.dataset.sql.types import is_hidden, unnameable_fields
 from peerdisco.dataset.tables.schemas import WAS_ENUM
 from peerdisco.errors import BadQuery
 
-_MOVING = frozenset(
+MOVING = frozenset(
     {"first", "last", "any_value", "arbitrary", "arg_min", "arg_max", "min_by", "max_by"}
     | {"lag", "lead", "first_value", "last_value", "nth_value"}
     | {"list", "array_agg", "unnest", "unlist", "list_value", "struct_pack", "row", "map_values"}
@@ -28,11 +28,13 @@ _COUNTING = frozenset(
     | {"cardinality", "map_keys", "map_contains"}
 )
 """SQL operations that only test values for presence or equality."""
-_ORDERING = frozenset(
+ORDERING = frozenset(
     {ORDER, "min", "max", "least", "greatest", "median", "quantile", "quantile_disc"}
+    | {"list_sort", "list_reverse_sort", "list_min", "list_max"}
     | {"compare_lessthan", "compare_lessthanorequalto", "compare_between", "compare_not_between"}
     | {"compare_greaterthan", "compare_greaterthanorequalto"}
 )
+"""SQL operations whose result depends on the order of values."""
 _LENGTHS = ("len", "length", "array_length")
 
 
@@ -82,19 +84,19 @@ def _problems(use: Use, field: pa.Field) -> Iterator[str]:
             yield _unnameable_message(name, odd)
         name = name if key is None else f"{name}.{key}"
         data_type = _inner_type(data_type, key)
-    words = [*dropwhile(_MOVING.__contains__, use.within)]
+    words = [*dropwhile(MOVING.__contains__, use.within)]
     if (
         not words
         or words[0] in _COUNTING
         or (words[0] in _LENGTHS and pa.types.is_nested(data_type))
     ):
         return
-    if WAS_ENUM in (field.metadata or {}) and words[0] in _ORDERING:
+    if WAS_ENUM in (field.metadata or {}) and words[0] in ORDERING:
         yield (
             f"{name!r} was an ENUM and is now a string, which sorts differently: cast it to the "
             "ENUM here, or to varchar"
         )
-    rest = [*dropwhile((_MOVING | {"min", "max"}).__contains__, words)]
+    rest = [*dropwhile((MOVING | {"min", "max"}).__contains__, words)]
     is_only_ordered = rest[:1] in ([], [ORDER])
     for inner in types_within(data_type):
         if inner == JSON and not (words[0] in ("->>", "operator_cast") or "json" in words[0]):

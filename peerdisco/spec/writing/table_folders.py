@@ -26,7 +26,10 @@ PARQUET = (".parquet", ".parq", ".pq")
 
 _MARKER = re.compile(r"_SUCCESS|_(common_)?metadata|_(started|committed)_\w+|\..+\.crc")
 _PARTITION = re.compile(r"[^=]+=.*")
-_INTEGER = re.compile(r"-?[0-9]{1,18}")
+_INTEGER = re.compile(r"0|-?[1-9][0-9]{0,17}")
+_PADDED_INTEGER = re.compile(r"-?[0-9]{1,18}")
+_PADDED_COLUMNS = ("year", "month", "day", "hour", "minute")
+"""The columns in which leading zeros only pad a number. Elsewhere, they belong to a code."""
 
 
 def is_marker(name: str) -> bool:
@@ -59,7 +62,8 @@ def name_in_table(name: str) -> str:
 def partition_values(name: str, texts: Iterable[str] = ()) -> dict[str, int | str | None]:
     """Return the partition values in a file name that `name_in_table` has marked.
 
-    Values that consist of digits become integers, except in the columns listed in `texts`.
+    Values that consist of digits become integers, except for codes with leading zeros and in the
+    columns listed in `texts`.
     """
     values: dict[str, int | str | None] = {}
     folders = partition_folders(name)
@@ -67,7 +71,8 @@ def partition_values(name: str, texts: Iterable[str] = ()) -> dict[str, int | st
         return values
     for folder in folders:
         column, value = map(unquote, folder.split("=", 1))
-        is_integer = column not in texts and _INTEGER.fullmatch(value)
+        integer = _PADDED_INTEGER if column.lower() in _PADDED_COLUMNS else _INTEGER
+        is_integer = column not in texts and integer.fullmatch(value)
         values[column] = None if value == NULL else int(value) if is_integer else value
     return values
 

@@ -116,7 +116,7 @@ def test_from_items_takes_columns_lazy_frames_and_streams():
 def test_documents_in_a_dictionary_of_columns_stay_intact():
     documents = [{"a": 1}, {"b": 2.5}]
     stored = from_items({"d": documents}, schema={"d": "json"}).head(**HERE)["d"]
-    assert stored == ['{"a":1}', '{"b":2.5}']
+    assert stored == documents
 
 
 @pytest.mark.quick

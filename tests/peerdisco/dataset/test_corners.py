@@ -81,7 +81,7 @@ def test_a_value_in_sql_keeps_its_nanoseconds(zone):
 @pytest.mark.filterwarnings("error")
 def test_a_column_that_one_file_lacks_is_null_without_a_warning(tmp_path):
     for name in "ab":
-        parquet.write_table(pa.table({name: [1]}), tmp_path / f"{name}.parquet")
+        parquet.write_table(pa.table({"b": [2], name: [1]}), tmp_path / f"{name}.parquet")
     assert [1, None] == rows(read(tmp_path).select(value="a"))
 
 

@@ -29,10 +29,11 @@ def with_days(first, second):
 
 @pytest.fixture
 def rows(tmp_path):
-    def of(*contents, max_bad_records=None, **options):
+    def of(*contents, max_bad_records=None, sort=None, **options):
         for number, one in enumerate(contents):
             (tmp_path / f"{number}.CSV").write_bytes(one.encode() if isinstance(one, str) else one)
         found = read(f"{tmp_path}/*.CSV", **options)
+        found = found.sort(sort) if sort else found
         return list(found.collect(runner="inline", max_bad_records=max_bad_records))
 
     return of
@@ -74,8 +75,7 @@ def test_day_and_month_are_never_swapped_in_silence(rows, monkeypatch):
     with pytest.raises(BadQuery, match=r"'day' can be read in two ways.*%d/%m/%Y.*%m/%d/%Y"):
         rows("day\n01/02/2026\n")
     assert [{"day": date(2026, 2, 1)}] == rows("day\n01/02/2026\n", schema={"day": "%d/%m/%Y"})
-    with pytest.warns(UserWarning, match="'day' is read as text"):
-        assert {"day": "13/01/2026"} in rows("day\n13/01/2026\n", "day\n01/13/2026\n")
+    assert {"day": "13/01/2026"} in rows("day\n13/01/2026\n", "day\n01/13/2026\n")
 
 
 @pytest.mark.ci
@@ -121,9 +121,8 @@ def test_an_invalid_value_beyond_the_sample_is_reported_with_its_line(rows, monk
     assert [{"n": 1}] * 20 + [{"n": 2}] == rows(content, max_bad_records=1)
 
 
-def test_an_invalid_value_within_the_sample_makes_the_column_text_with_a_warning(rows):
-    with pytest.warns(UserWarning, match="'n' is read as text, because of 'many'"):
-        assert {"n": "1"} in rows("n\n1\n2\nmany\n")
+def test_an_invalid_value_within_the_sample_makes_the_column_text(rows):
+    assert {"n": "1"} in rows("n\n1\n2\nmany\n")
     assert [{"n": 1}, {"n": 2}] == rows("n\n1\n2\nmany\n", schema={"n": int}, max_bad_records=1)
 
 
@@ -139,30 +138,54 @@ def test_codes_and_addresses_are_text(rows, values):
 
 @pytest.mark.ci
 @pytest.mark.parametrize(
-    ("values", "warning"),
+    ("values", "doubt"),
     [
         ([*range(1, 40), 1.5, "-"], "as text, because of '-'"),
         (["?", *range(40)], "as text, because of '\\?'"),
         ([0, 1] * 20 + ["x", "y", "z"], "as text, because of 'x'"),
         ([*range(40), "007"], "as text, because of '007', which may be a code"),
         (["2026-01-05", "2026-01-06", "soon"], "as text, because of 'soon'"),
-        (["2026-01-05 10:00:00 UTC"], "as text. If '2026-01-05 10:00:00 UTC' is a date"),
+        (["1/23/20 17:00"], "is a date.*schema={'v': '%m/%d/%y %H:%M'}\\."),
         (["10:11", "10:12", "never"], "is a time of day.*some contain 'never'"),
-        (["10:00:00+01"], "no type holds a time of day with a zone"),
-        (["2026-01-05T10:00:00.1234567"] * 2 + ["0001-01-01T00:00:00"], "no type has both"),
-        (["10:11:12"], "as text. If '10:11:12' is a time of day"),
+        (["10:00:00+01", "10:30:00+02"], "no type holds a time of day with a zone"),
+        (["2026-01-05T10:00:00.1234567Z"] * 2 + ["0001-01-01T00:00:00Z"], "no type has both"),
+        (["9:11:12"], "as text. If '9:11:12' is a time of day"),
         (['"2,3"', '"4,10"', 7], "as text, because it seems to have lists"),
-        (['"2,3"', 7], "as double, but '2,3' may be a list"),
-        (['"101,102,103"'], "as int64, but '101,102,103' may be a list"),
-        (["4711-01-02"], "but '4711-01-02' may be a list or a code"),
-        (["1.1", "1.9", "1.10"], "but '1.10' may be a list or a code"),
-        (["123456789012345.678"], "but '123456789012345.678' .* more digits"),
+        (['"2,3"', 7], "'2,3', which may be lists"),
+        (['"101,102,103"'], "'101,102,103', which may be lists"),
+        (["4711-01-02"], "'4711-01-02', which may be lists, versions or codes"),
+        (["3.9", "3.10", "3.11"], "'3.10', which may be lists, versions"),
+        (["$9.00", "$10.00"], "because of the unit in '\\$9.00'"),
         (["12345678901234567.89"], "as text, because its numbers"),
     ],
 )
-def test_an_ambiguity_warning_names_the_column_and_the_value(rows, values, warning):
-    with pytest.warns(UserWarning, match=f"the column 'v' is read .*{warning}"):
-        rows("k,v\n" + "".join(f"a,{one}\n" for one in values))
+def test_doubtful_values_stay_text_and_cannot_be_sorted(rows, values, doubt):
+    text = "k,v\n" + "".join(f"a,{one}\n" for one in values)
+    strings = [str(one).strip('"') for one in values]
+    assert strings == [row["v"] for row in rows(text)]
+    with pytest.raises(BadQuery, match=f"the column 'v' .*{doubt}"):
+        rows(text, sort="v")
+    assert sorted(strings) == [row["v"] for row in rows(text, sort="v", schema={"v": str})]
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        ["01067", "10115", "20095"],
+        ["08:30", "10:15"],
+        ["2026-01-05 09:00:00 UTC", "2026-01-05 10:00:00 UTC"],
+        ["7 Oaks", "Oslo", "Rome"],
+        [3.25, 9.5, 10.5],
+    ],
+)
+def test_values_that_only_resemble_doubtful_ones_are_sorted(rows, values):
+    text = "k,v\n" + "".join(f"a,{one}\n" for one in reversed(values)).replace("10.5", "10.50")
+    assert values == [row["v"] for row in rows(text, sort="v")]
+
+
+def test_a_number_that_a_float_rounds_causes_a_warning(rows):
+    with pytest.warns(UserWarning, match="'123456789012345.678' has more digits"):
+        rows("k,v\na,123456789012345.678\n")
 
 
 def test_exponent_notation_is_read_as_float_beside_other_floats(rows):
@@ -188,19 +211,19 @@ def test_declared_types_convert_as_in_other_formats(rows):
 
 
 @pytest.mark.ci
-def test_a_format_inferred_from_another_column_or_file_causes_a_warning(rows):
-    with pytest.warns(UserWarning, match="'kg' can be read in two ways, as in '1.250'"):
-        assert [{"price": 2.5, "kg": 1250}] == rows("price;kg\n2,5;1.250\n")
-    with pytest.warns(UserWarning, match="'shelves' is read as text"):
-        assert 1.25 == rows('shelves,kg\n"2,3",1.250\n"4,10",2.500\n')[0]["kg"]
-    with pytest.warns(UserWarning, match="1.CSV: the column 'day' can be read in two ways"):
+def test_another_column_or_file_does_not_decide_a_format(rows):
+    with pytest.raises(BadQuery, match=r"'kg' can be read in two ways, as in '1.250'"):
+        rows("price;kg\n2,5;1.250\n")
+    assert [{"price": 2.5, "kg": 1250}] == rows("price;kg\n2,5;1.250\n", schema={"kg": "1.234,5"})
+    assert 1.25 == rows('shelves,kg\n"2,3",1.250\n"4,10",2.500\n')[0]["kg"]
+    with pytest.raises(BadQuery, match=r"1.CSV: the column 'day' can be read in two ways"):
         rows("day\n25/03/2026\n", "day\n03/04/2026\n")
 
 
 @pytest.mark.ci
-def test_an_ambiguous_number_beyond_the_sample_of_a_file_causes_a_warning(rows, monkeypatch):
+def test_an_ambiguous_number_beyond_the_sample_of_a_file_is_refused(rows, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
-    with pytest.warns(UserWarning, match="1.CSV: the column 'kg' can be read in two ways"):
+    with pytest.raises(ValueError, match=r"1.CSV: the column 'kg' can be read in two ways"):
         rows("k;kg\na;2,5\n", "k;kg\n" + "a;1\n" * 9 + "a;1.250\n")
 
 
@@ -232,8 +255,10 @@ def test_a_file_added_after_read_with_other_columns_is_reported(tmp_path):
     (tmp_path / "a.csv").write_text("id,n\n1,10\n")
     found = read(f"{tmp_path}/*.csv")
     (tmp_path / "b.csv").write_text("id,count\n2,5\n")
-    with pytest.warns(UserWarning, match="b.csv has the column 'count'"):
+    with pytest.raises(ValueError, match=r"b.csv has the column 'count'.*lacks 'n'"):
         found.collect(runner="inline")
+    with pytest.warns(UserWarning, match="b.csv has the column 'count'"):
+        found.select("id").collect(runner="inline")
     (tmp_path / "b.csv").write_text("id;n\n2;5\n")
     with pytest.raises(ValueError, match=r"b\.csv has the column 'id;n'"):
         found.count(runner="inline")
@@ -286,12 +311,14 @@ def test_files_are_matched_by_their_headers(rows):
         rows("a;b\n1;x\n")
 
 
-@pytest.mark.ci
-def test_a_totals_row_and_values_with_units_cause_warnings(rows):
-    with pytest.warns(UserWarning, match="the last row, 'Total,3', counts as data"):
-        rows("name,n\na,1\nb,2\nTotal,3\n")
-    with pytest.warns(UserWarning, match=r"because of the unit in '\$5'"):
-        rows("name,price\na,$5\n")
+def test_a_declared_number_may_have_one_currency_symbol(rows):
+    text = 'price\n$9.00\n"$1,200.50"\n-$3\n'
+    for kind in (float, "decimal(9, 2)", "1,234.5"):
+        assert [9, 1200.5, -3] == [
+            row["price"] for row in rows(text, schema={"price": kind}, delimiter=",")
+        ]
+    with pytest.raises(ValueError, match="'€5' does not fit"):
+        rows("k,price\na,$9\nb,€5\n", schema={"price": float})
 
 
 @pytest.mark.ci

@@ -88,11 +88,12 @@ def test_a_late_decimal_comma_is_read(table):
 
 
 @pytest.mark.ci
-def test_late_numbers_in_a_column_of_text_are_named(table):
-    with pytest.warns(UserWarning, match="'v' is read as text, because of '-'"):
-        assert "-" == values(table("", [*range(300), "-"]))[-1]
-    with pytest.warns(UserWarning, match="'v' is read as text, because of '-'"):
-        values(table("-", [*range(3000)]))
+def test_late_numbers_in_a_column_of_text_cannot_be_sorted(table):
+    for early, late in ("", [*range(300), "-"]), ("-", [*range(3000)]):
+        assert str(late[-1]) == values(table(early, late))[-1]
+        with pytest.raises(ValueError, match="'v' is read as text, because of '-'"):
+            values(table(early, late).agg(v="max(v)"))
+    assert ["b"] == values(table("-", ["a", "b"]).agg(v="max(v)"))
 
 
 def test_a_late_code_that_looks_like_an_exponent_does_not_widen_integers(table):

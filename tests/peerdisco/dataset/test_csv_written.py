@@ -12,7 +12,7 @@ pytest.importorskip("duckdb")
 import duckdb
 import pyarrow as pa
 
-from peerdisco import from_items, read
+from peerdisco import BadQuery, from_items, read
 from peerdisco.dataset.sources.csv import source as csv_source
 
 NANOSECONDS = pa.array([1, 1_700_000_000_123_456_789, None])
@@ -124,10 +124,10 @@ def test_writing_a_single_column_in_parts_warns_of_empty_strings(tmp_path):
 
 
 @pytest.mark.quick
-def test_quoted_numbers_under_a_partly_quoted_header_are_text_with_a_warning(tmp_path):
+def test_quoted_numbers_under_a_partly_quoted_header_are_text_that_cannot_be_sorted(tmp_path):
     (path := tmp_path / "t.csv").write_text('id,"price"\n1,"2.5"\n')
-    with pytest.warns(UserWarning, match="'price' is read as text.* have quotes"):
-        read(path)
+    with pytest.raises(BadQuery, match="'price' is read as text, because of its quotes"):
+        read(path).sort("price").collect(runner="inline")
     assert 2.5 == next(iter(read(path, schema={"price": float}).collect(runner="inline")))["price"]
 
 

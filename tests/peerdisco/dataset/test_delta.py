@@ -258,12 +258,13 @@ def test_a_table_is_found_from_within_and_from_above(tmp_path, monkeypatch):
 
 
 @pytest.mark.filterwarnings("ignore:.*leaves out the columns")
-def test_named_files_and_other_contents_of_a_table_can_be_read(orders):
+def test_one_named_file_and_other_contents_of_a_table_can_be_read(orders):
     first_version = list(orders.glob("*/*/*.parquet"))
     DeltaTable(orders).delete("id = 1")
     DeltaTable(orders).create_checkpoint()
-    with pytest.warns(UserWarning, match=BYPASS):
-        assert [1, 2, 3] == ids_of(read(first_version))
+    with pytest.raises(BadInput, match=BYPASS):
+        read(first_version)
+    assert [1, 2, 3] == sorted(n for file in first_version for n in ids_of(read(file)))
     assert 3 == read(f"{orders}/*/*/*.parquet", "files").count(runner="inline")
     assert read(f"{orders}/_delta_log/*.parquet").select("add").count(runner="inline")
     (orders / "export").mkdir()

@@ -228,21 +228,38 @@ def test_a_data_model_is_pointed_out(save):
     read(path, sheet=0)
 
 
-def test_titles_totals_and_notes_are_pointed_out(save):
+def test_titles_are_skipped_and_totals_and_notes_need_a_footer(save):
     table = [["shop", "n", "m"], ["north", 1, 2], [], ["south", 3, 4]]
     path = save(["Sales\n2026"], [], *table, merged=["A1:C1"])
     with pytest.warns(UserWarning, match="header is taken from line 2.*skip=1"):
         assert [1, 3] == columns(read(path))["n"]
     assert columns(read(path, skip=1)) == columns(read(path, skip=2))
     for last, kind in (["Total", 4, 6], "total"), (["Source: us"], "note"):
-        with pytest.warns(UserWarning, match=f"filter it out if it is a {kind}"):
+        with pytest.raises(BadInput, match=f"looks like a {kind}. Pass footer=1"):
             read(save(*table, last))
+        assert [1, 3] == columns(read(save(*table, last), footer=1))["n"]
+        assert 3 == len(columns(read(save(*table, last), footer=0))["n"])
+
+
+def test_a_total_after_the_sample_is_refused(save, monkeypatch):
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
+    path = save(["shop", "n"], *[["north", 1]] * 9, ["Total", 9])
+    with pytest.raises(ValueError, match="Pass footer=1"):
+        read(path).count(runner="inline")
+    assert 9 == read(path, footer=1).count(runner="inline")
+
+
+@pytest.mark.filterwarnings("ignore:.*the header is taken from")
+def test_workbooks_with_different_titles_are_read_together(save, tmp_path):
+    save(["shop", "n"], ["north", 1], name="a.xlsx")
+    save(["Report"], ["shop", "n"], ["south", 2], ["west", 3], name="b.xlsx")
+    assert [1, 2, 3] == columns(read(f"{tmp_path}/*.xlsx"))["n"]
 
 
 @pytest.mark.quick
-def test_a_title_above_a_header_of_two_rows_is_pointed_out(save):
+def test_a_title_above_a_header_of_two_rows_is_refused(save):
     path = save(["Report"], [None, "Sales", None], ["shop", 7, 8], ["north", "a", "b"])
-    with pytest.warns(UserWarning, match="most columns have no name"):
+    with pytest.raises(BadInput, match="most columns have no name"):
         read(path, schema=dict.fromkeys(["column1", "column2"], str))
 
 
@@ -257,8 +274,9 @@ def test_a_sheet_without_a_header_needs_the_header_option(save):
 @pytest.mark.quick
 def test_text_cells_stay_text_unless_an_option_parses_them(save):
     path = save(["n", "x"], ["6.718", 1.234], ["12", "2.000,5"])
-    with pytest.warns(UserWarning, match="in 'n' are read as strings"):
-        assert ["6.718", "12"] == columns(read(path, schema={"x": str}))["n"]
+    assert ["6.718", "12"] == columns(read(path, schema={"x": str}))["n"]
+    with pytest.raises(BadQuery, match="'n' is read as text"):
+        columns(read(path, schema={"x": str}).sort("n"))
     assert {"n": [6718, 12], "x": [1.234, 2000.5]} == columns(read(path, thousands="."))
     declared = read(path, schema={"n": str, "x": "decimal(9, 3) like 1.234,5"})
     assert [Decimal("1.234"), Decimal("2000.5")] == columns(declared)["x"]
@@ -268,7 +286,7 @@ def test_text_cells_stay_text_unless_an_option_parses_them(save):
 def test_only_text_among_numbers_can_be_ambiguous(save):
     assert {"x": [1, 1.234]} == columns(read(save(["x"], [1], [1.234])))
     with pytest.raises(BadQuery, match="two ways"):
-        read(save(["x"], [1], ["3.000"]))
+        columns(read(save(["x"], [1], ["3.000"])))
 
 
 def test_a_decimal_has_the_digits_that_excel_shows(save):
@@ -278,10 +296,11 @@ def test_a_decimal_has_the_digits_that_excel_shows(save):
 
 
 @pytest.mark.quick
-def test_error_cells_are_null(save):
+def test_error_cells_are_null_only_if_they_are_listed(save):
     path = save(["n", "s"], [1, "#N/A"], ["#DIV/0!", "a"], [-999, "-"])
-    with pytest.warns(UserWarning, match=r"#DIV/0! in cells such as A3 is read as null"):
-        assert {"n": [1, None, -999], "s": [None, "a", "-"]} == columns(read(path))
+    with pytest.raises(ValueError, match=r"A3 has the error #DIV/0!.*null_values="):
+        columns(read(path))
+    assert {"s": [None, "a", "-"]} == columns(read(path).select("s"))
     confirmed = read(path, null_values=["#DIV/0!", "-999", "-"])
     assert {"n": [1, None, None], "s": [None, "a", None]} == columns(confirmed)
 
@@ -296,27 +315,33 @@ def test_a_formula_needs_a_stored_result(save, tmp_path):
         sheet = book.add_worksheet()
         sheet.write_column(0, 0, ["b", "=1+1"])
         sheet.write_formula(2, 0, "=2+2", None, 4)
-    with pytest.warns(UserWarning, match="A2 are read as 0, but they may never have been"):
-        assert {"b": [0, 4]} == columns(read(path))
+    with pytest.raises(ValueError, match=r"A2 is 0, but may not be calculated.*schema="):
+        columns(read(path))
+    assert {"b": [0, 4]} == columns(read(path, schema={"b": int}))
 
 
-def test_merged_rows_and_stray_cells_are_pointed_out(save, monkeypatch):
+def test_merged_labels_are_repeated_and_merged_numbers_are_refused(save):
+    rows = ["shop", "n", "rent"], ["north", 1, 50], [None, 2], [None, 3]
+    path = save(*rows, merged=["A2:A3", "C2:C3"])
+    assert ["north", "north", None] == columns(read(path).select("shop", "n"))["shop"]
+    with pytest.raises(ValueError, match="C3 is part of a merged cell"):
+        columns(read(path))
+    assert ["50", "50", None] == columns(read(path, schema={"rent": str}))["rent"]
+
+
+def test_a_cell_beyond_the_columns_stops_a_query_for_all_columns(save, monkeypatch):
     monkeypatch.setattr(sheets, "EXTENT_ROWS", 2)
-    path = save(["shop", "n"], ["north", 1], [None, 2], merged=["A2:A3"])
-    with pytest.warns(UserWarning, match="A2:A3 are merged"):
-        assert ["north", None] == columns(read(path))["shop"]
-    assert {"n": [1, 2]} == columns(read(path).select("n"))
-    path = save(["n"], [1], [2, None, "check"])
-    with pytest.warns(UserWarning, match="C3 are left out"):
-        assert {"n": [1, 2]} == columns(read(path, skip=0))
+    path = save(["n", "m"], [1, 1], [2, 2, None, "check"])
+    with pytest.raises(ValueError, match="D3 is outside the columns"):
+        columns(read(path, skip=0))
+    assert {"n": [1, 2]} == columns(read(path, skip=0).select("n"))
 
 
 @pytest.mark.quick
 def test_rows_after_the_sample_widen_a_column(save, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     path = save(["n", "late", "code"], *[[1]] * 6, [1.234, date(2026, 1, 2), "12"])
-    with pytest.warns(UserWarning, match="'code' is read as text"):
-        last = {name: values[-1] for name, values in columns(read(path)).items()}
+    last = {name: values[-1] for name, values in columns(read(path)).items()}
     assert {"n": 1.234, "late": date(2026, 1, 2), "code": "12"} == last
 
 
@@ -368,15 +393,15 @@ def test_a_workbook_that_cannot_be_read_completely_is_refused(save, monkeypatch)
 
 
 @pytest.mark.quick
-def test_a_zero_among_dates_is_pointed_out(tmp_path):
+def test_a_zero_among_dates_prevents_sorting(tmp_path):
     workbook = openpyxl.Workbook()
     for value in ("day", 45000, 0):
         workbook.active.append([value])
     for cell in workbook.active["A"][1:]:
         cell.number_format = "yyyy-mm-dd"
     workbook.save(tmp_path / "days.xlsx")
-    with pytest.warns(UserWarning, match="'day' mixes dates and times"):
-        read(tmp_path / "days.xlsx")
+    with pytest.raises(BadQuery, match="'day' is read as text, because of '00:00:00'"):
+        columns(read(tmp_path / "days.xlsx").sort("day"))
 
 
 FLAWS = {

@@ -22,9 +22,10 @@ def sales(folder, *shops):
 
 
 @pytest.mark.parametrize(
-    ("names", "expected"), [(["01", "1"], ["01", "1"]), (["01", "02", "10"], [1, 2, 10])]
+    ("names", "expected"),
+    [(["01", "1"], ["01", "1"]), (["01", "10"], ["01", "10"]), (["0", "10"], [0, 10])],
 )
-def test_leading_zeros_stay_if_two_folders_would_merge(tmp_path, names, expected):
+def test_the_leading_zeros_of_a_code_stay(tmp_path, names, expected):
     found = read(sales(tmp_path, *names)).collect(runner="inline")
     assert expected == [row["shop"] for row in found]
 

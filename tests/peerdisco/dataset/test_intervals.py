@@ -97,7 +97,6 @@ def test_dates_and_numbers_are_refused():
 
 
 @pytest.mark.parametrize("has_offsets", [False, True])
-@pytest.mark.filterwarnings("ignore:.*are compared as text with a date")
 def test_the_advice_for_strings_works(has_offsets, tmp_path):
     path = tmp_path / "events.jsonl"
     times = [
@@ -109,7 +108,7 @@ def test_the_advice_for_strings_works(has_offsets, tmp_path):
         ids(read(path).filter(NIGHT.contains("created")))
     converted = read(path).with_columns(created="created::timestamptz")
     assert ids(converted.filter(NIGHT.contains("created"))) == INSIDE
-    with pytest.raises(BadQuery, match="offset would be ignored"):
+    with pytest.raises(BadQuery, match="in another format"):
         ids(read(path).filter(f"created < '{END.isoformat()}'"))
 
 

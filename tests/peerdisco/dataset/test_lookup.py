@@ -82,8 +82,8 @@ def seeded(kind, values, seed, count=60):
     return pa.table({"n": range(count), "k": pa.array(keys, kind)})
 
 
-def assert_like_filter(values, key="k", seed=0):
-    lookup, table, chance = Lookup(TAG, key), read(TAG), random.Random(seed)
+def assert_like_filter(values, key="k", seed=0, schema=None):
+    lookup, table, chance = Lookup(TAG, key), read(TAG, schema=schema), random.Random(seed)
 
     def check(found, condition, **parameters):
         expected = table.filter(sql(condition, **parameters)).collect(**INLINE)
@@ -145,8 +145,8 @@ def test_files_may_differ_in_columns_types_and_letter_case():
     push(pa.table({"a": [9]}), "3.parquet")
     push(pa.table({"k": pa.nulls(1), "b": pa.array(["z"]).dictionary_encode()}), "4.parquet")
     push(pa.table({"s": [{"k": 7}], "k": pa.array([1], pa.uint32())}), "5.parquet")
-    assert_like_filter([1, 2, 7, 2**40])
-    assert_like_filter(["x", "y", "z"], key="B")
+    assert_like_filter([1, 2, 7, 2**40], schema={"k": int})
+    assert_like_filter(["x", "y", "z"], key="B", schema={"b": str})
 
 
 def test_appends_and_upserts_may_widen_the_table():

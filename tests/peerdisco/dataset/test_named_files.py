@@ -105,15 +105,13 @@ def test_a_stream_notices_a_file_with_the_same_size_and_date(nodes, tmp_path):
         assert pa.table(rates)["rate"].to_pylist() == [rate]
 
 
-def test_a_late_reuse_of_the_results_of_a_function_warns_once(nodes, monkeypatch):
-    plain = from_items([{"n": 1}], peer=nodes[0].address)
-    mapped = plain.map(lambda row: {"drawn": os.urandom(8)})
-    first = pa.table(mapped)
-    monkeypatch.setattr(streams, "UNCHECKED_S", 0)
-    with pytest.warns(UserWarning, match=r"collect\(\)"):
-        assert pa.table(mapped) == first
-    assert pa.table(mapped) == first
-    assert pa.table(plain) == pa.table(plain)
+@pytest.mark.ci
+def test_each_stream_computes_the_results_of_a_function_again(nodes, monkeypatch):
+    monkeypatch.setattr(streams, "UNREAD_S", 600)
+    mapped = from_items([{"n": 1}], peer=nodes[0].address).map(lambda _: {"drawn": os.urandom(8)})
+    assert pa.table(mapped) != pa.table(mapped)
+    first, second = (pa.RecordBatchReader.from_stream(mapped) for _ in range(2))
+    assert first.read_all() == second.read_all()
 
 
 def test_parquet_bounds_without_a_sort_order_are_ignored(tmp_path, monkeypatch):
@@ -170,7 +168,7 @@ def test_the_bounds_of_fastparquet_categories_are_ignored(tmp_path, monkeypatch,
     ("table_format", "marker"),
     [("Iceberg", "metadata/v1.metadata.json"), ("Hudi", ".hoodie/hoodie.properties")],
 )
-def test_the_files_of_another_table_format_cause_a_warning(tmp_path, scheme, table_format, marker):
+def test_the_files_of_another_table_format_are_refused(tmp_path, scheme, table_format, marker):
     table = tmp_path / "orders"
     (table / "data/2026/day=1").mkdir(parents=True)
     file = table / "data/2026/day=1/a.parquet"
@@ -179,7 +177,7 @@ def test_the_files_of_another_table_format_cause_a_warning(tmp_path, scheme, tab
     read(pattern)
     fsspec.filesystem("file", auto_mkdir=True).pipe(str(table / marker), b"{}")
     for source in (pattern, f"{scheme}{table}/data/2026/"):
-        with pytest.warns(UserWarning, match=f"{table_format} table {scheme}{table} may contain"):
+        with pytest.raises(BadInput, match=f"{table_format} table {scheme}{table} may contain"):
             read(source)
     read(f"{scheme}{file}")
     (table / "notes.txt").touch()

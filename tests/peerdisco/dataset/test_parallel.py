@@ -211,7 +211,7 @@ def test_vectors_that_sql_uses_stay_lists(file):
 
 
 @pytest.mark.ci
-def test_stacking_is_chosen_or_warned_of_once():
+def test_vectors_are_stacked_unless_the_option_forbids_it():
     vectors = from_items(range(4), tasks=1).map(lambda n: {"v": np.arange(3.0) + n})
 
     def add_up(rows=4, **options):
@@ -222,9 +222,7 @@ def test_stacking_is_chosen_or_warned_of_once():
 
     assert list(add_up(stack_vectors=False)) == [{"sum": [6, 10, 14]}]
     assert list(add_up(stack_vectors=True)) == [{"sum": 30}]
-    with pytest.warns(UserWarning, match="'v' stacked.*stack_vectors=False") as caught:
-        assert list(add_up(rows=2)) == [{"sum": 9}, {"sum": 21}]
-    assert len(caught) == 1
+    assert list(add_up(rows=2)) == [{"sum": 9}, {"sum": 21}]
 
 
 def test_what_release_0_7_stacked_or_nobody_stacks_causes_no_warning():
@@ -315,7 +313,7 @@ def test_a_seek_to_a_damaged_offset_is_a_bad_record():
 
 
 @pytest.mark.parametrize("form", ["TIFF", "GIF"])
-def test_frames_that_pickling_drops_cause_a_warning_and_no_bad_record(form):
+def test_frames_that_pickling_drops_fail_the_query(form):
     images = pytest.importorskip("PIL.Image")
 
     def open_image(frames):
@@ -331,9 +329,8 @@ def test_frames_that_pickling_drops_cause_a_warning_and_no_bad_record(form):
         return list(results.collect(max_bad_records=2, **INLINE))
 
     assert apply(lambda image: image.width, [1, 1]) == [4, 4]
-    with pytest.warns(UserWarning, match="only its current frame") as caught:
-        assert apply(lambda image: image.width, [3, 3]) == [4, 4]
-    assert len(caught) == 1
+    with pytest.raises(BadQuery, match="only its current frame"):
+        apply(lambda image: image.width, [3, 3])
     with pytest.raises(AttributeError, match="open the image in this function"):
         apply(lambda image: image.seek(0), [1, 1])
 

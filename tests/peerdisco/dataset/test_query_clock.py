@@ -8,7 +8,7 @@ import pytest
 duckdb = pytest.importorskip("duckdb")
 pytest.importorskip("pyarrow")
 
-from peerdisco import from_items, jobpack, query  # noqa: E402 - after the skips
+from peerdisco import BadQuery, from_items, jobpack, query  # noqa: E402 - after the skips
 from peerdisco.client.jobs.traits import recorded_query_times  # noqa: E402
 from peerdisco.client.runs import interval  # noqa: E402
 from peerdisco.dataset.plan.query_times import find_times, restore_times  # noqa: E402
@@ -56,10 +56,18 @@ def test_the_time_is_fixed_when_query_is_called():
     assert before <= time <= after
 
 
-def test_a_run_uses_its_own_time_in_utc(monkeypatch):
+def test_a_run_uses_its_own_time_and_has_a_date_only_in_utc(monkeypatch):
     attempt = SimpleNamespace(time=EVENING.timestamp(), since=0, timezone="Asia/Tokyo")
     for module in (clock, interval):
         monkeypatch.setattr(module, "current_attempt", lambda: attempt)
+    for today in ("current_date", "today()", "now()::date", "localtimestamp"):
+        with pytest.raises(BadQuery, match=r"Asia/Tokyo.*run_time\(\)"):
+            query(f"select {today}")
+    rows = (
+        query("select now(), timezone('Asia/Tokyo', now())::date").collect(runner="inline").rows()
+    )
+    assert [(EVENING, interval.run_time().date())] == list(rows)
+    attempt.timezone = "UTC"
     rows = query("select now(), current_date").collect(runner="inline").rows()
     assert [(EVENING, EVENING.date())] == list(rows)
 

@@ -248,7 +248,6 @@ ERRORS = {
     "from read_csv('a.csv', skip=1)": "add header=true or header=false",
     "from read_csv('a.csv', names=['a', 'b'])": "add header=true or header=false",
     "from read_csv('a.csv', names=['a'], header=true)": "has 1 names or columns",
-    "from read_csv('days.csv')": "types=",
     "from read_csv(today() || '.csv')": "the current time in read_csv",
 }
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
@@ -45,15 +45,24 @@ _WORD = re.compile(rb"\w+")
 _MISMATCH = re.compile(r"(Conversion|Mismatch Type|Out of Range) Error")
 _OVERFLOWING_HOURS = r"\d{9}:\d\d:\d\d"
 """Matches the intervals whose nanoseconds can wrap around to a valid value in Arrow."""
-_OVERFLOW = "has an interval with too many hours for Arrow"
+_CHANGED_IN_PYTHON = {
+    "date": r"\binfinity\b|\(BC\)|\d{5}-\d\d-",
+    "time": r"\binfinity\b|\(BC\)|\d{5}-\d\d-|:\d\d\.\d{7}|\b24:00:00",
+    "interval": r"\d (year|month)",
+}
+"""Matches the text of the values that Python lacks, by the start of the name of their type."""
+_FAILED_GUARD = "has an inexact value"
 
 
 class AdbcDuckdbChecks(Checks):
     """Accepts the tested types. ADBC does not pass them on, so `DESCRIBE` finds them."""
 
+    problem = "has an interval with too many hours for Arrow"
+
     def __init__(self) -> None:
         self._types: dict[str, Any] = {}
-        self._guarded: list[str] = []
+        self._guarded: dict[str, str] = {}
+        """For each column, a pattern for the text of the values that would not arrive exactly."""
 
     def execute(self, cursor: Any, statement: Statement) -> None:
         earlier, last = _split_off_last(statement.text)
@@ -64,23 +73,27 @@ class AdbcDuckdbChecks(Checks):
             columns = cursor.fetchall()
             statement.check_columns([name for name, *_ in columns])
             self._types = {name: _parse_type(kind) for name, kind, *_ in columns}
-            self._guarded = list(filter(self._has_intervals, self._types))
-        replace(statement, text=_guard_intervals(last, self._guarded)).execute(cursor)
+            patterns = {
+                name: "|".join(self._list_patterns(set(_list_plain_types(kind))))
+                for name, kind in self._types.items()
+                if kind is not None
+            }
+            self._guarded = {name: pattern for name, pattern in patterns.items() if pattern}
+        replace(statement, text=_guard_values(last, self._guarded)).execute(cursor)
 
-    def _has_intervals(self, name: str) -> bool:
-        kind = self._types[name]
-        return kind is not None and "interval" in _list_plain_types(kind)
+    def _list_patterns(self, type_names: Collection[str]) -> list[str]:
+        return [_OVERFLOWING_HOURS] if "interval" in type_names else []
 
     @contextmanager
     def translating_errors(self) -> Iterator[None]:
         try:
             yield
         except Exception as error:
-            found = re.search(rf"Error: column (\d+) {_OVERFLOW}", str(error))
+            found = re.search(rf"Error: column (\d+) {_FAILED_GUARD}", str(error))
             if found is None:
                 raise
-            name = self._guarded[int(found[1])]
-            raise BadQuery(f"the column {name!r} {_OVERFLOW}. {suggest_cast(name)}") from None
+            name = list(self._guarded)[int(found[1])]
+            raise BadQuery(f"the column {name!r} {self.problem}. {suggest_cast(name)}") from None
 
     def find_doubts(self, field: pa.Field) -> Iterator[Doubt]:
         name = field.name
@@ -133,17 +146,33 @@ class DuckdbChecks(AdbcDuckdbChecks):
         self._types = {name: kind for name, kind, *_ in cursor.description or ()}
 
 
-def _guard_intervals(query: str, names: Sequence[str]) -> str:
-    """Return a query that fails if one of the named columns has an interval that would wrap around.
+class DuckdbRowChecks(AdbcDuckdbChecks):
+    """Refuses the values that DuckDB's own driver changes when it converts them to Python."""
 
-    The Arrow batches cannot reveal that: the largest interval arrives as minus one microsecond.
+    problem = (
+        "has a value that Python would change, such as an infinite date, an interval of months or "
+        "a time with nanoseconds"
+    )
+
+    def _list_patterns(self, type_names: Collection[str]) -> list[str]:
+        return [
+            pattern
+            for start, pattern in _CHANGED_IN_PYTHON.items()
+            if any(name.startswith(start) for name in type_names)
+        ]
+
+
+def _guard_values(query: str, patterns: Mapping[str, str]) -> str:
+    """Return a query that fails if the text of a value matches the pattern for its column.
+
+    The result cannot reveal such a value: the largest interval arrives as minus one microsecond.
     """
-    if not names:
+    if not patterns:
         return query
     cases = (
-        f"WHEN regexp_matches({quoted(name)}::varchar, '{_OVERFLOWING_HOURS}') "
-        f"THEN error('column {number} {_OVERFLOW}')"
-        for number, name in enumerate(names)
+        f"WHEN regexp_matches({quoted(name)}::varchar, '{pattern}') "
+        f"THEN error('column {number} {_FAILED_GUARD}')"
+        for number, (name, pattern) in enumerate(patterns.items())
     )
     return f"FROM ({query}\n) WHERE CASE {' '.join(cases)} ELSE true END"
 

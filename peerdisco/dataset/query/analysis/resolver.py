@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from peerdisco.dataset.query.analysis.scopes import Context, Scope
-from peerdisco.dataset.query.clock import fix_clock
+from peerdisco.dataset.query.clock import check_zone, fix_clock
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.relations import Columns, Subquery, columns_in
 from peerdisco.dataset.query.trees import (
@@ -82,6 +82,9 @@ class Resolver:
             return self._resolve_lambda(node)
         if kind == "STAR":
             refuse("COLUMNS or * in an expression", "name each column")
+        is_date = kind == "CAST" and node["type_expr"].get("type_name", "").upper() == "DATE"
+        if is_date and reads_clock(node["child"]):
+            check_zone("the date of the current time", self.context.now)
         return node if kind == "TYPE" else None
 
     def _resolve_column(self, node: Tree) -> Tree:

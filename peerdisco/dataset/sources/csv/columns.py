@@ -71,6 +71,8 @@ class Column:
         may_round: Whether tasks check for numbers with more digits than a float can hold.
         keeps_type: Whether widening is forbidden, because the wider type cannot hold the sample.
         cause: A value that made the column a string or widened it, for use in messages.
+        is_doubtful: Whether the format is arbitrary, so that no result may depend on the column.
+        currency: A symbol that the numbers of a declared type may have.
     """
 
     name: str
@@ -81,6 +83,8 @@ class Column:
     may_round: bool = False
     keeps_type: bool = False
     cause: str = ""
+    is_doubtful: bool = False
+    currency: str = ""
 
     @property
     def kind(self) -> pa.DataType:
@@ -116,7 +120,7 @@ class Column:
             strings = strings if types.is_binary(self.kind) else trim_values(strings)
             values = _convert_or_null(strings, self.kind)
             return values, find_invalid(strings, values)
-        values, invalid = self.spelling.read(strings)
+        values, invalid = self.spelling.read(self.without_currency(strings))
         if self.declared is None:
             return values, invalid
         parsed = values
@@ -127,6 +131,12 @@ class Column:
             values = compute.coalesce(values, _convert_or_null(others, self.kind))
         is_whole = values.null_count == strings.null_count
         return values, () if is_whole else find_invalid(trim_values(strings), values)
+
+    def without_currency(self, strings: pa.Array) -> pa.Array:
+        if not self.currency:
+            return strings
+        symbol = f"[{self.currency}]"
+        return compute.replace_substring_regex(strings, rf"^( *-?){symbol} ?| ?{symbol} *$", r"\1")
 
     def problem(self, text: str) -> str:
         """Return the error message for a value that does not fit this column's type."""

@@ -4,7 +4,8 @@ The other modules of this package divide the work as follows:
 
 - `texts.py` splits a file into rows of strings.
 - `spellings.py` and `columns.py` parse the strings as typed values.
-- `types.py` infers the types, and `ambiguity.py` warns about uncertain choices.
+- `types.py` infers the types, and `ambiguity.py` finds the doubts about them.
+- `totals.py` recognizes a total in the last row.
 - `tables.py` combines these parts into the reader that tasks run.
 
 *Exact CSV* is the dialect that peerdisco writes, in which quotes mark a value as a string.
@@ -12,14 +13,14 @@ The other modules of this package divide the work as follows:
 
 from __future__ import annotations
 
+import csv
 import io
-import re
 from bisect import bisect
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Any, BinaryIO
 
 import pyarrow as pa
 
@@ -27,30 +28,40 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataflow.formats import identify_content, text_of
+from peerdisco.dataflow.formats import PLAIN, TEXT_CHUNK, detect, identify_content, text_of
 from peerdisco.dataflow.reader_kinds import Dialect
 from peerdisco.dataflow.texts.csv_exact import is_marked, marked_name
 from peerdisco.dataflow.texts.csv_parts import Layout
 from peerdisco.dataflow.texts.csv_rows import DELIMITERS, NEVER_CLOSED
-from peerdisco.dataflow.texts.decoding import origin_of, utf8
-from peerdisco.dataflow.texts.lines import START_BYTES_MAX
+from peerdisco.dataflow.texts.decoding import encoding_of, origin_of, utf8
+from peerdisco.dataflow.texts.lines import START_BYTES_MAX, seekable_text
+from peerdisco.dataflow.texts.streams import HEAD_BYTES
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.csv.columns import Column
-from peerdisco.dataset.sources.csv.spellings import COMMA, DIGITS, POINT, format_from_name
+from peerdisco.dataset.sources.csv.extent import Extent, mark_last_chunks
+from peerdisco.dataset.sources.csv.spellings import (
+    COMMA,
+    DIGITS,
+    POINT,
+    TEXT,
+    format_from_name,
+    sample_values,
+)
 from peerdisco.dataset.sources.csv.tables import csv_tables
 from peerdisco.dataset.sources.csv.texts import UNNAMED, BlockParser, build_header, number_columns
+from peerdisco.dataset.sources.csv.totals import TAIL_BYTES, check_last_rows, split_last_lines
 from peerdisco.dataset.sources.csv.types import ColumnSample, Guess, infer_columns
 from peerdisco.dataset.sources.declared import (
     Columns,
     check_declared,
     declared_schema,
 )
-from peerdisco.dataset.sources.drift import Drift, fingerprint_files
+from peerdisco.dataset.sources.doubts import doubt_renamed_columns
+from peerdisco.dataset.sources.drift import DoubtfulRows, Drift, fingerprint_files
 from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.formats import refuse_binary
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.spec.writing.written_output import is_part
 
 SAMPLE_BYTES = 2 << 20
@@ -61,7 +72,8 @@ FILE_ROWS_MIN = 5
 WARNINGS_MAX = 3
 """The maximum number of warnings about the files of one source."""
 
-_TOTAL = re.compile(r'"?((grand )?total|sum|summe|gesamt):?"?[,;\t|]', re.IGNORECASE)
+READ_OPTIONS = ("thousands", "footer")
+"""The options of `read` that tasks do not receive under their own names."""
 
 
 @dataclass(frozen=True)
@@ -72,8 +84,12 @@ class Sample:
         dialect: The delimiter, and the number of lines above the header.
         is_whole: Whether the sample contains all rows of the file.
         quoted: The columns whose quotes mark them as strings, in a file that peerdisco wrote.
-        marked: The quoted header name, if that is the only sign that peerdisco wrote the file.
+        may_be_typed: Those of the `quoted` columns whose marks may be an accident.
         types: The column types that the file itself determines.
+        header_line: The text of the header's first line.
+        footer_problem: Why the last rows may be no data. It is None if they were not read.
+        has_merged_cells: Whether cells of the sheet span several rows.
+        is_exact: Whether peerdisco has written the file, so that all its rows are data.
     """
 
     file: str
@@ -82,8 +98,12 @@ class Sample:
     is_whole: bool
     quoted: Collection[str]
     warnings: Sequence[str]
-    marked: str
+    may_be_typed: Collection[str] = ()
     types: Mapping[str, pa.DataType] = field(default_factory=dict)
+    header_line: str = ""
+    footer_problem: str | None = None
+    has_merged_cells: bool = False
+    is_exact: bool = False
 
 
 ReadSample = Callable[[int, Any, File], Sample | None]
@@ -99,23 +119,25 @@ def csv_source(
 ) -> Source:
     """Return the source with a CSV reader and a schema inferred from a sample of its files.
 
-    Raises BadInput if the files are unreadable or their dialects differ, and BadQuery if a column's
-    format is ambiguous.
+    Raises BadInput if the files are unreadable, or if it is unclear which of their rows are data.
     """
-    dialect = {name: value for name, value in options.items() if name != "thousands"}
+    dialect = {name: value for name, value in options.items() if name not in READ_OPTIONS}
     if dialect.get("header") is False:
         read_sample = partial(_read_sample, source.encoding, dict(dialect))
         samples = _read_samples(cluster, source.name, files, read_sample)
         # Tasks receive the names, because a later chunk of a file cannot see its first row.
         dialect["header"] = number_columns(samples[0].texts.num_columns if samples else 1)
 
-    def build_reader(guess: Guess, skip: int) -> Callable[..., Any]:
-        detected = {"delimiter": guess.delimiter, "skip": skip}
-        return partial(csv_tables, guess=guess, **{**dialect, **detected})
+    read_sample = partial(
+        _read_sample, source.encoding, dialect | {"footer": options.get("footer")}
+    )
 
-    read_sample = partial(_read_sample, source.encoding, dialect)
-    thousands = options.get("thousands")
-    return sampled_source(cluster, source, files, declared, thousands, read_sample, build_reader)
+    def build_reader(guess: Guess, **extent: Any) -> Callable[..., Any]:
+        return partial(
+            csv_tables, guess=guess, **{**dialect, "delimiter": guess.delimiter, **extent}
+        )
+
+    return sampled_source(cluster, source, files, declared, options, read_sample, build_reader)
 
 
 def sampled_source(
@@ -123,41 +145,86 @@ def sampled_source(
     source: Source,
     files: Sequence[File],
     declared: Columns,
-    thousands: str | None,
+    options: Mapping[str, Any],
     read_sample: ReadSample,
-    build_reader: Callable[[Guess, int], Callable[..., Any]],
+    build_reader: Callable[..., Callable[..., Any]],
 ) -> Source:
     """Return the source with a schema inferred from samples of strings, for CSV or Excel files.
 
-    `build_reader` receives the column formats, and the number of lines above the header.
+    `build_reader` receives the column formats, and the keywords that locate the table in a file.
     """
     chunked = {file for file, above in (origin_of(file.name) for file in files) if above}
     fingerprints = fingerprint_files(files)
     samples = _read_samples(cluster, source.name, files, read_sample)
-    delimiter, skip = _common_dialect(samples)
+    delimiter = _common_delimiter(samples)
+    footer = options.get("footer")
+    _check_footers(samples, footer)
     warnings = (warning for sample in samples for warning in sample.warnings)
     for warning in islice(warnings, WARNINGS_MAX):
         warn(warning)
-    if source.is_folder:
-        _warn_of_different_columns(samples)
     columns = _group_by_column(samples, chunked)
     warn_of_folders(source.name, files, columns)
     names = {name.lower(): name for name in columns} | {"": UNNAMED}
+    layouts = ((sample.file, sample.texts.column_names) for sample in samples)
+    renamed = doubt_renamed_columns(layouts, declared)
     stored = [pair for sample in samples for pair in sample.types.items()]
     declared = {names.get(name.lower(), name): kind for name, kind in (*stored, *declared.items())}
     check_declared(source.name, declared, list(columns))
     kinds = {name: _parse_declared_type(name, kind) for name, kind in declared.items()}
     sampled = columns or dict.fromkeys(kinds, ColumnSample(()))
-    guess = infer_columns(sampled, delimiter, kinds, warn, thousands)
-    read = Read(decoding.tables, False, guess.schema, guess)
+    guess, doubts = infer_columns(sampled, delimiter, kinds, warn, options.get("thousands"))
+    is_unchecked = any(sample.footer_problem is None for sample in samples)
+    guess = replace(guess, doubts_total=footer is None and is_unchecked)
     may_widen = any(not (column.is_whole or name in kinds) for name, column in columns.items())
+    examples = {
+        column.name: list(sample_values(sampled[column.name].texts))
+        for column in guess.columns
+        if column.spelling == TEXT and column.name not in kinds
+    }
 
     def find_columns(cluster: Cluster, files: Sequence[File]) -> pa.Schema:
-        return _column_names(_read_samples(cluster, source.name, files, read_sample))
+        current = _read_samples(cluster, source.name, files, read_sample)
+        _check_footers(current, footer)
+        return _column_names(current)
 
-    drift = Drift(_column_names(samples), fingerprints, find_columns)
-    source = replace(source, may_widen=may_widen, drift=drift, is_from_csv=True, selects=True)
-    return replace(source, read=read, reader=build_reader(guess, skip), schema=guess.schema)
+    return replace(
+        source,
+        read=Read(decoding.tables, False, guess.schema, guess),
+        reader=build_reader(guess, **_locate_table(samples, files, footer or 0)),
+        schema=guess.schema,
+        may_widen=may_widen,
+        drift=Drift(_column_names(samples), fingerprints, find_columns),
+        is_from_csv=True,
+        selects=True,
+        doubts=doubts | {name: doubt.after(doubts.get(name)) for name, doubt in renamed.items()},
+        sample_column=lambda name: examples.get(name, ()),
+    )
+
+
+def _locate_table(samples: Sequence[Sample], files: Sequence[File], footer: int) -> dict[str, Any]:
+    """Return the keywords by which a reader finds the table in each file."""
+    skips = {sample.dialect[1] for sample in samples} or {0}
+    header_lines = {sample.header_line for sample in samples if len(skips) > 1}
+    keywords: dict[str, Any] = {"skip": None if header_lines else skips.pop()}
+    if header_lines or footer or any(sample.has_merged_cells for sample in samples):
+        chunks = mark_last_chunks([file.name for file in files]) if footer else ()
+        keywords["extent"] = Extent(tuple(sorted(header_lines)), footer, chunks)
+    return keywords
+
+
+def _check_footers(samples: Sequence[Sample], footer: int | None) -> None:
+    """Raise BadInput if a total would be read as data, or `footer` would skip data in its place."""
+    problem = next(filter(None, (sample.footer_problem for sample in samples)), "")
+    plain = next(
+        (sample.file for sample in samples if sample.footer_problem == "" and len(sample.texts)), ""
+    )
+    if problem and plain and footer != 0:
+        raise DoubtfulRows(
+            f"{problem.rpartition('. Pass footer=')[0]}, but {plain} ends with data. Pass "
+            "footer=0, and remove such rows with filter"
+        )
+    if problem and footer is None:
+        raise DoubtfulRows(problem)
 
 
 def _read_samples(
@@ -169,35 +236,47 @@ def _read_samples(
         raise BadInput(
             f"cannot read {name} on this machine to find its columns: {inspected}"
         ) from inspected
-    return list(filter(None, inspected))
+    samples = list(filter(None, inspected))
+    return _with_last_chunks(cluster, samples, files) if len(first_chunks) < len(files) else samples
 
 
-def _common_dialect(samples: Sequence[Sample]) -> tuple[str, int]:
-    dialects = {sample.dialect: sample.file for sample in reversed(samples)}
-    if len(dialects) > 1:
-        has_one_delimiter = len({delimiter for delimiter, _ in dialects}) == 1
+def _with_last_chunks(
+    cluster: Cluster, samples: Sequence[Sample], files: Sequence[File]
+) -> list[Sample]:
+    """Look for totals in the last chunks of the files that are stored in several chunks."""
+    marks = mark_last_chunks([file.name for file in files])
+    names = {name for name, is_last in marks if is_last and origin_of(name)[1]}
+    chunks = [file for file in files if file.name in names]
+    ends = inspect_files(cluster, chunks, lambda content, _: _read_end(content, None))
+    ends_of: dict[str, list[str]] = {}
+    for number, chunk in enumerate(chunks):
+        end = "" if isinstance(ends, Exception) else ends[number]
+        ends_of.setdefault(origin_of(chunk.name)[0], []).append(end)
+
+    def check(sample: Sample) -> Sample:
+        if sample.file not in ends_of or sample.is_exact:
+            return sample
+        problems = [_check_end(sample.file, end, sample.dialect[0]) for end in ends_of[sample.file]]
+        return replace(sample, footer_problem=None if None in problems else max(map(str, problems)))
+
+    return list(map(check, samples))
+
+
+def _check_end(file: str, end: str, delimiter: str) -> str | None:
+    rows = split_last_lines(end, delimiter)
+    return check_last_rows(file, rows) if rows else None
+
+
+def _common_delimiter(samples: Sequence[Sample]) -> str:
+    files = {sample.dialect[0]: sample.file for sample in reversed(samples)}
+    if len(files) > 1:
         descriptions = (
-            f"{file} has "
-            + ("" if has_one_delimiter else f"the delimiter {delimiter!r} and ")
-            + f"its header in line {skip + 1}"
-            for (delimiter, skip), file in islice(dialects.items(), 2)
+            f"{file} has the delimiter {own!r}" for own, file in islice(files.items(), 2)
         )
         raise BadInput(
             f"{' and '.join(descriptions)}: read them one by one, and combine them with union"
         )
-    return next(iter(dialects), (",", 0))
-
-
-def _warn_of_different_columns(samples: Sequence[Sample]) -> None:
-    """Warn if the files in a folder have different columns, and so may be unrelated tables."""
-    files = {lowercase_names(sample.texts.column_names): sample.file for sample in samples[::-1]}
-    if len(files) > 1:
-        (first, first_file), (second, second_file) = islice(files.items(), 2)
-        warn(
-            f"{first_file} and {second_file} have different columns, such as "
-            f"{min(first ^ second)!r:.100}, but are read as one table. Pass a pattern instead of "
-            "the folder to choose the files, or to confirm that"
-        )
+    return next(iter(files), ",")
 
 
 def _column_names(samples: Sequence[Sample]) -> pa.Schema:
@@ -229,9 +308,7 @@ def _group_by_column(
                 sample.is_whole and sample.file not in chunked for sample, _ in occurrences
             ),
             is_text=any(name in sample.quoted for sample, name in occurrences),
-            has_mark=any(
-                {name} == {sample.marked} == set(sample.quoted) for sample, name in occurrences
-            ),
+            may_be_typed=any(name in sample.may_be_typed for sample, name in occurrences),
         )
         for occurrences in by_name.values()
     }
@@ -246,7 +323,10 @@ def _read_sample(
     """
     name = origin_of(file.name)[0]
     size = max(START_BYTES_MAX, SAMPLE_BYTES // count)
-    text, is_cut = _read_start(refuse_binary(content, name), name, encoding, size)
+    form, start = identify_content(refuse_binary(content, name), name)
+    # The stream closes the file when it is collected, so it must outlive `_read_end`.
+    stream = utf8(text_of(start, name), encoding or None, stored=form.is_chunk)
+    text, is_cut = _read_start(stream, name, size)
     warnings: list[str] = []
     delimiter, skip = detect_dialect(name, text, options, warnings)
     lines = io.TextIOWrapper(io.BytesIO(text.encode()), "utf-8", newline="")
@@ -254,17 +334,19 @@ def _read_sample(
     parser.tells_quotes = True
     if not parser.begin(skip, delimiter):
         return None
+    header_line = next(islice(io.StringIO(text, newline=""), parser.passed, None), "").strip()
     fields = options.get("header") or parser.columns()
     if not fields:
         return None
     if options.get("header") is False:  # Only the number of columns is needed.
         texts = pa.schema(dict.fromkeys(number_columns(len(fields)), "string")).empty_table()
-        return Sample(name, (parser.delimiter, skip), texts, False, (), (), "")
+        return Sample(name, (parser.delimiter, skip), texts, False, (), ())
     header = build_header(fields)
     rows_max = count_sample_rows(count)
     tables = [pa.schema(dict.fromkeys(header.names, "string")).empty_table()]
     quoted = set[str]()
-    for block in parser.blocks(header, header.names):
+    footer = 0 if is_cut else options.get("footer") or 0
+    for block in parser.blocks(header, header.names, footer):
         # If the sample ends inside a multi-line row, do not treat that row's lines as rows.
         ends = [record.line for record in block.bad if is_cut and NEVER_CLOSED in record.problem]
         tables.append(block.texts[: bisect(block.lines, ends[0]) if ends else None])
@@ -276,8 +358,10 @@ def _read_sample(
         texts = texts.remove_column(texts.num_columns - 1)
     if "null_values" in options:
         texts = options["null_values"].apply(texts)
-    if not is_cut and len(texts) > 1 and not parser.is_output:
-        warnings += filter(None, [warning_for_total(name, text.rstrip().rpartition("\n")[2])])
+    footer_problem: str | None = ""
+    if not parser.is_output and (is_cut or len(texts) + footer > 1):
+        end = _read_end(content, encoding) if is_cut else text
+        footer_problem = _check_end(name, end, parser.delimiter)
     marked = "" if is_part(name.rpartition("/")[2]) else marked_name(text)
     return Sample(
         file=name,
@@ -286,7 +370,10 @@ def _read_sample(
         is_whole=is_whole,
         quoted=quoted,
         warnings=warnings,
-        marked=marked,
+        may_be_typed=quoted if quoted == {marked} else (),
+        header_line=header_line,
+        footer_problem=footer_problem,
+        is_exact=parser.is_output,
     )
 
 
@@ -295,17 +382,9 @@ def count_sample_rows(files: int, limit: int | None = None) -> int:
     return max(FILE_ROWS_MIN, min(SAMPLE_ROWS, limit or SAMPLE_ROWS) // files)
 
 
-def warning_for_total(name: str, last_row: str) -> str:
-    """Return a warning if the last row of a file looks like a total, and otherwise ""."""
-    if not _TOTAL.match(last_row):
-        return ""
-    return f"{name}: the last row, {last_row!r:.60}, counts as data; filter it out if it is a total"
-
-
-def _read_start(content: Any, name: str, encoding: str | None, size: int) -> tuple[str, bool]:
+def _read_start(stream: BinaryIO, name: str, size: int) -> tuple[str, bool]:
     """Return the complete lines in a file's first `size` bytes, and whether more may follow."""
-    form, content = identify_content(content, name)
-    data = utf8(text_of(content, name), encoding or None, stored=form.is_chunk).read(size)
+    data = stream.read(size)
     is_cut = len(data) == size
     try:
         return (data[: max(map(data.rfind, b"\r\n")) + 1] if is_cut else data).decode(), is_cut
@@ -316,13 +395,33 @@ def _read_start(content: Any, name: str, encoding: str | None, size: int) -> tup
         ) from None
 
 
+def _read_end(content: Any, encoding: str | None) -> str:
+    """Return the last lines of a plain file or a chunk, or "" if only a task can reach them."""
+    if not content.seekable():
+        return ""
+    content.seek(0)
+    head = content.read(HEAD_BYTES)
+    form = detect(head)
+    codec = encoding_of(head, encoding or None)
+    if form is TEXT_CHUNK:
+        content, codec = seekable_text(content), "utf-8"
+    elif form is not PLAIN or codec.startswith(("utf-16", "utf-32")):
+        return ""
+    start = max(0, content.seek(0, io.SEEK_END) - TAIL_BYTES)
+    content.seek(start)
+    text: str = content.read().decode(codec, "replace")
+    return text.partition("\n")[2] if start else text
+
+
 def detect_dialect(
     name: str, text: str, options: Mapping[str, Any], warnings: list[str]
 ) -> tuple[str | None, int]:
     """Return the CSV delimiter (None if unclear) and the number of lines above the header."""
     delimiter = options.get("delimiter")
     skip = options.get("skip")
-    if is_part(name.rpartition("/")[2]) or (options.keys() <= {"null_values"} and is_marked(text)):
+    if is_part(name.rpartition("/")[2]) or (
+        options.keys() <= {"null_values", "footer"} and is_marked(text)
+    ):
         return ",", 0
     if delimiter is None or skip is None:
         start = b"".join(text.encode().splitlines(keepends=True)[skip:])
@@ -345,15 +444,21 @@ def _count_title_lines(name: str, layout: Layout, text: str, warnings: list[str]
                 f"and the numbers below it are the header, pass only skip={layout.notes}"
             )
         raise BadRow(
-            f"{name} seems to have no header, since its first row has numbers: pass header=False "
-            f"or the names of its columns as header=[...], or skip={layout.notes} if that row is "
-            "the header"
+            f"{name} seems to have no header, since its first row has values like those below it: "
+            "pass header=False or the names of its columns as header=[...], or "
+            f"skip={layout.notes} if that row is the header"
         )
     if layout.notes:
+        above = next(islice(io.StringIO(text, newline=""), layout.notes - 1, None))
+        names = next(csv.reader([above], delimiter=layout.delimiter), [])
+        if len([name for name in names if name.strip()]) > 1 and not layout.has_named_values():
+            raise BadRow(
+                f"{name} has no header that fits its rows{short_header}. If that line is a title, "
+                f"pass only skip={layout.notes}"
+            )
         warnings.append(
             f"{name}: the header is taken from line {layout.notes + 1}, below "
             f"{text.strip().splitlines()[0]!r:.60}; pass skip={layout.notes} to confirm that"
-            f"{short_header}"
         )
     return layout.notes
 

@@ -6,6 +6,7 @@ class and to the parse functions by name, so they must not be renamed.
 
 from __future__ import annotations
 
+import json
 import math
 import re
 from collections import Counter
@@ -20,12 +21,15 @@ from typing import Any
 import pyarrow as pa
 from pyarrow import compute
 
+from peerdisco.dataflow.columns.json_types import JSON
+
 MISSING = ("", "NA", "N/A", "n/a", "#N/A", "null", "NULL", "None", "\\N")
 """The strings that mean null in any column other than a string column."""
 POINT = "1,234.5"
 COMMA = "1.234,5"
 """The names of the number formats with a decimal point and a decimal comma in `schema=`."""
 MARKS_BY_THOUSANDS = {",": POINT, ".": COMMA}
+CURRENCIES = "$€£¥"
 SHEET = ""
 """Stands for the delimiter of an Excel sheet."""
 DOUBTFUL_DELIMITERS = (";", SHEET)
@@ -370,12 +374,18 @@ def _boolean(text: str) -> bool:
     return value
 
 
+def _json_document(text: str) -> str:
+    json.loads(text)
+    return text
+
+
 def format_from_regex(name: str, pattern: str) -> Spelling:
     """Return a string format that accepts only values matching a regular expression."""
     return Spelling(name, pa.string(), partial(_if_matching, pattern, str))
 
 
 TEXT = Spelling("text", pa.string(), str)
+JSON_TEXT = Spelling("json", JSON, _json_document)
 BOOLEAN = Spelling("boolean", pa.bool_(), _boolean, "true|false")
 ADDRESS = format_from_regex("address", rf"{_BYTE}(\.{_BYTE}){{3}}")
 

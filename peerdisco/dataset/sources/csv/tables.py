@@ -20,11 +20,14 @@ from peerdisco.dataflow.texts.csv_rows import opened_table
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataset.sources.csv.ambiguity import AmbiguityChecker
 from peerdisco.dataset.sources.csv.columns import Column
+from peerdisco.dataset.sources.csv.extent import Extent
 from peerdisco.dataset.sources.csv.nulls import NullValues
 from peerdisco.dataset.sources.csv.spellings import InvalidIndexes
 from peerdisco.dataset.sources.csv.texts import BadRecord, Block, BlockParser, Header, build_header
+from peerdisco.dataset.sources.csv.totals import check_last_rows, split_last_lines
 from peerdisco.dataset.sources.csv.types import Guess, TypeInference
 from peerdisco.dataset.tables.schemas import FILLER
+from peerdisco.dataset.task_warnings import warn_in_task
 from peerdisco.functions.findings import findings, report_finding
 from peerdisco.functions.task import Task, this_input_name
 from peerdisco.spec.running_task import RowWatcher
@@ -40,22 +43,31 @@ def csv_tables(
     guess: Guess,
     columns: Sequence[str] | None,
     null_values: NullValues | None = None,
+    extent: Extent | None = None,
     **dialect: Any,
 ) -> Iterator[pa.RecordBatch]:
     """Read a CSV file as typed Arrow batches with the given columns, or all if that is None.
 
     `dialect` contains options of `csv_reader`. Raises BadRow for an invalid row.
     """
+    extent = extent or Extent()
+    if extent.header_lines:
+        dialect["skip"] = extent.header_lines
     parser, fields = opened_table(BlockParser, fd, url, **dialect)
     if not fields:
         return
     reader = TableReader(url, build_header(fields), guess, columns)
     parser.tells_quotes = any(column.is_unseen for column in reader.checked)
     names = [column.name for column in reader.checked] or reader.header.names[:1]
-    blocks = parser.blocks(reader.header, names)
+    blocks = parser.blocks(reader.header, names, extent.count_footer_rows(url))
     if null_values:
         blocks = (block._replace(texts=null_values.apply(block.texts)) for block in blocks)
     yield from reader.read(blocks, is_exact=parser.is_output)
+    if guess.doubts_total and not parser.is_output:
+        file = without_range(origin_of(url)[0])
+        rows = split_last_lines(parser.tail.decode(errors="replace"), parser.delimiter)
+        if problem := check_last_rows(file, rows, is_end=file == url):
+            raise BadRow(problem)
 
 
 class TableReader:
@@ -68,6 +80,7 @@ class TableReader:
     Attributes:
         header: The file's header, with the names that the source uses for its columns.
         checked: The columns that each block must contain.
+        reads_all: Whether the query uses every column of the file.
     """
 
     def __init__(
@@ -85,13 +98,18 @@ class TableReader:
         updates = findings(this_input_name())
         self._may_widen = updates is None
         self._guess = guess if updates is None else guess.widen(updates)
-        self.header = _match_header(without_range(self._file), header, self._guess)
+        self.header = _match_header(without_range(self._file), header, self._guess, columns)
         names = frozenset(self.header.names)
         present = [column for column in self._guess.columns if column.name in names]
         wanted = names if columns is None else frozenset(columns)
         self._wanted = [column.name for column in present if column.name in wanted]
         # If bad records are skipped, check all columns, so that every query skips the same rows.
-        self.checked = [column for column in present if self._watcher or column.name in wanted]
+        self.checked = [
+            column
+            for column in present
+            if column.name in wanted or (self._watcher and not column.is_doubtful)
+        ]
+        self.reads_all = len(self._wanted) == len(present)
 
     def read(self, blocks: Iterator[Block], *, is_exact: bool = False) -> Iterator[pa.RecordBatch]:
         """Convert blocks of strings to typed record batches.
@@ -105,7 +123,9 @@ class TableReader:
             without_range(self._file),
             guess.delimiter,
             warn_in_task,
+            guess.ordered,
             is_mark_declared=guess.is_mark_declared,
+            is_start=not origin_of(self._url)[1] and without_range(self._url) == self._url,
         )
         lines: Sequence[int] = ()
         with at_lines(self._url, lambda row=0: lines[row] if lines else 0):
@@ -118,7 +138,7 @@ class TableReader:
                     if self._may_widen and column.wider:
                         is_text = column.name in block.quoted
                         inference.add(column, strings, invalid[column], is_text=is_text)
-                    if not is_exact:
+                    if not is_exact and column.name in self._wanted:
                         checker.add(column, strings)
                 if inference:
                     continue
@@ -135,16 +155,11 @@ class TableReader:
                 report_finding(this_input_name(), update)
 
 
-def warn_in_task(message: str) -> None:
-    """Add a warning to the job of the running task."""
-    assert Task.unasked is not None
-    Task.unasked.warn(message)
-
-
-def _match_header(file: str, header: Header, guess: Guess) -> Header:
+def _match_header(file: str, header: Header, guess: Guess, wanted: Sequence[str] | None) -> Header:
     """Match a file's header to the source's columns, warning about any new column.
 
-    The file may have been added or changed since the sample was taken.
+    The file may have been added or changed since the sample was taken. Raises BadRow if a new
+    column may have replaced a `wanted` one.
     """
     known = {column.name.lower(): column.name for column in guess.columns}
     names = [known.get(name.lower(), name) for name in header.names]
@@ -157,6 +172,9 @@ def _match_header(file: str, header: Header, guess: Guess) -> Header:
             raise BadRow(
                 f"{problem}, and the file has none of the earlier columns: call read again"
             )
+        for name in known.values() if wanted is None else wanted:
+            if name not in names:
+                raise BadRow(f"{problem}, and the file lacks {name!r}: call read again")
         warn_in_task(f"{problem}: call read again to get it")
     return Header(names, header.least)
 

@@ -20,6 +20,7 @@ from pyarrow import compute, csv
 from peerdisco.dataflow.reader_kinds import has_quoting
 from peerdisco.dataflow.texts.csv_exact import fields_of, is_marked
 from peerdisco.dataflow.texts.csv_rows import DELIMITERS, TableParser
+from peerdisco.dataset.sources.csv.totals import TAIL_BYTES
 
 BLOCK_BYTES = 2 << 20
 UNNAMED = "unnamed"
@@ -99,6 +100,8 @@ class BlockParser(TableParser):
         super().__init__(name, self._lines, quoting)
         self._bad_rows: list[BadRecord] = []
         self.tells_quotes = False
+        self.tail = b""
+        """The end of the text that `blocks` has read."""
 
     def columns(self) -> list[str]:
         """Return the fields of the first row, without checking that they are valid names."""
@@ -110,14 +113,18 @@ class BlockParser(TableParser):
         self.is_output |= is_standard and is_marked("".join(self._row_lines))
         return fields if self.is_output else [field.strip() for field in fields]
 
-    def blocks(self, header: Header, wanted: Sequence[str]) -> Iterator[Block]:
+    def blocks(self, header: Header, wanted: Sequence[str], footer: int = 0) -> Iterator[Block]:
         """Yield the remaining rows in blocks that contain the `wanted` columns.
 
-        `wanted` must name at least one column.
+        `wanted` must name at least one column. The last `footer` lines that are not blank are left
+        out.
         """
         ahead = islice(self._text, max(0, self._lines.count - self.passed))
         self._lines.put_back("".join(ahead).encode())
+        if footer:
+            self._lines.drop_last(footer, self.delimiter)
         while data := self._lines.take():
+            self.tail = (self.tail + data[-TAIL_BYTES - 1 :])[-TAIL_BYTES - 1 :]
             yield self._parse_with_arrow(data, header, wanted) or self._parse_with_python(
                 data, header, wanted
             )
@@ -200,7 +207,7 @@ class BlockParser(TableParser):
             return None
         starts, line_count, size = layout
         if len(starts) < line_count and self._quoting is None and self.delimiter == "\t":
-            return None  # The Python parser warns about this case.
+            return None  # The Python parser checks whether these lines are one row.
         texts = self._read_arrow_table(data[:size], header, wanted)
         if texts is None or len(texts) != len(starts):
             return None
@@ -330,6 +337,29 @@ class _Lines:
             if end:
                 break
         return b"".join(parts)
+
+    def drop_last(self, count: int, delimiter: str) -> None:
+        """Leave out the last `count` lines that are not blank, and all that follows them."""
+        held = b"".join([*self._lines, self._rest])
+        self._lines.clear()
+        self._rest = b""
+        read = self._read
+        blank = f' \t\r\n"{delimiter}'.encode()
+
+        def read_before_footer() -> bytes:
+            nonlocal held
+            while True:
+                part = read()
+                held += part
+                end = len(held)
+                for _ in range(count):
+                    end = len(held[:end].rstrip(blank))
+                    end = max(held.rfind(b"\n", 0, end), held.rfind(b"\r", 0, end)) + 1
+                if end or not part:
+                    data, held = held[:end], held[end:]
+                    return data
+
+        self._read = read_before_footer
 
     def put_back(self, data: bytes) -> int:
         """Push lines back so that they are read again, and return the number of lines."""

@@ -4,13 +4,13 @@ For example, a column whose sample contains only `1` and `2` is read as integers
 finds `2.5`, it reports the formats that accept that value, and the stage runs again with floats.
 
 Inference never chooses between two interpretations of the same value, such as `01/02/2026`. It
-raises an error that asks for `schema=` instead. `ambiguity.py` warns about other uncertain cases.
+returns a doubt, which stops the queries that depend on the column. `ambiguity.py` finds the doubts.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import accumulate
@@ -18,12 +18,15 @@ from itertools import accumulate
 import pyarrow as pa
 from pyarrow import compute, types
 
+from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataset.sources.csv.ambiguity import (
+    doubt_format,
+    doubt_numbers,
+    doubt_order,
     find_untyped_value,
     is_list,
-    warning_for_file,
-    warning_for_quotes,
-    warning_for_values,
+    type_prefix,
+    warning_for_rounding,
 )
 from peerdisco.dataset.sources.csv.columns import (
     CODES,
@@ -40,11 +43,13 @@ from peerdisco.dataset.sources.csv.spellings import (
     BOOLEAN,
     CLOCK,
     COMMA,
+    CURRENCIES,
     DIGITS,
     DOUBTFUL_DELIMITERS,
     FLOATS,
     INTEGER,
     ISO,
+    JSON_TEXT,
     MARKS_BY_THOUSANDS,
     PATTERNS,
     POINT,
@@ -55,11 +60,14 @@ from peerdisco.dataset.sources.csv.spellings import (
     distinct_values,
     sample_values,
 )
+from peerdisco.dataset.sources.doubts import Doubt
 from peerdisco.dataset.tables.schemas import unify_schemas
 from peerdisco.errors import BadQuery
 
 SHOWN_MAX = 100
 """The maximum length of a value that is quoted in a message."""
+MARKERS_MAX = 5
+"""With no more distinct strings than this, a sample may hold only markers for missing numbers."""
 CAUSES_BYTES = 300
 CAUSES_TASKS = 1000
 """Limits on the example values for messages: bytes per task, and the number of reporting tasks."""
@@ -77,12 +85,16 @@ class Guess:
     Attributes:
         mark: POINT or COMMA, if all columns with a decimal separator use the same one.
         is_mark_declared: Whether `mark` comes from `thousands=`, so that no column may differ.
+        ordered: The lowercase names of the columns whose order affects the query's result.
+        doubts_total: Whether tasks must look for a total, since `read` has not seen every end.
     """
 
     columns: tuple[Column, ...]
     delimiter: str
     mark: str = ""
     is_mark_declared: bool = False
+    ordered: tuple[str, ...] = ()
+    doubts_total: bool = False
 
     @property
     def schema(self) -> pa.Schema:
@@ -155,8 +167,12 @@ class Guess:
         fitting: Sequence[Spelling],
         example: str,
         declared: pa.DataType | None = None,
+        doubts: dict[str, Doubt] | None = None,
     ) -> Spelling:
-        """Choose a column's format among those that match, raising BadQuery if it is ambiguous."""
+        """Choose a column's format among those that match.
+
+        If it is ambiguous, this adds to `doubts`, or raises BadQuery if that is None.
+        """
         if self.is_mark_declared:
             fitting = [spelling for spelling in fitting if spelling.mark in ("", self.mark)]
         first = next((spelling for spelling in fitting if spelling not in SIGNS), TEXT)
@@ -177,12 +193,16 @@ class Guess:
             choice = readings[options[0]] if options else first
             return _WITH_POINT.get(choice, choice) if self.has_usual_points else choice
         remedies = " or ".join(
-            f"schema={ {name: _type_prefix(declared) + option} }" for option in options
+            f"schema={ {name: type_prefix(declared) + option} }" for option in options
         )
         if first.mark:
             remedies += ". For all columns at once, pass thousands=',' or thousands='.'"
         shown = f", as in {example!r}" if example else ""
-        raise BadQuery(f"the column {name!r} can be read in two ways{shown}: pass {remedies}")
+        problem = f"the column {name!r} can be read in two ways{shown}: pass {remedies}"
+        if doubts is None:
+            raise BadQuery(problem)
+        doubts[name.lower()] = Doubt(problem)
+        return readings[options[0]]
 
     @property
     def has_usual_points(self) -> bool:
@@ -193,13 +213,6 @@ class Guess:
         return self.mark == POINT or (self.delimiter not in DOUBTFUL_DELIMITERS and not self.mark)
 
 
-def _type_prefix(kind: pa.DataType | None) -> str:
-    """Return the words that precede the example value in a suggested `schema=` entry."""
-    if kind is not None and types.is_decimal(kind):
-        return f"decimal({kind.precision}, {kind.scale}) like "
-    return "bigint like " if kind is not None and types.is_integer(kind) else ""
-
-
 @dataclass(frozen=True)
 class ColumnSample:
     """The sampled values of one CSV column.
@@ -208,13 +221,13 @@ class ColumnSample:
         files: The name of each file, and the strings sampled from it.
         is_whole: Whether the sample contains all values of the column.
         is_text: Whether quotes mark the column as strings, in a file that peerdisco wrote.
-        has_mark: Whether this column's quotes are the only sign that peerdisco wrote a file.
+        may_be_typed: Whether those marks may be an accident, as in text cells of a workbook.
     """
 
     files: Sequence[tuple[str, pa.Array]]
     is_whole: bool = True
     is_text: bool = False
-    has_mark: bool = False
+    may_be_typed: bool = False
 
     @cached_property
     def texts(self) -> pa.Array:
@@ -229,8 +242,8 @@ def infer_columns(
     declared: Mapping[str, Column | pa.DataType],
     warn: Callable[[str], None],
     thousands: str | None = None,
-) -> Guess:
-    """Infer the format of each CSV column from a sample, raising BadQuery on ambiguity."""
+) -> tuple[Guess, dict[str, Doubt]]:
+    """Infer the format of each CSV column from a sample, and return the doubts that remain."""
     columns = {name: Column(name, TEXT) for name in sample}
     values = {
         name: distinct_values(sampled.texts)
@@ -239,43 +252,67 @@ def infer_columns(
         if declared.get(name) != TEXT.kind
     }
     fitting = {name: _matching_formats(strings, delimiter) for name, strings in values.items()}
-    # A file uses one decimal separator, so an unambiguous column decides for the others.
+    # An unambiguous column suggests the decimal separator of the others.
     shown = [{spelling.mark for spelling in spellings} - {""} for spellings in fitting.values()]
     marks = {mark for column_marks in shown if len(column_marks) == 1 for mark in column_marks}
     guess = Guess((), delimiter, marks.pop() if len(marks) == 1 else "")
     if thousands:
         guess = Guess((), delimiter, MARKS_BY_THOUSANDS[thousands], is_mark_declared=True)
     has_rows = any(len(sampled.texts) or not sampled.is_whole for sampled in sample.values())
+    doubts: dict[str, Doubt] = {}
     for name, strings in values.items():
         kind = declared.get(name)
         if isinstance(kind, Column):
-            columns[name] = kind
+            is_numeric = bool(kind.spelling.mark)
+            columns[name] = replace(kind, currency=_find_currency(strings) if is_numeric else "")
             continue
         if kind is not None:
-            column = Column(name, _format_for_declared_type(guess, name, kind, strings), kind)
+            column = _declare_column(guess, name, kind, strings, doubts)
         elif len(strings):
-            column = Column(name, guess.choose_format(name, fitting[name], _example(strings)))
+            spelling = guess.choose_format(name, fitting[name], _example(strings), None, doubts)
+            column = Column(name, spelling)
         else:
             column = Column(name, _without_values(sample[name]) if has_rows else NO_ROWS)
-        warning = next(filter(None, _warnings(guess, column, sample[name])), "")
-        if warning:
+        column, doubt = _examine(guess, column, sample[name], doubts.get(name.lower()))
+        may_round = kind is None and not doubt and types.is_floating(column.spelling.kind)
+        if may_round and (warning := warning_for_rounding(column, strings.to_pylist())):
             warn(warning)
-        is_watched = not warning and _needs_later_checks(column, sample[name])
+            may_round = False
+        if doubt:
+            doubts[name.lower()] = doubt
+        is_watched = not doubt and _needs_later_checks(column, sample[name])
         columns[name] = replace(
             column,
             is_watched=is_watched,
-            may_round=not warning and kind is None and types.is_floating(column.spelling.kind),
+            may_round=may_round,
             keeps_type=_outgrows_wider(column, strings),
             cause=find_untyped_value(strings)[:SHOWN_MAX]
             if is_watched and column.spelling == TEXT
             else "",
+            is_doubtful=bool(doubt and not doubt.is_about_order),
         )
     for name, sampled in sample.items():
-        if sampled.has_mark and name not in declared:
-            warning = warning_for_quotes(name, sampled.texts)
-            if warning:
-                warn(warning)
-    return replace(guess, columns=tuple(columns.values()))
+        is_checked = sampled.may_be_typed and name not in declared
+        if is_checked and (problem := doubt_order(columns[name], sampled.texts)):
+            doubts[name.lower()] = Doubt(problem, is_about_order=True)
+    return replace(guess, columns=tuple(columns.values())), doubts
+
+
+def _examine(
+    guess: Guess, column: Column, sampled: ColumnSample, known: Doubt | None
+) -> tuple[Column, Doubt | None]:
+    """Return a column with any doubt about it. Values that may be lists or codes stay text."""
+    if known or (guess.is_mark_declared and column.spelling.mark):
+        return column, known
+    if column.spelling == TEXT:
+        problem = doubt_order(column, sampled.texts) if column.declared is None else ""
+        return column, Doubt(problem, is_about_order=True) if problem else None
+    for file, strings in sampled.files:
+        if problem := doubt_format(column, column.without_currency(strings), guess.delimiter):
+            return column, Doubt(f"{file}: {problem}")
+    if problem := doubt_numbers(column, sampled.texts, guess.delimiter):
+        return Column(column.name, TEXT), Doubt(problem, is_about_order=True)
+    return column, None
 
 
 def _matching_formats(values: pa.Array, delimiter: str) -> list[Spelling]:
@@ -311,12 +348,15 @@ def _without_values(sampled: ColumnSample) -> Spelling:
     return TEXT if sampled.is_whole else ONLY_MISSING
 
 
-def _format_for_declared_type(
-    guess: Guess, name: str, kind: pa.DataType, values: pa.Array
-) -> Spelling:
-    """Return the format that is compatible with a declared type and parses the most values."""
+def _declare_column(
+    guess: Guess, name: str, kind: pa.DataType, values: pa.Array, doubts: dict[str, Doubt]
+) -> Column:
+    """Return a column of a declared type, with the format that parses the most values."""
+    column = Column(name, TEXT, kind)
     fitting: list[Spelling] = []
     if types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind):
+        column = replace(column, currency=_find_currency(values))
+        values = distinct_values(column.without_currency(values))
         marks = ("", guess.mark) if guess.is_mark_declared else DIGITS
         fitting = best_formats([DIGITS[mark] for mark in marks], values) or [DIGITS[""]]
         fitting += [NO_COMMA] if NO_COMMA.fits_all(values) else []
@@ -324,21 +364,23 @@ def _format_for_declared_type(
         fitting = best_formats((*ISO, *PATTERNS), values)
     elif types.is_time(kind):
         fitting = [CLOCK]
-    return guess.choose_format(name, fitting, _example(values), kind)
+    elif kind == JSON:
+        fitting = [JSON_TEXT]
+    spelling = guess.choose_format(name, fitting, _example(values), kind, doubts)
+    return replace(column, spelling=spelling)
 
 
-def _warnings(guess: Guess, column: Column, sampled: ColumnSample) -> Iterable[str]:
-    if guess.is_mark_declared and column.spelling.mark:
-        return
-    yield warning_for_values(column, sampled.texts, guess.delimiter)
-    for file, strings in sampled.files:
-        yield warning_for_file(column, strings, guess.delimiter, file)
+def _find_currency(values: pa.Array) -> str:
+    """Return the first currency symbol among some values. Any other symbol will be invalid."""
+    symbols = (symbol for text in sample_values(values) for symbol in CURRENCIES if symbol in text)
+    return next(symbols, "")
 
 
 def _needs_later_checks(column: Column, sampled: ColumnSample) -> bool:
     """Return True if tasks should check the column's remaining rows for ambiguous values.
 
-    This applies to string columns, and to formats that some file's sample did not confirm.
+    This applies to strings that may be markers such as `-`, and to formats that some file's
+    sample did not confirm.
     """
     if column.spelling.mark or column.spelling in PATTERNS:
         is_plain = (INTEGER.fits_all(distinct_values(strings)) for _, strings in sampled.files)
@@ -346,8 +388,8 @@ def _needs_later_checks(column: Column, sampled: ColumnSample) -> bool:
     if column.spelling != TEXT or column.declared is not None:
         return False
     values = distinct_values(sampled.texts)
-    # Later codes without a leading zero are no cause for a warning.
-    return not (len(values) and CODES.fits_all(values))
+    has_digits = any(character.isdigit() for text in sample_values(values) for character in text)
+    return not sampled.is_whole and len(values) <= MARKERS_MAX and not has_digits
 
 
 class TypeInference:

@@ -1,8 +1,8 @@
 """Refuses to read a Delta table's Parquet files directly if that would give wrong rows.
 
-A file that a pattern or a folder has found within a table must be one of the table's current files,
-and the log must not change its rows or column names. That is true of a table that only receives
-appends. Files that the user has named are always read, because they may be an earlier version.
+A file within a table must be one of the table's current files, and the log must not change its rows
+or column names. That is true of a table that only receives appends. A single file that the user has
+named is always read.
 """
 
 from __future__ import annotations
@@ -58,7 +58,9 @@ class CheckedSource(Source):
             patterns = [entry for entry in fixed.inputs if type(entry) is str]
             files = [entry for entry in fixed.inputs if type(entry) is not str]
             given = self.anchor.resolve(self.given)
-            _check_found_files(given, [*files, *find_inputs(cluster, patterns)])
+            places = [*files, *find_inputs(cluster, patterns)]
+            if set(list_locations(places)) - set(list_locations(given)):
+                _check_files(given, places)
         return replace(fixed, given=())
 
 
@@ -67,36 +69,26 @@ def check_direct_read(source: Source, files: Sequence[File]) -> Source:
 
     The returned source repeats this check before each later action.
     """
-    places = [file.place for file in files]
-    _check_found_files(source.inputs, places)
-    given = set(list_locations(source.inputs))
-    named = [name for name in list_locations(places) if name in given]
-    # A list may come from the program's own glob. Its first file is enough to find the table.
-    if len(named) > 1 and (problem := _recorded_problem(source.inputs, named, named[:1])):
-        warn(problem)
+    _check_files(source.inputs, [file.place for file in files])
     return CheckedSource(**vars(source), given=source.inputs)
 
 
-def _check_found_files(given: Sequence[Input], places: Iterable[Input]) -> None:
-    named = set(list_locations(given))
-    found = [name for name in list_locations(places) if name not in named and not is_marker(name)]
-    if found and (problem := _recorded_problem(given, found, found)):
+def _check_files(given: Sequence[Input], places: Iterable[Input]) -> None:
+    names = [name for name in list_locations(places) if not is_marker(name)]
+    if not names or (len(names) == 1 and names[0] in list_locations(given)):
+        return
+    perform = partial(_find_problem, given, names)
+    is_recorded = any(map(is_external, given))
+    problem = (
+        read_recorded("compare files with Delta logs", given, perform) if is_recorded else perform()
+    )
+    if problem:
         raise BadInput(problem)
 
 
-def _recorded_problem(given: Sequence[Input], names: Sequence[str], probed: Sequence[str]) -> str:
-    perform = partial(_find_problem, given, names, probed)
-    if any(map(is_external, given)):
-        return read_recorded("compare files with Delta logs", given, perform)
-    return perform()
-
-
-def _find_problem(given: Sequence[Input], names: Sequence[str], probed: Sequence[str]) -> str:
-    """Return a message for the first conflict between the files and a Delta log, or "".
-
-    Only the tables that contain one of the `probed` files are checked.
-    """
-    folders = {name.rpartition("/")[0] for name in probed}
+def _find_problem(given: Sequence[Input], names: Sequence[str]) -> str:
+    """Return a message for the first conflict between the files and a Delta log, or ""."""
+    folders = {name.rpartition("/")[0] for name in names}
     roots = _find_tables(given, {root for folder in folders for root in _possible_roots(folder)})
     paths = defaultdict(list)
     for name in names if roots else ():

@@ -46,7 +46,7 @@ def delta_source(location: str, version: int | None, declared: Columns) -> Sourc
     own = unify_schemas([snapshot.schema])
     check_declared(name, declared, own.names)
     _check_time_zones(name, snapshot, declared)
-    overrides = declared_schema(declared)
+    overrides = declared_schema(declared, [own])
     schema = pa.schema(
         overrides.field(field.name) if field.name in declared else field for field in own
     )

@@ -40,6 +40,7 @@ class Kind(enum.Enum):
         ERROR: An error value, such as `#DIV/0!`.
         NO_RESULT: A formula whose result the workbook does not store.
         DOUBTFUL_ZERO: A formula whose result is 0 in a workbook that asks to be calculated.
+        MERGED_NUMBER: The number of a merged cell, in a row below that cell's first row.
     """
 
     TEXT = enum.auto()
@@ -51,6 +52,7 @@ class Kind(enum.Enum):
     ERROR = enum.auto()
     NO_RESULT = enum.auto()
     DOUBTFUL_ZERO = enum.auto()
+    MERGED_NUMBER = enum.auto()
 
 
 class Cell(NamedTuple):

@@ -7,6 +7,7 @@ in them. It also expects each part at the path that Excel uses.
 from __future__ import annotations
 
 import posixpath
+import re
 import zipfile
 from collections.abc import Iterator
 from importlib import import_module
@@ -17,6 +18,7 @@ from peerdisco.dataset.sources.excel.cells import REGIONAL_FORMATS
 
 MAIN = "{http://schemas.openxmlformats.org/spreadsheetml/2006/main}"
 PROPERTIES_BYTES_MAX = 1 << 16
+SEARCH_BYTES = 1 << 20
 
 _LINK_ID = "{http://schemas.openxmlformats.org/officeDocument/2006/relationships}id"
 
@@ -49,6 +51,15 @@ class Package:
         with self._open(part) as source:
             for _, element in import_module("openpyxl.xml.functions").iterparse(source):
                 yield element
+
+    def search(self, part: str, word: bytes, pattern: re.Pattern[bytes]) -> Iterator[str]:
+        """Yield the first group of each XML tag that contains `word` and matches a pattern."""
+        rest = b""
+        with self._open(part) as source:
+            while block := source.read(SEARCH_BYTES):
+                tags, mark, rest = (rest[-SEARCH_BYTES:] + block).rpartition(b">")
+                if word in tags:
+                    yield from (match[1].decode() for match in pattern.finditer(tags + mark))
 
     def load(self, part: str) -> Any:
         """Return the root element of a part. Raises TooLarge."""

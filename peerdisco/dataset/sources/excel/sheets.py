@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Collection, Iterator, Sequence
-from itertools import chain, dropwhile, islice
+import re
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain, dropwhile, islice, takewhile
 from typing import BinaryIO
 
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.texts.csv_parts import SAMPLE_ROWS
+from peerdisco.dataflow.texts.csv_rows import Skip
 from peerdisco.dataset.sources.csv.texts import Header, build_header, number_columns
-from peerdisco.dataset.sources.excel.cells import Kind, Row
+from peerdisco.dataset.sources.csv.totals import TAIL_ROWS, check_last_rows, describe_footer
+from peerdisco.dataset.sources.excel.cells import Cell, Kind, Row
 from peerdisco.dataset.sources.excel.workbooks import Merge, Workbook, open_workbook, report_damage
 from peerdisco.dataset.sources.options import SEVERAL_SHEETS
 
@@ -31,14 +34,17 @@ class Sheet:
     Attributes:
         rows: The remaining rows that are not blank.
         positions: The positions of the table's columns, which `read_header` sets.
-        merges: The merged cells, which are complete once all rows have been read.
+        merges: The merged cells that span several rows of the table, which `read_header` sets.
+        header_line: The text of the header's cells, which `read_header` sets.
     """
 
     def __init__(self, file: BinaryIO, name: str, choice: str | int | None) -> None:
-        book = open_workbook(file, name)
-        self.has_data_model = book.has_data_model
-        self.merges: list[Merge] = []
-        self.rows = _read_rows(book, name, _choose_sheet(book, name, choice), self.merges)
+        self.book = book = open_workbook(file, name)
+        sheet = _choose_sheet(book, name, choice)
+        with report_damage(name):
+            self.merges = sorted(book.list_merges(sheet))
+        self.rows = _read_rows(book, name, sheet)
+        self.header_line = ""
         self.positions: Sequence[int] = ()
 
     def preview(self) -> str:
@@ -56,13 +62,23 @@ class Sheet:
             previous = row.number
         return text.getvalue()
 
-    def read_header(self, skip: int, header: Sequence[str] | bool) -> Header | None:
+    def read_header(self, skip: Skip, header: Sequence[str] | bool) -> Header | None:
         """Move to the first row of data, and return the header, or None if there are no rows."""
-        self.rows = dropwhile(lambda row: row.number <= skip, self.rows)
+        if isinstance(skip, tuple):
+            headers = (row for row in self._peek(SAMPLE_ROWS) if _join_cells(row) in skip)
+            above = next((row.number - 1 for row in headers), 0)
+        else:
+            above = skip
+        self.rows = dropwhile(lambda row: row.number <= above, self.rows)
         rows = self._peek(EXTENT_ROWS)
         filled = {index for row in rows for index, cell in row.cells.items() if cell.text.strip()}
         if not filled:
             return None
+        self.header_line = _join_cells(rows[0])
+        first_row = rows[0].number + (header is True)
+        self.merges = [merge for merge in self.merges if merge.first_row >= first_row]
+        if self.merges:
+            self.rows = _repeat_merged_cells(self.rows, self.merges)
         if not isinstance(header, bool) and header:
             self.positions = range(len(header))
             return build_header(header)
@@ -81,6 +97,48 @@ class Sheet:
         return rows
 
 
+def check_footer(file: str, rows: Sequence[Row], positions: Sequence[int]) -> str:
+    """Return an error message if a sheet's rows end with a total or a note, or else ""."""
+    if len(rows) <= 1:
+        return ""
+    rows = rows[-TAIL_ROWS:]
+    fields = [_list_fields(row, positions) for row in rows]
+    notes = len(list(takewhile(_is_note, reversed(rows))))
+    above = rows[: len(rows) - notes]
+    is_full = 2 * sum(len(row.cells) > 2 for row in above) > len(above)
+    is_distinct = is_full and not any(len(row.cells) == 1 for row in above)
+    if problem := check_last_rows(file, fields):
+        return problem
+    if notes and is_distinct:
+        return describe_footer(file, [_join_cells(rows[-notes])], notes, "a note")
+    return ""
+
+
+def _is_note(row: Row) -> bool:
+    cell, *others = row.cells.values()
+    return not others and cell.kind is Kind.TEXT and bool(re.search("[ :]", cell.text.strip()))
+
+
+def _join_cells(row: Row) -> str:
+    return ",".join(cell.text for cell in row.cells.values())
+
+
+def _repeat_merged_cells(rows: Iterable[Row], merges: Sequence[Merge]) -> Iterator[Row]:
+    """Give each row the values of the merged cells that begin above it. `merges` is sorted."""
+    waiting = list(reversed(merges))
+    open_merges: dict[int, tuple[int, Cell]] = {}
+    for row in rows:
+        for column, (last_row, cell) in open_merges.items():
+            if row.number <= last_row:
+                row.cells[column] = cell
+        while waiting and waiting[-1].first_row <= row.number:
+            first_row, last_row, column = waiting.pop()
+            if first_row == row.number and (own := row.cells.get(column)):
+                kind = Kind.MERGED_NUMBER if own.kind is Kind.NUMBER else own.kind
+                open_merges[column] = last_row, own._replace(kind=kind)
+        yield row
+
+
 def _choose_columns(extent: range, filled: Collection[int]) -> Sequence[int]:
     return sorted(filled) if len(extent) - len(filled) > EMPTY_COLUMNS_MAX else extent
 
@@ -90,9 +148,9 @@ def _list_fields(row: Row, positions: Sequence[int]) -> list[str]:
     return [cell.text if cell and cell.kind is not Kind.NO_RESULT else "" for cell in cells]
 
 
-def _read_rows(book: Workbook, name: str, sheet: str, merges: list[Merge]) -> Iterator[Row]:
+def _read_rows(book: Workbook, name: str, sheet: str) -> Iterator[Row]:
     with report_damage(name):
-        for row in book.rows(sheet, merges):
+        for row in book.rows(sheet):
             if any(cell.text.strip() for cell in row.cells.values()):
                 yield row
 
@@ -102,7 +160,7 @@ def _choose_sheet(book: Workbook, name: str, choice: str | int | None) -> str:
     if not book.names:
         raise BadRow(f"{name} has no sheet with cells")
     if choice is None:
-        filled = [sheet for sheet in book.names if next(_read_rows(book, name, sheet, []), None)]
+        filled = [sheet for sheet in book.names if next(_read_rows(book, name, sheet), None)]
         if len(filled) > 1:
             raise BadRow(
                 f"{name} has data in the sheets {_list_sheets(filled)}: choose one, as in "

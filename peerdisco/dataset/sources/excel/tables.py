@@ -3,27 +3,32 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import BinaryIO
 
 import pyarrow as pa
 
+from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataset.sources.csv.columns import Column
+from peerdisco.dataset.sources.csv.extent import Extent
 from peerdisco.dataset.sources.csv.nulls import NullValues
 from peerdisco.dataset.sources.csv.spellings import COMMA, FLOAT_DIGITS, MISSING, TEXT
-from peerdisco.dataset.sources.csv.tables import TableReader, warn_in_task
+from peerdisco.dataset.sources.csv.tables import TableReader
 from peerdisco.dataset.sources.csv.texts import BadRecord, Block
+from peerdisco.dataset.sources.csv.totals import TAIL_ROWS
 from peerdisco.dataset.sources.csv.types import Guess
 from peerdisco.dataset.sources.excel.cells import Cell, Kind, Row, name_cell
-from peerdisco.dataset.sources.excel.sheets import Sheet
+from peerdisco.dataset.sources.excel.sheets import Sheet, check_footer
 
 BLOCK_CELLS = 1 << 17
 """The number of cells that are Python objects at the same time."""
 NOT_AVAILABLE = "#N/A"
 
 _CALCULATE = "open the workbook in a spreadsheet program, recalculate it and save it"
+_DOUBTFUL_KINDS = (Kind.NO_RESULT, Kind.DOUBTFUL_ZERO, Kind.MERGED_NUMBER, Kind.ERROR)
 _LIKE_THOUSANDS = re.compile(r"-?\d{1,3}\.\d{3}")
 
 
@@ -36,7 +41,8 @@ def excel_tables(
     *,
     guess: Guess,
     columns: Sequence[str] | None,
-    skip: int,
+    skip: int | None,
+    extent: Extent | None = None,
     sheet: str | int | None = None,
     header: Sequence[str] | bool = True,
     null_values: NullValues | None = None,
@@ -46,12 +52,25 @@ def excel_tables(
     Raises BadRow for an invalid workbook or row.
     """
     table = Sheet(fd, url, sheet)
-    names = table.read_header(skip, header)
+    extent = extent or Extent()
+    names = table.read_header(extent.header_lines or skip or 0, header)
     if names is None:
         return
     reader = TableReader(url, names, guess, columns, unit="row")
-    blocks = _Blocks(url, table, reader, null_values)
+    if extent.footer:
+        table.rows = _drop_last(table.rows, extent.footer)
+    blocks = _Blocks(table, reader, null_values)
     yield from reader.read(iter(blocks))
+    if guess.doubts_total and (problem := check_footer(url, list(blocks.tail), table.positions)):
+        raise BadRow(problem)
+
+
+def _drop_last(rows: Iterable[Row], count: int) -> Iterator[Row]:
+    held: deque[Row] = deque()
+    for row in rows:
+        held.append(row)
+        if len(held) > count:
+            yield held.popleft()
 
 
 def spell_cell(
@@ -62,7 +81,7 @@ def spell_cell(
         return None
     if null_values and cell.text.strip() in null_values.strings:
         return None
-    return spell_number(cell.text) if cell.kind is Kind.NUMBER else cell.text
+    return spell_number(cell.text) if cell.kind in (Kind.NUMBER, Kind.MERGED_NUMBER) else cell.text
 
 
 def spell_clearly(mark: str, number: str) -> str:
@@ -88,34 +107,22 @@ def _choose_number_speller(column: Column) -> Callable[[str], str]:
 
 
 class _Blocks:
-    """Converts the rows of a sheet to blocks of strings, and warns if information is lost."""
+    """Converts the rows of a sheet to blocks of strings. `tail` has the last rows so far."""
 
-    def __init__(
-        self, file: str, sheet: Sheet, reader: TableReader, null_values: NullValues | None
-    ) -> None:
-        self._file = file
+    def __init__(self, sheet: Sheet, reader: TableReader, null_values: NullValues | None) -> None:
         self._sheet = sheet
         self._null_values = null_values
+        self._reads_all = reader.reads_all
         positions = dict(zip(reader.header.names, sheet.positions, strict=False))
         self._known = frozenset(positions.values())
         self._columns = {positions[column.name]: column for column in reader.checked}
-        self._warned: set[object] = set()
+        self.tail: deque[Row] = deque(maxlen=TAIL_ROWS)
 
     def __iter__(self) -> Iterator[Block]:
         count = max(1, BLOCK_CELLS // len(self._sheet.positions))
-        first_row = 0
         while rows := list(islice(self._sheet.rows, count)):
-            first_row = first_row or rows[0].number
+            self.tail += rows
             yield self._convert(rows)
-        for merge in self._sheet.merges:
-            if 0 < first_row < merge.last_row and merge.column in self._columns:
-                first = name_cell(merge.first_row, merge.column)
-                last = name_cell(merge.last_row, merge.column)
-                self._warn_once(
-                    "merged",
-                    f"cells such as {first}:{last} are merged. Only the first of their rows "
-                    "receives the value, and the others are null",
-                )
 
     def _convert(self, rows: Sequence[Row]) -> Block:
         problems = {row.number: problem for row in rows if (problem := self._check(row))}
@@ -137,46 +144,39 @@ class _Blocks:
         return Block(pa.table(texts), [row.number for row in rows], bad, stored_as_text)
 
     def _check(self, row: Row) -> str:
-        """Check a row, and return the reason why it cannot be read, or an empty string.
-
-        Cells that are left out or may have a wrong value cause a warning.
-        """
+        """Return the reason why a row cannot be read, or an empty string."""
         for position, cell in row.cells.items():
-            if position not in self._known:
-                if cell.text.strip():
-                    self._warn_once(
-                        "outside",
-                        f"cells such as {name_cell(row.number, position)} are left out, because "
-                        "they are outside the columns of the table. To read them, name all "
-                        "columns from A on in header=[...], and pass skip=",
-                    )
-            elif position not in self._columns:
-                continue
-            elif cell.kind is Kind.NO_RESULT:
+            if position not in self._known and self._reads_all and cell.text.strip():
+                return (
+                    f"the cell {name_cell(row.number, position)} is outside the columns of the "
+                    "table. Choose the columns that you need, or name all columns, starting at A, "
+                    "in header=[...] together with skip="
+                )
+            if cell.kind in _DOUBTFUL_KINDS and position in self._columns:
                 name = name_cell(row.number, position)
-                return f"the formula in {name} has no stored result: {_CALCULATE}"
-            elif cell.kind in (Kind.ERROR, Kind.DOUBTFUL_ZERO):
-                self._warn_of_value(cell, name_cell(row.number, position))
+                if problem := self._check_cell(cell, name, self._columns[position]):
+                    return problem
         return ""
 
-    def _warn_of_value(self, cell: Cell, name: str) -> None:
-        if cell.kind is Kind.DOUBTFUL_ZERO:
-            self._warn_once(
-                cell,
-                f"formulas such as that in {name} are read as 0, but they may never have been "
-                f"calculated. To be sure, {_CALCULATE}",
+    def _check_cell(self, cell: Cell, name: str, column: Column) -> str:
+        if cell.kind is Kind.NO_RESULT:
+            return f"the formula in {name} has no stored result: {_CALCULATE}"
+        # XlsxWriter stores 0 for each formula whose result the program has not given.
+        may_be_result = self._sheet.book.has_results
+        if cell.kind is Kind.DOUBTFUL_ZERO and not (may_be_result and column.declared is not None):
+            option = ". If 0 is right, name the column's type in schema=" if may_be_result else ""
+            return f"the formula in {name} is 0, but may not be calculated: {_CALCULATE}{option}"
+        if cell.kind is Kind.MERGED_NUMBER and column.kind != pa.string():
+            return (
+                f"{name} is part of a merged cell whose number may count once or for each row. "
+                f"To repeat it as a label, pass schema={{{column.name!r}: str}}. Otherwise, "
+                "unmerge the cells"
             )
-        elif cell.text not in (NOT_AVAILABLE, *getattr(self._null_values, "strings", ())):
-            self._warn_once(
-                cell,
-                f"the error {cell.text} in cells such as {name} is read as null. Pass "
-                f"null_values=[{cell.text!r}] to confirm that",
-            )
-
-    def _warn_once(self, subject: object, message: str) -> None:
-        if subject not in self._warned:
-            self._warned.add(subject)
-            warn_in_task(f"{self._file}: {message}")
+        nulls = NOT_AVAILABLE, *getattr(self._null_values, "strings", ())
+        if cell.kind is Kind.ERROR and cell.text not in nulls:
+            option = f"null_values=[{cell.text!r}]"
+            return f"{name} has the error {cell.text}. To read it as null, pass {option}"
+        return ""
 
 
 def list_kinds(cells: Sequence[Cell | None], strings: Sequence[str | None]) -> set[Kind]:

@@ -33,6 +33,7 @@ _ESCAPE = re.compile("_x([0-9A-Fa-f]{4})_")
 """Matches an escaped UTF-16 code unit, such as a carriage return or the `_` of a literal escape."""
 _NECESSARY_ESCAPE = re.compile("_x(00[01][0-9A-Fa-f]|005[Ff])_")
 """The escapes in workbooks from openpyxl, which stores names such as `a_x1024_b` unescaped."""
+_MERGE = re.compile(rb"""<(?:\w+:)?mergeCell\s[^<>]*?\bref\s*=\s*["']([^"'<>]+)["']""")
 
 
 class Merge(NamedTuple):
@@ -48,12 +49,14 @@ class Workbook(Protocol):
 
     names: list[str]
     has_data_model: bool
+    has_results: bool
+    """Whether a formula in the rows so far has had a stored result other than 0."""
 
-    def rows(self, sheet: str, merges: list[Merge]) -> Iterator[Row]:
-        """Yield the rows of a sheet.
+    def rows(self, sheet: str) -> Iterator[Row]:
+        """Yield the rows of a sheet."""
 
-        When the iteration ends, the sheet's merged cells have been added to `merges`.
-        """
+    def list_merges(self, sheet: str) -> Iterator[Merge]:
+        """Yield the merged cells of a sheet that span several rows."""
 
 
 @contextmanager
@@ -137,11 +140,12 @@ class _Xlsx:
         self.has_data_model = any(part.startswith("xl/model/") for part in package.parts)
         self._escapes = _NECESSARY_ESCAPE if package.is_from_openpyxl() else _ESCAPE
         self._is_1904 = _is_set(workbook, "workbookPr", "date1904")
+        self.has_results = False
         self._is_uncalculated = _is_set(workbook, "calcPr", "fullCalcOnLoad")
         self._strings = list(package.read_strings())
         self._formats = list(package.read_number_formats()) or [""]
 
-    def rows(self, sheet: str, merges: list[Merge]) -> Iterator[Row]:
+    def rows(self, sheet: str) -> Iterator[Row]:
         parser = import_module("openpyxl.worksheet._reader").WorkSheetParser(
             None, self._strings, data_only=True
         )
@@ -161,20 +165,24 @@ class _Xlsx:
                 plain = element.makeelement(f"{MAIN}t", {})
                 plain.text = join_runs(element)
                 element[:] = [plain]
-            elif element.tag == f"{MAIN}mergeCell":
-                bounds = import_module("openpyxl.utils").range_boundaries(element.get("ref"))
-                left, top, _, bottom = bounds
-                merges += [Merge(top, bottom, left - 1)] if top < bottom else []
+
+    def list_merges(self, sheet: str) -> Iterator[Merge]:
+        # They follow the rows. A search is much faster than parsing the sheet twice.
+        for reference in self._package.search(self._parts[sheet], b"mergeCell", _MERGE):
+            left, top, _, bottom = import_module("openpyxl.utils").range_boundaries(reference)
+            if top < bottom:
+                yield Merge(top, bottom, left - 1)
 
     def _convert(self, stored: dict[str, Any], xml: Any) -> Cell | None:
         value = stored["value"]
         kind = stored["data_type"]
-        is_formula = not value and xml.find(f"{MAIN}f") is not None
+        is_formula = (self._is_uncalculated or not value) and xml.find(f"{MAIN}f") is not None
+        self.has_results |= bool(is_formula and value)
         if value is None or value == "":
             is_empty_string = kind in ("s", "str") and len(xml) > 1
             return Cell(Kind.NO_RESULT, "=") if is_formula and not is_empty_string else None
         if kind == "n":
-            if is_formula and self._is_uncalculated:
+            if is_formula and not value and self._is_uncalculated:
                 return Cell(Kind.DOUBTFUL_ZERO, "0")
             number_format = self._find_format(stored)
             return convert_number(value, number_format, is_1904=self._is_1904)
@@ -210,12 +218,15 @@ class _Xls:
             ragged_rows=True,
         )
         self.names = self._book.sheet_names()
-        self.has_data_model = False
+        self.has_data_model = self.has_results = False
 
-    def rows(self, sheet: str, merges: list[Merge]) -> Iterator[Row]:
+    def list_merges(self, sheet: str) -> Iterator[Merge]:
+        for top, bottom, left, _ in self._book.sheet_by_name(sheet).merged_cells:
+            if top + 1 < bottom:
+                yield Merge(top + 1, bottom, left)
+
+    def rows(self, sheet: str) -> Iterator[Row]:
         worksheet = self._book.sheet_by_name(sheet)
-        for top, bottom, left, _ in worksheet.merged_cells:
-            merges += [Merge(top + 1, bottom, left)] if top + 1 < bottom else []
         for number, row in enumerate(worksheet.get_rows(), 1):
             cells = {
                 index: self._convert(cell) for index, cell in enumerate(row) if cell.value != ""

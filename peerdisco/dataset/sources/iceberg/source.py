@@ -42,7 +42,7 @@ def iceberg_source(table: Any, declared: Columns) -> Source:
     name += f" (snapshot {snapshot.number})" if snapshot.number else ""
     own = unify_schemas([parse_schema(snapshot.selection.schema).as_arrow()])
     check_declared(name, declared, own.names)
-    overrides = declared_schema(declared)
+    overrides = declared_schema(declared, [own])
     schema = pa.schema(
         overrides.field(field.name) if field.name in declared else field for field in own
     )

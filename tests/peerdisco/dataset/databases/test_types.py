@@ -202,15 +202,14 @@ def test_whole_numbers_and_decimals_are_written_without_an_exponent(database, va
 
 
 @pytest.mark.ci
-@pytest.mark.filterwarnings("ignore:the column .Version. is read as double")
 def test_a_text_column_receives_the_text_of_a_csv_file_or_nothing(database, tmp_path):
-    rows = [("1.10", "2026-01-02T03:04:05+02:00", 1), ("1.1", "2026-01-03T03:04:05+01:00", 2)]
-    lines = ["Version,announced,n", *(",".join(map(str, row)) for row in rows)]
+    rows = [("1.10", "2026-01-02T03:04:05+02:00", 1), ("2.5", "2026-01-03T03:04:05+01:00", 2)]
+    lines = ["Edition,announced,n", *(",".join(map(str, row)) for row in rows)]
     (tmp_path / "releases.csv").write_text("\n".join(lines))
-    database.run("create table t (version varchar(9), announced text, n int)")
+    database.run("create table t (edition varchar(9), announced text, n int)")
     releases = peerdisco.read((tmp_path / "releases.csv").as_uri())
-    with pytest.raises(BadQuery, match=r"'Version'.*may have lost its text"):
-        write(releases.filter("version > 1"))
+    with pytest.raises(BadQuery, match=r"'Edition'.*may have lost its text"):
+        write(releases.filter("edition > 1"))
     write(releases.filter("n > 0"))
     assert database.run("table t order by n") == rows
 

@@ -120,3 +120,23 @@ def test_the_infinite_intervals_of_newer_servers_are_refused(text):
 
     with pytest.raises(ValueError, match="must be finite"):
         _parse_interval(text)
+
+
+@pytest.mark.ci
+def test_the_driver_of_duckdb_does_not_change_values():
+    duckdb = pytest.importorskip("duckdb")
+
+    def fetch(text):
+        return list(
+            read_sql(text, lambda: duckdb.connect(), runner="inline").collect(runner="inline")
+        )
+
+    for value in (
+        "date 'infinity'",
+        "[interval 1 month]",
+        "timestamp_ns '2026-01-05 08:00:00.1234567'",
+    ):
+        with pytest.raises(BadQuery, match=r"'value' has a value that Python would change"):
+            fetch(f"select {value} as value")
+    assert ["9999-12-31"] == list(map(str, fetch("select date '9999-12-31' as value")))
+    assert [30] == [value.days for value in fetch("select interval 30 days as value")]

@@ -1,0 +1,97 @@
+"""Refuses a query whose result depends on a doubt about a column (see `sources/doubts.py`)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+
+from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
+from peerdisco.dataset.plan.origins import CHOOSING, find_origins, list_ordered_columns
+from peerdisco.dataset.plan.python_steps import Function
+from peerdisco.dataset.plan.reshaping import Drop, Rename
+from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Project
+from peerdisco.dataset.sources.doubts import Doubt, describe_text_order
+from peerdisco.dataset.sql.expressions import Use
+from peerdisco.errors import BadQuery
+
+_KEEPING_TEXT = CHOOSING | {"trim", "ltrim", "rtrim", "replace", "regexp_replace", "lower", "upper"}
+"""The operations after which a number that is text still sorts as text."""
+
+
+def check_doubts(root: Node) -> Node:
+    """Raise BadQuery if a query's result depends on a doubt that `read` has found.
+
+    In the returned query, each reader knows the columns whose order matters, because it may find
+    further doubts in the rows after the sample.
+    """
+    nodes = walk(root)
+    sources = [node.source for node in nodes if node.source]
+    if not any(source.doubts or source.is_from_csv for source in sources):
+        return root
+    doubts = (pair for source in sources for pair in source.doubts.items())
+    if doubtful := {name for name, doubt in doubts if not doubt.is_about_order}:
+        for node in nodes:
+            for side, child in enumerate(node.inputs):
+                names = _list_computed_columns(node, side, child.names or doubtful)
+                _check_values(child, names, may_combine=not isinstance(node.step, Function))
+        _check_values(root, root.names or doubtful, may_combine=True)
+    ordered: dict[int, set[str]] = defaultdict(set)
+    for node in nodes:
+        for inputs, use in list_ordered_columns(node, _KEEPING_TEXT):
+            for source, name, _ in find_origins(inputs, use, _KEEPING_TEXT):
+                ordered[id(source)].add(name.lower())
+                doubt = source.doubts.get(name.lower())
+                if doubt and doubt.is_about_order:
+                    raise BadQuery(f"{node.step}: {describe_text_order(doubt.problem)}")
+    checked = {id(source): source.with_ordered(ordered[id(source)]) for source in sources}
+
+    def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
+        source = node.source and checked[id(node.source)]
+        return node.over(*inputs) if source is node.source else replace(node, source=source)
+
+    return rewrite_plan(root, rewrite)
+
+
+def _list_computed_columns(node: Node, side: int, every: Collection[str]) -> Iterable[str]:
+    """Return the input columns that a step does more with than pass them on."""
+    step = node.step
+    if isinstance(step, Project):
+        computed = (result for result in step.expressions if not result.is_column)
+        return [name for result in computed for name in result.columns]
+    if isinstance(step, Rename | Drop):
+        return ()
+    if isinstance(step, Join) and step.where:
+        names = step.where.columns
+        return [*step.reads(side), *names, *(name.removesuffix(step.suffix) for name in names)]
+    compares_rows = isinstance(step, Distinct) and step.keys == EVERY
+    if isinstance(step, Function) or compares_rows or step.reads(side) == EVERY:
+        return every
+    return step.reads(side)
+
+
+def _check_values(node: Node, names: Iterable[str], *, may_combine: bool) -> None:
+    """Raise BadQuery if the values of one of a node's columns are in doubt.
+
+    With `may_combine`, a renamed column is in no doubt if its other name is among `names` too.
+    """
+    origins = [origin for name in sorted(names) for origin in find_origins([node], Use(name))]
+    combined = {origin.name.lower() for origin in origins if may_combine}
+    for source, name, _ in origins:
+        doubt = source.doubts.get(name.lower())
+        if doubt and not doubt.is_about_order and doubt.other_names.isdisjoint(combined):
+            raise BadQuery(doubt.problem)
+
+
+def inherit_doubts(root: Node) -> dict[str, Doubt]:
+    """Return the doubts that remain about the output columns of a query."""
+    if not any(node.source and node.source.doubts for node in walk(root)):
+        return {}
+    return {
+        name: doubt
+        for name in root.names
+        for functions in ((), _KEEPING_TEXT)
+        for origin in find_origins([root], Use(name), functions)
+        if (doubt := origin.source.doubts.get(origin.name.lower()))
+    }
