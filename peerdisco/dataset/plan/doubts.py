@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 
+from peerdisco.dataset.plan.guards import Guards
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
-from peerdisco.dataset.plan.origins import CHOOSING, find_origins, list_ordered_columns
+from peerdisco.dataset.plan.origins import (
+    CHOOSING,
+    find_origins,
+    find_python_steps,
+    list_ordered_columns,
+)
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Project
 from peerdisco.dataset.sources.doubts import Doubt, describe_text_order
 from peerdisco.dataset.sql.expressions import Use
+from peerdisco.dataset.tables.schemas import RequiredColumns, lowercase_names
 from peerdisco.errors import BadQuery
 
 _KEEPING_TEXT = CHOOSING | {"trim", "ltrim", "rtrim", "replace", "regexp_replace", "lower", "upper"}
@@ -24,34 +31,67 @@ def check_doubts(root: Node) -> Node:
     """Raise BadQuery if a query's result depends on a doubt that `read` has found.
 
     In the returned query, each reader knows the columns whose order matters, because it may find
-    further doubts in the rows after the sample.
+    further doubts in the rows after the sample. A filter checks whether a Python function has left
+    such a column as text.
     """
-    nodes = walk(root)
-    sources = [node.source for node in nodes if node.source]
+    sources = [node.source for node in walk(root) if node.source]
     if not any(source.doubts or source.is_from_csv for source in sources):
         return root
     doubts = (pair for source in sources for pair in source.doubts.items())
-    if doubtful := {name for name, doubt in doubts if not doubt.is_about_order}:
-        for node in nodes:
-            for side, child in enumerate(node.inputs):
-                names = _list_computed_columns(node, side, child.names or doubtful)
-                _check_values(child, names, may_combine=not isinstance(node.step, Function))
-        _check_values(root, root.names or doubtful, may_combine=True)
+    doubtful = {name for name, doubt in doubts if not doubt.is_about_order}
     ordered: dict[int, set[str]] = defaultdict(set)
-    for node in nodes:
-        for inputs, use in list_ordered_columns(node, _KEEPING_TEXT):
+    guards = Guards()
+    if doubtful:
+        _check_values(root, root.names or doubtful, may_combine=True)
+    for node, used in _without_unused_results(root):
+        for side, child in enumerate(node.inputs) if doubtful else ():
+            names = _list_computed_columns(used, side, child.names or doubtful)
+            _check_values(child, names, may_combine=not isinstance(node.step, Function))
+        for inputs, use in list_ordered_columns(used, _KEEPING_TEXT):
             for source, name, _ in find_origins(inputs, use, _KEEPING_TEXT):
                 ordered[id(source)].add(name.lower())
                 doubt = source.doubts.get(name.lower())
                 if doubt and doubt.is_about_order:
                     raise BadQuery(f"{node.step}: {describe_text_order(doubt.problem)}")
+            for doubt in _find_doubts_before_functions(inputs, use) if len(inputs) == 1 else ():
+                problem = describe_text_order(doubt.problem)
+                guards.add(node, inputs[0], use, wrong=r"\d", problem=problem)
     checked = {id(source): source.with_ordered(ordered[id(source)]) for source in sources}
 
     def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
         source = node.source and checked[id(node.source)]
         return node.over(*inputs) if source is node.source else replace(node, source=source)
 
-    return rewrite_plan(root, rewrite)
+    return rewrite_plan(guards.insert(root), rewrite)
+
+
+def _without_unused_results(root: Node) -> Iterator[tuple[Node, Node]]:
+    """Yield each node, and a copy of it that computes only the columns which later steps use."""
+    wanted: dict[Node, RequiredColumns] = {root: None}
+    for node in reversed(walk(root)):
+        step = node.step
+        names = wanted[node]
+        if isinstance(step, Project) and names is not None:
+            used = set(names)
+            for name, result in reversed(list(step.results.items())):
+                if name.lower() in used or result.unnests:
+                    used |= lowercase_names((name, *result.columns))
+            results = {name: value for name, value in step.results.items() if name.lower() in used}
+            step = replace(step, results=results)
+        yield node, node if step is node.step else replace(node, step=step)
+        for side, child in enumerate(node.inputs):
+            needed, earlier = step.needs(side, names), wanted.get(child, ())
+            is_all = needed is None or earlier is None
+            wanted[child] = None if is_all else lowercase_names([*(needed or ()), *(earlier or ())])
+
+
+def _find_doubts_before_functions(nodes: Iterable[Node], use: Use) -> Iterator[Doubt]:
+    """Yield the doubts about the order of a column that Python functions may have passed on."""
+    for function, name in find_python_steps(nodes, use, _KEEPING_TEXT):
+        for source, own, _ in find_origins(function.inputs, Use(name), _KEEPING_TEXT):
+            if (doubt := source.doubts.get(own.lower())) and doubt.is_about_order:
+                yield doubt
+        yield from _find_doubts_before_functions(function.inputs, Use(name))
 
 
 def _list_computed_columns(node: Node, side: int, every: Collection[str]) -> Iterable[str]:

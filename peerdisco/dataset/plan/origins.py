@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.plan.python_steps import Function
+from peerdisco.dataset.plan.python_steps import Function, Tabulate
 from peerdisco.dataset.plan.sql_steps import SqlStep
 from peerdisco.dataset.sql.expressions import Use
 from peerdisco.dataset.sql.uses import MOVING, ORDERING
@@ -39,12 +39,30 @@ def find_origins(
     Without `functions`, only copies are followed. Otherwise, only strings are followed, including
     through these SQL functions.
     """
+    ends = _trace(nodes, use, functions)
+    return (Origin(node.source, name, keys) for node, name, keys in ends if node.source)
+
+
+def find_python_steps(
+    nodes: Iterable[Node], use: Use, functions: Collection[str]
+) -> list[tuple[Node, str]]:
+    """Return the Python functions whose strings reach a column, and their name for that column.
+
+    A function with `schema=` is left out, because the user has chosen its types.
+    """
+    return [(node, name) for node, name, _ in _trace(nodes, use, functions) if not node.source]
+
+
+def _trace(
+    nodes: Iterable[Node], use: Use, functions: Collection[str]
+) -> Iterator[tuple[Node, str, tuple[str | None, ...]]]:
+    """Follow a column back to sources and to Python functions."""
     pending = [(node, use.column, use.keys) for node in nodes]
     visited = set()
     while pending:
         node, name, keys = current = pending.pop()
         step = node.step
-        if current in visited or (isinstance(step, Function) and step.method != "filter"):
+        if current in visited or (isinstance(step, Tabulate) and step.is_strict):
             continue
         visited.add(current)
         if node.schema is not None:
@@ -54,8 +72,8 @@ def find_origins(
             name = field.name
             if functions and field.type != pa.string() and not pa.types.is_nested(field.type):
                 continue
-        if node.source:
-            yield Origin(node.source, name, keys)
+        if node.source or (isinstance(step, Function) and step.method != "filter"):
+            yield node, name, keys
             continue
         for child, earlier in _list_inputs(node, name):
             if all(function in functions for function in earlier.within):

@@ -3,31 +3,31 @@
 JSON and partition folders have no type for times. Comparing their strings is right if all have one
 ISO format and zone. Otherwise, `day >= '2026-01-05 00:00:00'` would silently lose a day.
 
-A sample shows the formats of a column. Only the first rows of JSON are sampled, so an added
-filter fails at a later time in another format.
+A sample shows the formats of a column. It cannot show the later rows of JSON or the results of a
+Python function, so an added filter checks those.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
 from functools import cache
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.guards import Guards
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
+from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.origins import (
     CHOOSING,
     Origin,
     find_origins,
+    find_python_steps,
     list_ordered_columns,
     list_owners,
 )
-from peerdisco.dataset.plan.sql_steps import Filter, SqlStep
+from peerdisco.dataset.plan.sql_steps import SqlStep
 from peerdisco.dataset.sources.text_times import (
     DAY,
     TimeFormat,
@@ -35,11 +35,9 @@ from peerdisco.dataset.sources.text_times import (
     list_formats,
     sort_as_text,
 )
-from peerdisco.dataset.sql.engine import literal, quoted
 from peerdisco.dataset.sql.expressions import (
     Tree,
     Use,
-    expression,
     find_uses,
     parse_tree,
     walk_tree,
@@ -88,20 +86,16 @@ class _Comparison(NamedTuple):
 def check_text_dates(root: Node) -> Node:
     """Raise BadQuery if a query compares or sorts strings that are times in unsuitable formats.
 
-    Returns the query with filters that check the JSON rows after the sample.
+    Returns the query with filters that check the rows that no sample shows.
     """
-    nodes = walk(root)
-    sources = (node.source for node in nodes if node.source)
-    if not any(each.folders or each.sample_rows or each.sample_column for each in sources):
-        return root
     checker = _Checker()
-    for node in nodes:
+    for node in walk(root):
         if isinstance(node.step, SqlStep):
             for comparison in _find_comparisons(node, node.step):
                 checker.check_comparison(node, comparison)
             for owners, use in list_ordered_columns(node, CHOOSING):
                 checker.check_order(node, _Column(owners, use))
-    return rewrite_plan(root, checker.add_filters)
+    return checker.guards.insert(root)
 
 
 def sample_times(root: Node, name: str) -> list[Any]:
@@ -114,8 +108,7 @@ class _Checker:
 
     def __init__(self) -> None:
         self._call = cache(lambda sample, *arguments: sample(*arguments))
-        self._conditions: dict[tuple[Node, Node], dict[str, str]] = {}
-        """For a node and one of its inputs, the SQL of each check and the column that it checks."""
+        self.guards = Guards()
 
     def sample(self, column: _Column, *, opens_parquet: bool = False) -> list[Any]:
         """Return some values of a column. Most strings in Parquet are not worth a request."""
@@ -160,34 +153,18 @@ class _Checker:
     def _require(
         self, node: Node, column: _Column, wanted: TimeFormat, *, is_start: bool = False
     ) -> None:
-        """Have the tasks check that all times in a JSON column suit the format `wanted`."""
-        if not wanted.is_iso or None in column.use.keys:
-            return
-        text = ".".join(map(quoted, map(str, (column.use.column, *column.use.keys)))) + "::VARCHAR"
-        problem = f"{column.name!r} contains times in several formats, such as "
-        pattern = literal(wanted.to_regex(is_start=is_start))
-        condition = (
-            f"CASE WHEN NOT regexp_full_match({text}, {pattern}) "
-            f"AND regexp_matches({text}, {literal(f'^(?:{DAY})')}) "
-            f"THEN error({literal(problem)} || {text} || {literal(f'. {_REMEDY}')}) ELSE true END"
-        )
-        for child in column.owners:
-            origins = _Column([child], column.use).find_origins()
-            is_sampled = any(origin.source.sample_rows for origin in origins)
+        """Have the tasks check that the times from JSON or a function suit the format `wanted`."""
+        problem = f"{column.name!r} contains times in another format, such as {{}}. {_REMEDY}"
+        for child in column.owners if wanted.is_iso else ():
+            own = _Column([child], column.use)
+            is_unseen = any(origin.source.sample_rows for origin in own.find_origins())
+            is_unseen |= bool(find_python_steps([child], column.use, CHOOSING))
             # Of two inputs whose columns are unknown, one may lack the column.
-            is_owner = len(column.owners) == 1 or bool(self.sample(_Column([child], column.use)))
-            if is_sampled and is_owner:
-                self._conditions.setdefault((node, child), {})[condition] = column.name
-
-    def add_filters(self, node: Node, inputs: tuple[Node, ...]) -> Node:
-        checked = []
-        for original, child in zip(node.inputs, inputs, strict=True):
-            rows = child
-            for condition, name in self._conditions.get((node, original), {}).items():
-                shown = f"that the times in {name} have one format"
-                rows = build_node(Filter(replace(expression(condition), shown=shown)), rows)
-            checked.append(rows)
-        return node.over(*checked)
+            if is_unseen and (len(column.owners) == 1 or self.sample(own)):
+                right = wanted.to_regex(is_start=is_start)
+                self.guards.add(
+                    node, child, column.use, wrong=f"^(?:{DAY})", right=right, problem=problem
+                )
 
 
 def _find_comparisons(node: Node, step: SqlStep) -> Iterator[_Comparison]:

@@ -74,7 +74,6 @@ def make_table(seed):
     return data.rstrip(b"\r\n") if choose.random() < 0.5 else data, options, expected
 
 
-@pytest.mark.filterwarnings("ignore:.*a quote joins")
 @pytest.mark.parametrize("reader", [csv_reader, read_blocks])
 @pytest.mark.parametrize("search_bytes", [3, 1000])
 def test_csv_ranges_give_the_rows_of_the_file_or_an_error(reader, search_bytes, monkeypatch):
@@ -86,7 +85,7 @@ def test_csv_ranges_give_the_rows_of_the_file_or_an_error(reader, search_bytes, 
         dialect = Dialect(options["delimiter"], options["skip"])
         if not can_split(data, "f", None, dialect):
             continue
-        read = partial(reader, **options)
+        read = partial(reader, **options, quoting=True)
         whole = list(read(io.BytesIO(data), 0, "f"))
         assert [{name: text or "" for name, text in row.items()} for row in whole] == expected
         try:

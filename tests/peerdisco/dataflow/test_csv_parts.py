@@ -95,10 +95,11 @@ def test_a_table_that_was_split_as_lines_needs_the_names_of_its_columns():
 
 
 @pytest.mark.parametrize("off", [False, csv.QUOTE_NONE])
-def test_a_quote_that_joins_tsv_rows_causes_a_warning(off):
+def test_a_quote_that_joins_tsv_rows_is_refused(off):
     text = 'n\tsize\n1\t"big\n2\tsmall\n3\t7"\n'
-    with pytest.warns(UserWarning, match=r"line 2: a quote joins 3 lines.*quoting=False"):
-        assert 1 == len(read(parts(text)))
+    with pytest.raises(ValueError, match=r"line 2: a quote joins 3 lines.*quoting=False"):
+        read(parts(text))
+    assert 1 == len(read(parts(text), partial(csv_reader, quoting=True)))
     chunks = parts(text, size=1, reader="tsv")
     assert 4 == len(chunks)
     sizes = [row["size"] for row in read(chunks, partial(csv_reader, quoting=off))]

@@ -46,6 +46,7 @@ ORDERED = {
     "join": lambda sales: sales.join(sales, on="id", suffix="_r").sort("amount_r"),
     "sql": lambda sales: query("select arg_max(id, a) from (select id, amount a from s)", s=sales),
     "union": lambda sales: from_items([{"amount": "a"}]).union(sales).sort("amount"),
+    "map": lambda sales: sales.map(dict).map(dict).sort("amount"),
     "persist": lambda sales: sales.persist(**HERE).sort("amount"),
 }
 
@@ -63,6 +64,10 @@ def test_numbers_with_a_dash_can_be_shown_copied_matched_and_cast(sales):
     assert 4 == sales.group_by("amount").count().distinct().limit(9).count(**HERE)
     assert 100 == first(sales.agg(top="max(try_cast(amount as int))"))
     assert 3 == first(sales.agg(top="max(length(amount))"))
+    assert 100 == first(
+        sales.map(lambda row: {"amount": int(row["amount"].strip("-") or 0)}).sort("amount desc")
+    )
+    assert "9" == first(query("select (select amount from s where id = 1)", s=sales))
     assert [("1", "4"), (None, None)] == [(r["min"], r["max"]) for r in sales.describe(**HERE)]
     for compute in (
         lambda: sales.agg(n="sum(amount)"),
@@ -75,7 +80,7 @@ def test_numbers_with_a_dash_can_be_shown_copied_matched_and_cast(sales):
 @pytest.mark.ci
 def test_an_ambiguous_date_stops_only_the_queries_that_use_it(put):
     days = read(put("days.csv", "day,n\n01/02/2026,5\n"))
-    assert 5 == first(days.rename(d="day").agg(n="sum(n)"))
+    assert 5 == first(days.rename(d="day").with_columns(m="month(d)").agg(n="sum(n)"))
     assert 1 == first(query("select count(*) from 'days.csv' where n > 1"))
     uses = (
         days,
@@ -243,3 +248,12 @@ def test_a_string_is_not_rounded_to_the_type_of_a_column(put):
         ("n::varchar != $v", "1.5"),
     ]:
         assert 1 == count(condition, value)
+
+
+def test_text_dates_can_be_the_keys_and_partitions_of_an_upsert(put, nodes):
+    days = read(put("a.csv", "day,n\n31/12/25,1\n1/1/26,2\n"), peer=nodes[0].address)
+    for rows in (days, from_items(days.to_arrow(), peer=nodes[0].address)):
+        for name, options in {"plain": {}, "parts": {"partition_by": "day"}}.items():
+            for _ in range(2):
+                rows.write(f"tag://doubts:{name}", mode="upsert", key="day", **options)
+            assert 2 == read(f"tag://doubts:{name}", peer=nodes[0].address).count()

@@ -124,7 +124,7 @@ def test_another_format_after_the_sample_fails_the_query(tmp_path, monkeypatch):
     monkeypatch.setattr(json_files, "SAMPLE_ROWS", 2)
     log = save_times(tmp_path, ["2026-01-05T08:00:00"] * 2 + ["", None, "2026-01-05 15:00:00"])
     for result in (log.filter("t >= '2026-01-05T12:00:00'"), log.agg(t="max(t)"), log.sort("t")):
-        with pytest.raises(BadQuery, match="several formats, such as 2026-01-05 15:00:00"):
+        with pytest.raises(BadQuery, match="another format, such as 2026-01-05 15:00:00"):
             result.collect(runner="inline")
     assert 3 == log.filter("t >= '2026-01-05'").count(runner="inline")
 
@@ -135,3 +135,12 @@ def test_strings_in_parquet_are_not_compared_with_another_format(tmp_path):
     assert 0 == log.filter("t >= '2026-01-05T12:00:00'").count(runner="inline")
     with pytest.raises(BadQuery, match=REFUSAL):
         log.filter("t >= '2026-01-05 12:00:00'").count(runner="inline")
+
+
+def test_the_times_that_a_function_returns_are_checked(tmp_path):
+    log = save_times(tmp_path, ["2026-01-05T08:00:00"])
+    afternoon = "t >= '2026-01-05 12:00:00'"
+    with pytest.raises(BadQuery, match="another format"):
+        log.map(dict).filter(afternoon).count(runner="inline")
+    spaced = log.map(lambda row: {"t": row["t"].replace("T", " ")})
+    assert 0 == spaced.filter(afternoon).count(runner="inline")

@@ -87,6 +87,8 @@ class StepBuilder:
         """The interval columns of which only the length is reliable (see `intervals.py`)."""
         self._durations: set[str] = set()
         """The duration columns of tables, and their copies."""
+        self.single_values: set[str] = set()
+        """The aggregates that pick the only value of a group, whatever the order of values is."""
 
     def for_table(self, scan: Scan) -> StepBuilder:
         """Return a builder for steps that use a table's own names, which need not be unique."""
@@ -172,6 +174,9 @@ class StepBuilder:
             return add_step(Distinct(EVERY, [], is_final=True), self.narrow(node, keys))
         calls = calls or {self.names.allocate("row_count"): template("count(*)")}
         results = {name: self.expression(tree) for name, tree in calls.items()}
+        for name in self.single_values.intersection(results):
+            uses = tuple(use._replace(within=("first",)) for use in results[name].uses)
+            results[name] = replace(results[name], uses=uses)
         groups = add_step(Aggregate(tuple(dict.fromkeys(keys)), results, None), node)
         self._remember_types(node, groups, results)
         self._track_intervals(node, groups, calls)

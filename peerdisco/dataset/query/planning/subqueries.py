@@ -154,6 +154,7 @@ class OuterRows:
             rows = relation.inputs[0]
             return self._join_aggregates(rows, relation.calls, value, is_required=is_required)
         calls = self._name_calls(template("count(*)"), template("min($1)", output))
+        self._steps.single_values.add(list(calls)[-1])
         message = string_constant(_TOO_MANY_ROWS)
         value = template("CASE WHEN $1 > 1 THEN error($3) ELSE $2 END", *calls, message)
         return self._join_aggregates(subquery.relation, calls, value)

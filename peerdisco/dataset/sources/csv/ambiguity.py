@@ -396,6 +396,7 @@ def doubt_format(column: Column, strings: pa.Array, delimiter: str) -> str:
     return odd and (
         f"the column {column.name!r} can be read in two ways, as in {odd!r}. Other columns or "
         f"files suggest {chosen.name}. If that is right, pass schema={option}"
+        + (f", or thousands={chosen.name[1]!r} for all columns" if spelling.mark else "")
     )
 
 

@@ -103,9 +103,8 @@ def _summarizes(number: float, values: Sequence[float]) -> bool:
 
 
 def _is_ordinary(number: float, values: Sequence[float]) -> bool:
-    """Return True for a number that is too small for a sum, and similar to the other values."""
-    is_below_sum = bool(values) and min(values) >= 0 and number < sum(values)
-    return is_below_sum and min(values) / 2 <= number <= 2 * max(values)
+    """Return True for a number that is too small for a sum, and no larger than such values are."""
+    return 0 < number < sum(values) and min(values) >= 0 and number <= 2 * max(values)
 
 
 def _normalize(label: str) -> str:
