@@ -37,6 +37,7 @@ from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sql.expressions import (
     Sql,
 )
+from peerdisco.dataset.terms import Terms
 from peerdisco.dataset.writes.request import DEFAULT_MODE, build_request
 from peerdisco.dataset.writes.writing import write
 from peerdisco.spec.writing.write_target import WriteTarget
@@ -113,7 +114,7 @@ class DatasetActions:
             partition_by,
             mode,
             key,
-            replace_where,
+            Terms(self._table).resolve(replace_where),
             evolve_schema,
             allow_shrink,
             row_group_rows,

@@ -516,7 +516,8 @@ class Chain:
         for name in self.random.sample([*columns], len(columns)):
             types = KINDS[columns[name]].types
             array = pa.array([row[name] for row in rows], types[0])
-            if is_whole or not arrays or array.null_count < len(rows) or self._chance(0.3):
+            is_needed = is_whole or name != [*columns][-1]  # Two absences would suggest a rename.
+            if is_needed or not arrays or array.null_count < len(rows) or self._chance(0.3):
                 with suppress(pa.ArrowInvalid):
                     array = array.cast(self.random.choice(types[:2] if is_whole else types))
                 arrays[name] = array

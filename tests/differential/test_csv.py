@@ -139,10 +139,12 @@ def check(site, table, entrance, size):
     if table.rows is None:
         assert "quote" in outcome.refusal
         return
-    assert "" == outcome.refusal
+    if table.is_doubtful and "quoting=True" in outcome.refusal:
+        quoted = table._replace(options=table.options | {"quoting": True}, is_doubtful=False)
+        check(site, quoted, entrance, size)
+        return
+    assert ("", []) == (outcome.refusal, outcome.warnings)
     assert counted(table.rows) == counted(row for row, _ in outcome.records)
-    assert table.is_doubtful == bool(outcome.warnings)
-    assert all("quot" in warning for warning in outcome.warnings)
 
 
 def counted(rows):

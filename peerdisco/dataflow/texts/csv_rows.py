@@ -375,8 +375,8 @@ class TableParser:
         lines_read = 0
         for fields in parser:
             if parser.line_num > lines_read + 1:
-                joined = filter(str.strip, _LINE_END.split("\t".join(fields)))
-                tabs = {line.count("\t") for line in joined}
+                first, *between, last = _LINE_END.split("\t".join(fields))
+                tabs = {line.count("\t") for line in (first, *filter(str.strip, between), last)}
                 if len(tabs) == 1 and min(tabs) >= len(fields) - 1:
                     raise BadRow(
                         f"{self._place(self.passed)}: a quote joins {parser.line_num - lines_read} "

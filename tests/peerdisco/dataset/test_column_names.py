@@ -100,3 +100,8 @@ def test_a_sort_by_constant_arithmetic_is_refused(wide):
 
 def test_an_empty_mapping_renames_nothing(wide):
     assert wide.columns == wide.rename({}).columns
+
+
+def test_the_condition_of_a_write_needs_quotes(wide, tmp_path):
+    with pytest.raises(BadQuery, match="in double quotes"):
+        wide.write(tmp_path.as_uri(), replace_where="2020 > 5", **HERE)

@@ -50,7 +50,7 @@ from peerdisco.dataset.sources.csv.spellings import (
 )
 from peerdisco.dataset.sources.csv.tables import csv_tables
 from peerdisco.dataset.sources.csv.texts import UNNAMED, BlockParser, build_header, number_columns
-from peerdisco.dataset.sources.csv.totals import TAIL_BYTES, check_last_rows, split_last_lines
+from peerdisco.dataset.sources.csv.totals import TAIL_BYTES, check_last_lines
 from peerdisco.dataset.sources.csv.types import ColumnSample, Guess, infer_columns
 from peerdisco.dataset.sources.declared import (
     Columns,
@@ -165,7 +165,7 @@ def sampled_source(
     columns = _group_by_column(samples, chunked)
     warn_of_folders(source.name, files, columns)
     names = {name.lower(): name for name in columns} | {"": UNNAMED}
-    layouts = ((sample.file, sample.texts.column_names) for sample in samples)
+    layouts = ((sample.file, sample.texts.column_names) for sample in samples if len(sample.texts))
     renamed = doubt_renamed_columns(layouts, declared)
     stored = [pair for sample in samples for pair in sample.types.items()]
     declared = {names.get(name.lower(), name): kind for name, kind in (*stored, *declared.items())}
@@ -263,8 +263,7 @@ def _with_last_chunks(
 
 
 def _check_end(file: str, end: str, delimiter: str) -> str | None:
-    rows = split_last_lines(end, delimiter)
-    return check_last_rows(file, rows) if rows else None
+    return check_last_lines(file, end, delimiter) if end.strip() else None
 
 
 def _common_delimiter(samples: Sequence[Sample]) -> str:

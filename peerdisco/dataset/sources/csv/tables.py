@@ -24,7 +24,7 @@ from peerdisco.dataset.sources.csv.extent import Extent
 from peerdisco.dataset.sources.csv.nulls import NullValues
 from peerdisco.dataset.sources.csv.spellings import InvalidIndexes
 from peerdisco.dataset.sources.csv.texts import BadRecord, Block, BlockParser, Header, build_header
-from peerdisco.dataset.sources.csv.totals import check_last_rows, split_last_lines
+from peerdisco.dataset.sources.csv.totals import check_last_lines
 from peerdisco.dataset.sources.csv.types import Guess, TypeInference
 from peerdisco.dataset.tables.schemas import FILLER
 from peerdisco.dataset.task_warnings import warn_in_task
@@ -65,8 +65,8 @@ def csv_tables(
     yield from reader.read(blocks, is_exact=parser.is_output)
     if guess.doubts_total and not parser.is_output:
         file = without_range(origin_of(url)[0])
-        rows = split_last_lines(parser.tail.decode(errors="replace"), parser.delimiter)
-        if problem := check_last_rows(file, rows, is_end=file == url):
+        end = parser.tail.decode(errors="replace")
+        if problem := check_last_lines(file, end, parser.delimiter, is_end=file == url):
             raise BadRow(problem)
 
 

@@ -7,6 +7,7 @@ import math
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import islice
 
 TAIL_BYTES = 64 << 10
 TAIL_ROWS = 1000
@@ -33,14 +34,11 @@ def check_last_rows(file: str, rows: Sequence[Fields], *, is_end: bool = True) -
 
     Unless `is_end` is set, more rows may follow, so a label that occurs repeatedly does not count.
     """
-    notes = 0
-    while notes < min(NOTES_MAX, len(rows)) and _is_note(rows[-1 - notes]):
-        notes += 1
-    *above, last = rows[: len(rows) - notes] or [()]
-    position = next((n for n, text in enumerate(last) if text.strip() and _parse(text) is None), 0)
-    label = _normalize(last[position]) if last else ""
-    if label and not (_LABEL.fullmatch(label) or label.startswith("total ")):
+    found = _find_candidate(rows)
+    if found is None:
         return ""
+    notes, position, label = found
+    *above, last = rows[: len(rows) - notes]
     repeats = [
         n for n, row in enumerate(above) if "".join(map(_normalize, row[position:][:1])) == label
     ]
@@ -61,17 +59,37 @@ def describe_footer(file: str, row: Fields, count: int, kind: str) -> str:
     )
 
 
-def split_last_lines(text: str, delimiter: str) -> list[Fields]:
-    """Return the fields of the last lines of a CSV text, except for parts of multi-line rows."""
-    lines = [line for line in text[-TAIL_BYTES:].splitlines()[-TAIL_ROWS - 1 :] if line.strip()]
-    rows: list[Fields] = []
-    for line in lines[len(text) > TAIL_BYTES :]:
-        fields: Fields = ["?", "?"]
-        if line.count('"') % 2 == 0:
-            with suppress(csv.Error):
-                fields = next(csv.reader([line], delimiter=delimiter, skipinitialspace=True))
-        rows += [fields] if _count_filled(fields) else []
-    return rows
+def check_last_lines(file: str, text: str, delimiter: str, *, is_end: bool = True) -> str:
+    """Like `check_last_rows`, for the end of a CSV text."""
+    lines = text[-TAIL_BYTES:].splitlines()[len(text) > TAIL_BYTES :]
+    rows = filter(_count_filled, (_split(line, delimiter) for line in reversed(lines)))
+    last = list(islice(rows, NOTES_MAX + 1))
+    if _find_candidate(last[::-1]) is None:  # Few files need more of their rows parsed.
+        return ""
+    return check_last_rows(file, [*last, *islice(rows, TAIL_ROWS)][::-1], is_end=is_end)
+
+
+def _split(line: str, delimiter: str) -> Fields:
+    """Return the fields of a line, or ordinary text if the line is a part of a longer row."""
+    if line.count('"') % 2 == 0:
+        with suppress(csv.Error):
+            return next(csv.reader([line], delimiter=delimiter, skipinitialspace=True), [])
+    return ["text", "text"]
+
+
+def _find_candidate(rows: Sequence[Fields]) -> tuple[int, int, str] | None:
+    """Find the last row above any notes, if it has no label or that of a total.
+
+    Returns the number of notes, and the position and the text of the label.
+    """
+    for notes, row in enumerate(reversed(rows[-NOTES_MAX - 1 :])):
+        if not _is_note(row):
+            words = (n for n, text in enumerate(row) if text.strip() and _parse(text) is None)
+            position = next(words, 0)
+            label = _normalize(row[position])
+            is_candidate = not label or _LABEL.fullmatch(label) or label.startswith("total ")
+            return (notes, position, label) if is_candidate else None
+    return None
 
 
 def _is_total(row: Fields, label: str, group: Sequence[Fields]) -> bool:

@@ -82,6 +82,7 @@ def test_a_custom_reader_gets_an_error_advising_text_partitions(sales):
     def own(fd, size, url, params):
         return parquet_reader(fd, size, url)
 
+    (sales / "year=2025/code=007").rename(sales / "year=2025/code=7")
     with pytest.raises((BadInput, BadRecord), match=r"pass text_partitions=\['code'\]"):
         read(sales, reader=own)
 
