@@ -9,11 +9,18 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 from pathlib import Path
-from types import FunctionType
+from types import FunctionType, ModuleType, NoneType
+from typing import cast
 
 from peerdisco.functions import shell_syntax
 from peerdisco.functions.commands import MapCommand, feeds_command
-from peerdisco.program.bytecode import code_names, variables, walk_code
+from peerdisco.program.bytecode import (
+    assigns_outer_state,
+    code_names,
+    may_use_argument,
+    variables,
+    walk_code,
+)
 
 HELPERS_MAX = 20
 SCRIPT_BYTES_MAX = 1 << 20
@@ -28,6 +35,7 @@ _READS_HEADER = re.compile(
     r"|mlr|csv[a-z]+|xsv|qsv|read)\b"
 )
 _HAS_NO_HEADER = re.compile(r"\b(?:fieldnames|header\s*=\s*None|names)\b")
+_FIXED = (FunctionType, ModuleType, type, re.Pattern, NoneType, int, float, str, bytes, frozenset)
 _LINE_TOOLS = frozenset({"cat", "cut", "grep", "sort", "tr", "uniq", "wc"})
 
 
@@ -45,6 +53,23 @@ def treats_lines_alike(reader: object) -> bool:
     programs = {words[0] for words in shell_syntax.parse(reader.line).commands}
     is_plain = "$(" not in reader.line and "`" not in reader.line
     return is_plain and bool(programs) and programs <= _LINE_TOOLS
+
+
+def is_stateless(mapper: object) -> bool:
+    """Return True for a map function that has no way to tell its first line from later ones."""
+    if not isinstance(mapper, FunctionType) or may_use_argument(mapper, 1):
+        return False
+    for function in _with_helpers([mapper]):
+        defaults = (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
+        values = (*defaults, *(value for _, value in variables(function)))
+        is_fixed = all(isinstance(value, _FIXED) or _is_constant_tuple(value) for value in values)
+        if not is_fixed or assigns_outer_state(function.__code__):
+            return False
+    return True
+
+
+def _is_constant_tuple(value: object) -> bool:
+    return isinstance(value, tuple) and all(isinstance(part, _FIXED) for part in value)
 
 
 def may_expect_header(reader: object, header: bytes) -> bool:
@@ -72,14 +97,19 @@ def _list_names(reader: object) -> str:
     target = getattr(reader, "func", reader)
     target = getattr(target, "__func__", target)
     candidates = [target] if isinstance(target, FunctionType) else vars(type(target)).values()
-    functions = [value for value in candidates if isinstance(value, FunctionType)]
     names: list[str] = []
-    for function in functions:  # The list grows during the loop.
+    for function in _with_helpers([one for one in candidates if isinstance(one, FunctionType)]):
         names += (name for name in code_names(function) if name != "read")
         for code in walk_code(function.__code__):
             names += (repr(value) for value in code.co_consts if isinstance(value, str | tuple))
-        for _, helper in variables(function):
-            is_new = isinstance(helper, FunctionType) and helper not in functions
-            if is_new and len(functions) < HELPERS_MAX:
-                functions.append(helper)  # type: ignore[arg-type]
     return " ".join(names)
+
+
+def _with_helpers(functions: list[FunctionType]) -> list[FunctionType]:
+    """Add the functions that these refer to, as far as they belong to the same module."""
+    for function in functions:  # The list grows during the loop.
+        for _, helper in variables(function):
+            is_own = isinstance(helper, FunctionType) and helper.__module__ == function.__module__
+            if is_own and helper not in functions and len(functions) < HELPERS_MAX:
+                functions.append(cast("FunctionType", helper))
+    return functions

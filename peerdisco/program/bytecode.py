@@ -176,6 +176,16 @@ def globals_assigned(code: CodeType) -> list[str]:
     return [step.argval for step in steps if step.opname == "STORE_GLOBAL"]
 
 
+def assigns_outer_state(code: CodeType) -> bool:
+    """Return True if `code` assigns a global, a closure variable or an attribute."""
+    steps = (step for block in walk_code(code) for step in _instructions(block))
+    return any(
+        step.opname in ("STORE_GLOBAL", "STORE_ATTR")
+        or (step.opname == "STORE_DEREF" and step.argval in code.co_freevars)
+        for step in steps
+    )
+
+
 def attributes_assigned(code: CodeType) -> list[str]:
     """Return the names of the attributes that `code` assigns, on any object."""
     return [step.argval for step in _instructions(code) if step.opname == "STORE_ATTR"]

@@ -16,7 +16,7 @@ from peerdisco.dataflow.formats import PLAIN
 from peerdisco.dataflow.texts.csv_parts import Layout, is_table_name
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.functions.commands import feeds_command
-from peerdisco.functions.first_lines import drops_first_line, treats_lines_alike
+from peerdisco.functions.first_lines import drops_first_line, is_stateless, treats_lines_alike
 from peerdisco.program.bytecode import may_use_argument
 from peerdisco.spec.job_options import BYTES
 from peerdisco.spec.writing.written_output import shown
@@ -35,7 +35,10 @@ class HeaderCheck:
         initializer = plan.functions.get("map_init")
         encoding = plan.values.get("encoding")
         reads_lines = reader is None or feeds_command(reader)
-        self._may_skip = reads_lines and not treats_lines_alike(reader)
+        is_blind = (
+            reader is None and initializer is None and is_stateless(plan.functions.get("map"))
+        )
+        self._may_skip = reads_lines and not (is_blind or treats_lines_alike(reader))
         self._skips = drops_first_line(reader) or (
             reader is None and initializer is not None and may_use_argument(initializer, 0)
         )

@@ -76,9 +76,9 @@ def test_each_part_of_a_table_has_its_header(bench, reader):
 
 @pytest.mark.quick
 @pytest.mark.parametrize(
-    ("beginning", "warned"), [(b"name,n\nada,42\n", 0), (b"a,x\nb,y\n", 1), (b"a,1\nb,2\n", 1)]
+    ("beginning", "warned"), [(b"name,n\nada,42\n", 0), (b"a,x\nb,y\n", 0), (b"a,1\nb,2\n", 1)]
 )
-def test_a_guessed_header_that_may_be_data_causes_a_warning(bench, beginning, warned):
+def test_a_reader_that_expects_a_header_is_warned_if_none_is_repeated(bench, beginning, warned):
     part = compressed(b"c,z\n", beginning=beginning)
     outcome = bench.map({"map": entries, "map_reader": read_table}, bench.text(part), final=True)
     told = [one for one in outcome.warnings if "is taken for" in one]

@@ -65,7 +65,8 @@ def test_a_failed_attempt_does_not_count(cluster, tmp_path):
 
 
 def test_resumed_tasks_bring_their_counters(cluster):
-    failed = Job("counted", cluster).run(input=INPUTS, map=words, params=LINES[3], max_cores=1)
+    options = {"input": INPUTS, "map": lambda line, _: words(line, LINES[3]), "max_cores": 1}
+    failed = Job("counted", cluster).run(**options)
     with pytest.raises(JobError):
         failed.wait(show=False)
     assert Counter(" ".join(LINES[:3]).split()) == failed.counters()

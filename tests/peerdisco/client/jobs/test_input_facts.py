@@ -82,6 +82,23 @@ def test_a_local_file_stays_whole_for_code_that_skips_its_header(cluster, name, 
     assert len(list(job.result())) == ROWS
 
 
+def test_a_local_table_is_divided_unless_the_map_keeps_state(cluster, monkeypatch):
+    monkeypatch.setattr(type(cluster), "chunk_bytes", lambda *_: 1000)
+    store_table("a.csv")
+    seen = []
+
+    def after_first(line, params):
+        if seen:
+            yield 1, 1
+        seen.append(None)
+
+    job = Job(peer=cluster).run(input=["a.csv"], map=after_first)
+    assert (len(list(job.result())), count_maps(job)) == (ROWS, 1)
+    job = Job(peer=cluster).run(input=["a.csv"], map=lambda line, _: [(1, 1)] * line[0].isdigit())
+    assert len(list(job.result())) == ROWS
+    assert count_maps(job) > 1
+
+
 def store_chunks(cluster, text, **options):
     Path("stored.csv").write_text(text)
     DDFS(cluster).delete("stored")

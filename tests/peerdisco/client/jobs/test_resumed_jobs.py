@@ -381,7 +381,7 @@ def test_files_are_cut_as_before_on_another_cluster_and_not_sent_again(
     first = run.failed(input=[file], map=lengths, params="bad\n")
     monkeypatch.setattr(Cluster, "chunk_bytes", lambda *_: 2 << 20)
     sent = len(puts.asked)
-    job = run(resume=first, input=[file], map=lengths)
+    job = run(resume=first, input=[file], map=lambda line, _: lengths(line, None))
     assert (len(puts.asked), job.status().inputs) == (sent, 4)
     first.purge()
     assert dict(job.result()) == {"bytes": file.stat().st_size}
@@ -397,7 +397,7 @@ def test_tasks_run_by_a_resumed_job_are_cached_for_the_next_job(run, tmp_path):
 
     file = text(tmp_path / "log", 3.5)
     options = {"input": ["raw://a", "raw://bad", file], "map": lengths, "partitions": "auto"}
-    first = run.failed(params="bad", **options)
+    first = run.failed(**options | {"map": lambda line, _: lengths(line, "bad")})
     for resumed in (first, None):
         job = run(resume=resumed, cache=True, **options)
         assert dict(job.result()) == {"bytes": 4 + file.stat().st_size}
