@@ -8,7 +8,6 @@ The keys themselves are kept instead of their hashes, so that an error is never 
 from __future__ import annotations
 
 import math
-from contextlib import suppress
 from sys import getsizeof
 from typing import Any
 
@@ -42,12 +41,16 @@ class EarlierKeys:
 
     def check(self, key: Any) -> None:
         """Raise ValueError if the key is among the earlier ones."""
-        for earlier in self.kept[self._indexed :]:
-            with suppress(Exception):  # Keys need not be hashable.
-                self._index.add(_as_hashable(earlier))
-        self._indexed = len(self.kept)
+        while self._indexed < len(self.kept):
+            earlier = self.kept[self._indexed]
+            self._indexed += 1
+            try:
+                self._index.add(_as_hashable(earlier) if type(earlier) is list else earlier)
+            except Exception:  # noqa: S110 - keys need not be hashable
+                pass
         try:
-            if _as_hashable(key) not in self._index or has_nan([key]):
+            hashable = _as_hashable(key) if type(key) is list else key
+            if hashable not in self._index or has_nan([key]):
                 return
         except Exception:
             return

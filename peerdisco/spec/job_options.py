@@ -447,7 +447,7 @@ _TABLE = (
         "output",
         "The destination to which tasks write the results as part files. This is either "
         "`tag://name` or a directory URL that fsspec can write on the nodes. The existing "
-        "content is replaced if the job succeeds.",
+        "content is replaced if the job succeeds, so a job with an empty `input` is refused.",
         Destination.WORKER,
         checks.output_url,
         wire=3,

@@ -98,6 +98,21 @@ def check_output(cluster: Cluster, output: str) -> None:
         check_target(cluster, WriteTarget.parse(output))
 
 
+def is_known_to_be_empty(cluster: Cluster, output: str) -> bool:
+    """Return True if this machine can tell that a job's output has nothing to lose."""
+    target = WriteTarget.parse(output)
+    if target.is_tag:
+        try:
+            with peeking():
+                return not cluster.tag(target.tag).urls
+        except NotFound:
+            return True
+    if not output.startswith(FILE):
+        return False
+    folder = Path(file_path(output))
+    return folder.parent.is_dir() and not _list_folder(output)[0]
+
+
 def check_target(cluster: Cluster, target: WriteTarget) -> None:
     """Raise BadJob if the client can already tell that a job could not write to the target."""
     if target.is_tag:

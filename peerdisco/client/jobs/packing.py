@@ -37,6 +37,7 @@ from peerdisco.client.jobs.inputs import (
     push_inputs,
     stored_names,
 )
+from peerdisco.client.jobs.output import is_known_to_be_empty
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.jobs.traits import compute_traits
 from peerdisco.client.local_files.in_place import find_urls
@@ -94,7 +95,7 @@ def build_pack(
         _find_source(cluster, key, input_plan, protected.append)
         for key, input_plan in plans.items()
     ]
-    _check_output_has_input(spec, plan, sources)
+    _check_output_has_input(cluster, spec, plan, sources)
     spec = msgspec.structs.replace(spec, wire=max(spec.wire, *(source.wire for source in sources)))
     if packages is not None:
         _check_visible(spec, sources)
@@ -131,7 +132,9 @@ def build_pack(
     return pack, files
 
 
-def _check_output_has_input(spec: JobSpec, plan: JobPlan, sources: Sequence[_Source]) -> None:
+def _check_output_has_input(
+    cluster: Cluster, spec: JobSpec, plan: JobPlan, sources: Sequence[_Source]
+) -> None:
     """Raise BadJob if a job would replace its output with nothing, because it has no input.
 
     A dataset's write has its own checks, and the empty result of an earlier job is a real result.
@@ -143,7 +146,8 @@ def _check_output_has_input(spec: JobSpec, plan: JobPlan, sources: Sequence[_Sou
         source.locations or isinstance(source.plan.values.get("input"), ResultUrls)
         for source in sources
     )
-    if not has_input and (is_split or "pipeline" not in plan.values):
+    reads_nothing = not has_input and (is_split or "pipeline" not in plan.values)
+    if reads_nothing and not is_known_to_be_empty(cluster, plan.values["output"]):
         raise BadJob(
             f"the job has no input, so it would only erase what is in {spec.output}. Check the "
             "list or the pattern that `input` comes from, and skip the job if there is no data"

@@ -197,6 +197,7 @@ def test_a_resumed_map_reports_another_function(cluster, capsys):
 @pytest.mark.ci
 def test_a_job_without_input_does_not_erase_its_output(cluster, tmp_path):
     options = {"map": lambda line, _: [(line, 1)], "output": tmp_path.as_uri()}
+    Job(peer=cluster).run(input=["raw://a"], output_format="csv", **options).wait()
     with pytest.raises(BadJob, match="no input"):
         Job(peer=cluster).run(input=[], output_format="csv", **options)
 

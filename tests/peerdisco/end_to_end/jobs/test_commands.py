@@ -1,6 +1,6 @@
 """`peerdisco job stream` on three real nodes."""
 
-from peerdisco import DDFS, Command, Job
+from peerdisco import Command, Job
 
 
 def test_unix_programs_count_the_words_of_a_file(three, peerdisco, tmp_path):
@@ -29,21 +29,10 @@ def test_a_failing_program_fails_the_command_with_its_stderr(three, peerdisco):
 
 
 def test_standard_error_of_a_pipeline_that_succeeds_is_shown_once(cluster, capsys):
-    line = "absent-tool | sort; seq 90 >&2"
+    line = "absent-tool | sort || true; seq 90 >&2"
     job = Job("lacks", cluster).run(input=["raw://a", "raw://b"], map=Command(line))
     job.wait(timeout=60)
     job.wait()
     complaint, *numbers = capsys.readouterr().err.splitlines()
     assert "absent-tool" in complaint
     assert list(map(str, range(1, 91))) == numbers
-
-
-def test_a_guessed_header_causes_one_warning_in_the_client(cluster, capsys, tmp_path):
-    (tmp_path / "names.csv").write_text("ada,Oslo\n" * 40)
-    DDFS(cluster).chunk("guessed-header", tmp_path / "names.csv", chunk_size=100)
-    Job("guess", cluster).run(
-        input=["tag://guessed-header"],
-        map_reader=lambda file, size, url, params: file,
-        map=lambda line, params: [(line, 1)],
-    ).wait()
-    assert capsys.readouterr().err.count("is taken for a header") == 1

@@ -168,10 +168,11 @@ def test_a_folder_has_each_part_once_although_attempts_died(cluster, tmp_path):
     assert Counter(f"{a}\t{b}" for a in range(4) for b in range(10)) == Counter(lines)
     assert sorted(line[0] for line in lines) == [line[0] for line in lines]
 
-    Job("none", peer=cluster).run(
-        input=[], map=ten, reduce=nop_reduce, output=folder.as_uri(), output_format="csv"
-    ).wait()
-    assert ["key,value\n"] == [one.read_text() for one in folder.glob("part-*")]
+    without_input = {"input": [], "map": ten, "reduce": nop_reduce, "output_format": "csv"}
+    with pytest.raises(BadJob, match="no input"):
+        Job("none", peer=cluster).run(output=folder.as_uri(), **without_input)
+    Job("none", peer=cluster).run(output=(tmp_path / "new").as_uri(), **without_input).wait()
+    assert ["key,value\n"] == [one.read_text() for one in tmp_path.glob("new/part-*")]
 
 
 def test_a_killed_job_leaves_either_no_parts_or_all_parts_in_a_folder(cluster, tmp_path):
