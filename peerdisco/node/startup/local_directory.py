@@ -71,6 +71,11 @@ def claim_local_directory(*, is_asked_for: bool) -> Iterator[LocalDirectory]:
                 f"another program (process id {error.owner}) is using the tags in {root}. Wait "
                 "until it has ended, or run `peerdisco` to start a node that programs can share"
             ) from None
+        except ConfigurationError as error:
+            reason = str(error).partition(". ")[0]  # The remaining advice is for a daemon.
+            raise ConfigurationError(
+                f"of this error: {reason}. Set XDG_STATE_HOME to a folder that you can write"
+            ) from None
         marker = root / local_tags.MARKER
         if not marker.exists():
             if (root / "identity").exists():

@@ -166,6 +166,7 @@ def test_a_new_node_takes_the_tags_over_and_no_load_succeeds_while_it_is_stopped
     with run_node(laptop, ports) as node:
         try:
             assert laptop.run(COUNT, PEERDISCO=f"127.0.0.1:{ports[1]}")[0] == "1\n"
+            assert "Every user" not in laptop.command("status", "--peer", f"127.0.0.1:{ports[1]}")
         finally:
             node.terminate()
     refusals = laptop.run(WITHOUT_TAGS)[0].splitlines()
