@@ -7,6 +7,7 @@ another file, as after the rotation of a log.
 
 from __future__ import annotations
 
+import re
 import time
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Sequence
@@ -26,6 +27,7 @@ TRIES_MAX = 64
 """How many races with other writers of the tag an update may lose."""
 PAUSE_FIRST_S = 0.005
 PAUSE_MAX_S = 0.5
+_SEPARATOR = re.compile(r"[._-]")
 
 
 class NewFile(NamedTuple):
@@ -184,6 +186,7 @@ class Update:
                     "contents. Nothing was changed. To keep both files, store the new file under "
                     "another name, or leave out --update (update=True)"
                 )
+        self._check_is_not_rotated(file, matched)
         # Without a name, a grown input is recognized only by how it begins.
         starts = () if file.name else self._known.nameless
         earlier = (compare(self._cluster, [[url]], file.entries) for url in starts)
@@ -194,6 +197,21 @@ class Update:
                 "an update cannot replace that part. Nothing was changed. Store named files in a "
                 "new tag, or leave out --update (update=True) if the data is different"
             )
+
+    def _check_is_not_rotated(self, file: NewFile, matched: Container[int]) -> None:
+        """Raise BadInput if a file extends both the name and the contents of a stored file."""
+        from peerdisco.client.storage.growth import Change, compare
+
+        stems = (file.name[: separator.start()] for separator in _SEPARATOR.finditer(file.name))
+        for old in (old for stem in stems for old in self._known.named(stem)):
+            if id(old) in matched:  # That file still exists under its own name.
+                continue
+            if compare(self._cluster, old.entries, file.entries) is not Change.OTHER:
+                raise BadInput(
+                    f"{printable_name(file.name)} begins with the contents of {old.name} in "
+                    f"{self._name}, as after the rotation of a log. Nothing was changed. Pass the "
+                    "file under its earlier name. To keep both, leave out --update (update=True)"
+                )
 
     def _read(self) -> _TagContents:
         try:

@@ -57,6 +57,15 @@ def test_a_file_is_replaced_only_if_it_has_grown(logs, name):
     assert logs.stored() == expected
 
 
+def test_a_rotated_log_is_not_stored_again(logs):
+    logs.update({"a.log": MONDAY})
+    for name in ("a.log.1", "a.log-20260105"):
+        with pytest.raises(BadInput, match="rotation"):
+            logs.update({name: MONDAY + b"6,/cart\n"})
+    logs.update({"a.log.2": b"Sunday\n"})
+    assert logs.stored() == {"a.log": MONDAY, "a.log.2": b"Sunday\n"}
+
+
 def test_a_half_written_line_is_completed(logs):
     logs.update({"a.log": MONDAY + b"6,/c"})
     logs.update({"a.log": MONDAY + b"6,/cart\n"})
