@@ -6,10 +6,10 @@ Next: `peerdisco/spec/writing/output_guards.py`, whose rules the job's commit ap
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadInput, BadJob
+from peerdisco.client.errors import BadInput, BadJob, JobError
 from peerdisco.client.jobs.output import has_appended_record, parts_in
 from peerdisco.client.runs.current import Steps, read_recorded
 from peerdisco.client.tagging.tagnames import default_token
@@ -17,7 +17,7 @@ from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.writes.reloading import is_filtered_by_interval
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
-from peerdisco.errors import BadQuery
+from peerdisco.errors import BadQuery, CommError
 from peerdisco.spec.table_changes import APPEND, REPLACE, REPLACING
 from peerdisco.spec.writing import output_guards, write_summaries
 from peerdisco.spec.writing.output_guards import parts_with_rows
@@ -40,7 +40,7 @@ def choose_guard(cluster: Cluster, rows: Node, request: Request) -> str:
 
 
 @contextmanager
-def reporting_refusal(target: WriteTarget) -> Iterator[None]:
+def reporting_refusal(cluster: Cluster, target: WriteTarget) -> Iterator[None]:
     """Raise BadQuery in place of the error of a job whose commit has refused to erase rows."""
     try:
         yield
@@ -48,6 +48,10 @@ def reporting_refusal(target: WriteTarget) -> Iterator[None]:
         _, refusal, rest = str(error).partition(output_guards.REFUSAL)
         if not refusal:
             raise
+        failure = error if isinstance(error, JobError) else error.__cause__
+        if isinstance(failure, JobError):
+            with suppress(CommError):  # The job only keeps its temporary files in a folder.
+                cluster.purge(failure.job)
         raise _refuse(target, refusal + rest.partition("\n")[0]) from None
 
 

@@ -115,7 +115,7 @@ def _write_parts(run: Run, rows: Node, request: Request, listings: Sequence[List
     rows = add_partition_step(rows, request.partition_by)
     notices.warn_if_later_parts_stay(run.cluster, request, listings)
     if request.mode == REPLACE:
-        with forgotten_mode.reporting_refusal(request.target):
+        with forgotten_mode.reporting_refusal(run.cluster, request.target):
             job = _replace(run, rows, request, listings)
     else:
         job = _add(run, rows, request, listings)

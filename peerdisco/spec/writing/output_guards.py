@@ -69,14 +69,25 @@ def describe_append_loss() -> str:
 def describe_partition_loss(present: Iterable[str], new: Iterable[str]) -> str:
     """Return the error for a write whose `new` parts lack a partition of the table, or else ""."""
     folders = {part.folder for part in parts_with_rows(present) if part.folder}
-    new_folders = {part.folder for part in parts_with_rows(new) if part.folder}
-    dropped = folders - in_partitions(folders, new_folders) if new_folders else folders
+    new_folders = {part.folder for part in parts_with_rows(new)}
+    # A finer partition keeps the partition that it lies in.
+    columns = {_column_of(name) for folder in folders for name in folder.split("/") if name}
+    kept = set()
+    for folder in new_folders:
+        names = [name for name in folder.split("/") if _column_of(name) in columns]
+        if len(names) == len(columns):
+            kept.add("/".join(names))
+    dropped = folders - in_partitions(folders, kept)
     if not dropped:
         return ""
     return (
         f"{REFUSAL}the partition {min(dropped).rstrip('/'):.60}. Pass mode='replace_partitions' "
         "to keep it, or mode='replace' to erase it. Nothing was written"
     )
+
+
+def _column_of(folder_name: str) -> str:
+    return folder_name.partition("=")[0]
 
 
 def has_appended_parts(paths: Iterable[str]) -> bool:

@@ -42,7 +42,7 @@ def target(request, nodes, monkeypatch, tmp_path):
 
 
 @pytest.mark.ci("tag", "folder")
-def test_a_partition_is_erased_only_on_request(target):
+def test_a_partition_is_erased_only_on_request(target, tmp_path):
     target.write(1, 2, **BY_DAY)
     target.write(2, mode="replace_partitions", **BY_DAY)
     target.write(1, 2, 3, **BY_DAY)
@@ -51,6 +51,9 @@ def test_a_partition_is_erased_only_on_request(target):
             target.write(*days, **options)
     with pytest.raises(BadQuery, match="erase the partition"):
         target.store(from_items([{"day": 1, "id": 1}]).filter("false"), **BY_DAY)
+    assert not list(tmp_path.glob("table/_temporary/*/*"))
+    finer = from_items([{"day": day, "shop": "a", "id": 1} for day in (1, 2, 3)])
+    target.store(finer, partition_by=["shop", "day"])
     assert target.days() == [1, 2, 3]
     target.write(4, mode="replace", **BY_DAY)
     assert target.days() == [4]
