@@ -264,6 +264,7 @@ def _required_wire(spec: JobSpec, functions: Mapping[str, Any], pickles: tuple[b
         ),
         Feature.SHOWN_RESULTS: code_mentions("peerdisco.dataflow.remembered")
         and code_mentions("shown_rows"),
+        Feature.CHECKED_READS: code_mentions(f"{dataset}sources.csv.extent", "_json_document"),
         Feature.ENVIRONMENTS: spec.environment is not None,
     }
     needed = [feature.since for feature, is_used in used.items() if is_used]

@@ -27,8 +27,8 @@ SCHEMES = (BLOB, FILE, JOB, RAW, TAG)
 
 _PLAN = """binding exchanges join_step partitions programs repartitioning repeatable reshaping
     sampling sorting sql_steps staged_aggregates totals windows"""
-_SOURCES = """csv.columns csv.nulls csv.spellings csv.tables csv.types filenames json_files
-    json_lines long_decimals"""
+_SOURCES = """csv.columns csv.extent csv.nulls csv.spellings csv.tables csv.types filenames
+    json_files json_lines long_decimals"""
 _PYTHON_STEPS = "Draw Limit Read Settle Tabulate TabulateDocuments Union"
 _PROCESSES = (
     "peerdisco.dataset.execution.tasks:Process",

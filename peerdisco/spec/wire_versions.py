@@ -119,8 +119,7 @@ class Feature(enum.Enum):
     PROBES = 10, "Nodes probe their disks and each other's TCP ports, and gossip lasting faults."
 
     OUTPUT_GUARDS = 11, "A commit refuses to erase partitions if its write has no mode."
-    CHECKED_READS = 11, "Tasks refuse a file whose rows or values are ambiguous."
-
+    CHECKED_READS = 11, "A table may have a footer, merged cells, or other titles in each file."
     RUN_FILES = 11, "The files that a run leaves are kept with its job."
 
     TASK_CHECKS = 11, "A task fails if it would lose a file, a line or a record."

@@ -10,6 +10,7 @@ import json
 from array import array
 from collections import UserList, UserString, deque
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime
 from numbers import Number
 from typing import Any
@@ -39,14 +40,18 @@ def as_text(value: Any) -> str:
 
 
 def as_json(value: Any) -> bytes:
-    """Encode a value as JSON. Values of types that JSON lacks become strings."""
+    """Encode a value as JSON. NaN, infinity and types that JSON lacks become strings."""
+    # Undecodable bytes became lone surrogates, which `json` can escape but msgspec cannot.
+    with suppress(UnicodeEncodeError):
+        encoded = msgspec.json.encode(value, enc_hook=_for_json)
+        if b"null" not in encoded:  # msgspec writes NaN and infinity as null.
+            return encoded
+    escaped = json.dumps(msgspec.to_builtins(value, enc_hook=_for_json, str_keys=True))
+    plain = json.loads(escaped, parse_constant=str)
     try:
-        return msgspec.json.encode(value, enc_hook=_for_json)
+        return msgspec.json.encode(plain)
     except UnicodeEncodeError:
-        # Undecodable bytes became lone surrogates, which `json` can escape but msgspec cannot.
-        escaped = json.dumps(msgspec.to_builtins(value, enc_hook=_for_json))
-        finite = json.loads(escaped, parse_constant=lambda _: None)
-        return json.dumps(finite, separators=(",", ":")).encode()
+        return json.dumps(plain, separators=(",", ":")).encode()
 
 
 def _format(value: Any, *, is_part: bool) -> str:
