@@ -241,6 +241,7 @@ class BlockMaker:
 
     Attributes:
         count: The number of items added so far.
+        function_bytes: The pickled size of a map's function, with its variables.
     """
 
     def __init__(
@@ -259,7 +260,7 @@ class BlockMaker:
         self._other_imports: Imports = {}
         self._plain: _PlainItems | None = None
         self._begin()
-        self.count = 0
+        self.count = self.function_bytes = 0
 
     def _begin(self) -> None:
         self._blocks: list[Block] = []
@@ -296,6 +297,8 @@ class BlockMaker:
         self._expects_scratch = hasattr(type(function), "expects_scratch")
         pinned = _pin(self.sharer, "function", function, function)
         self._function = self._add_common(pinned)
+        parcels = with_dependencies([pinned.packed.parcel])
+        self.function_bytes = sum(parcel.size for parcel in parcels)
         # The fast pickler would duplicate objects that an item shares with the function.
         if not pinned.packed.members:
             self._plain = _PlainItems()

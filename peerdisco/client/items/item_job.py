@@ -37,6 +37,7 @@ from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import REFUSALS, Job
 from peerdisco.client.jobs.future import Outages
 from peerdisco.client.jobs.progress import show_new
+from peerdisco.client.jobs.traits import HASH_BYTES
 from peerdisco.client.leaks import check_secrets
 from peerdisco.client.names import input_tag, owner, unique_job_name
 from peerdisco.client.opening import read_any
@@ -75,6 +76,7 @@ ITEM_OPTIONS = (
 )
 """The options of `peerdisco.map` and `Executor`. All but the last also apply to `Job.run`."""
 
+HASHED_FUNCTION_BYTES_MAX = 1 << 20
 UNLISTED_BLOBS_MAX = 256
 """The maximum number of blobs that are added to the job's input tag at a time."""
 
@@ -122,7 +124,7 @@ class ItemJob:
         echo: Shows the warnings and printed lines of the job's calls.
         calls: Pickles the calls for `add`. Only a job created by `for_calls` has this attribute.
         resumed: How many results were reused, if this object has resumed a map.
-        has_other_function: Whether another function has computed those results.
+        has_other_function: Whether another function may have computed those results.
         bytes_sent, bytes_read: The total sizes of the uploaded blobs and of the results read.
     """
 
@@ -132,6 +134,7 @@ class ItemJob:
         self.outages = Outages(name)
         self.resumed: Resumed | None = None
         self.has_other_function = False
+        self._traits: tuple[tuple[int, str, str], ...] = ()
         self.echo = Echo(name)
         self._function_name = ""
         self._env: Sequence[str] = ()
@@ -184,11 +187,12 @@ class ItemJob:
         with self._submitting():
             blocks = maker.of_items(function, items)
             pieces = blocks
+            self._traits = _describe_function(function, maker)
             if earlier is not None:
                 pieces, self.resumed = earlier.plan(
                     blocks, maker.setup, self._store, self._retain_blobs
                 )
-                is_same = earlier.setup.function == maker.setup.function
+                is_same = earlier.traits == self._traits != ()
                 self.has_other_function = bool(self.resumed.taken) and not is_same
 
             def describe() -> Parts:
@@ -432,6 +436,7 @@ class ItemJob:
                 submitted_at=now,
                 temporary_tag=tag,
                 function=self._function_name,
+                traits=self._traits,
             )
         if len(pack) > PACK_BYTES_MAX:
             raise BadJob(f"the required_files take up more than {PACK_BYTES_MAX >> 20} MiB")
@@ -537,6 +542,20 @@ class ItemLost(JobError):
         assert self.error is not None
         heading = f"item {self.number} of job {self.job} has no result: {self.message}"
         return "\n".join((heading, self.error.traceback)).rstrip()
+
+
+def _describe_function(function: Function, maker: BlockMaker) -> tuple[tuple[int, str, str], ...]:
+    """Return the trait by which a resumed map notices that its function has changed.
+
+    For a function with large values, hashing them once more would be slow, so it has no trait.
+    """
+    if maker.function_bytes > HASHED_FUNCTION_BYTES_MAX:
+        return ()
+    from peerdisco.program.fingerprint import Fingerprint
+
+    with suppress(Exception), maker.sharer.by_value.active():  # The map must not fail for this.
+        return ((0, "function", Fingerprint(function).digest[:HASH_BYTES].hex()),)
+    return ()
 
 
 def _check_function(what: str, function: object) -> None:

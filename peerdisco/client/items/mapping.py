@@ -152,7 +152,7 @@ def map(  # noqa: A001 - it stands for the builtin
         sys.stderr.write(f"peerdisco: resuming {resumed_name}: {items.resumed}\n")
     if items.has_other_function:
         sys.stderr.write(
-            "peerdisco: the function has changed, and the results of the earlier one are kept. To "
+            "peerdisco: the function may have changed, and its earlier results are kept. To "
             "compute all results with the new function, leave out `resume`\n"
         )
     results: Map[T] = Map.__new__(Map)

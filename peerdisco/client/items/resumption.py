@@ -105,8 +105,10 @@ class Resumption:
         self._sizes: list[int] = []
         parsed = jobpack.parse(pack)
         options = self._item_keys.plain(jobpack.payload(pack, parsed).functions)
-        self.setup = ItemSetup(*options["items"])
-        self._keys, self._places = self._read_keys_and_places(parsed.spec.blocks or (), self.setup)
+        self.traits = parsed.spec.traits
+        self._keys, self._places = self._read_keys_and_places(
+            parsed.spec.blocks or (), ItemSetup(*options["items"])
+        )
         for batch in done:
             self._add_batch(batch)
 

@@ -191,7 +191,7 @@ def test_a_resumed_map_reports_another_function(cluster, capsys):
     first = peerdisco.map(invert, [1, 0], peer=cluster)
     for function in (invert, lambda number: number and 1 / number):
         peerdisco.map(function, [1, 0], resume=first).job.wait()
-        assert (function is not invert) == ("function has changed" in capsys.readouterr().err)
+        assert (function is not invert) == ("may have changed" in capsys.readouterr().err)
 
 
 @pytest.mark.ci
