@@ -88,6 +88,9 @@ def held_at_gate(chain, folder):
     link = chain.source()
     while not chain.expected(link := chain.grown(link, 3)):
         link = chain.source()
+    link = chain.then(
+        link, f"SELECT * REPLACE (0 AS {RANK}) FROM {link}", link.columns, "repartition", 3
+    )
     groups, function = chain.grouped(link, [*link.columns][:2]), partial(at_gate, folder)
     query, schema = f"SELECT * REPLACE (0 AS {RANK}) FROM {link}", schema_of(link.columns)
     link = chain.then(groups, query, link.columns, "map_groups", function, schema=schema)
