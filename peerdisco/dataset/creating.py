@@ -74,7 +74,8 @@ def read(
             another encoding.
         header: The column names of a CSV file or a sheet that has no header. Pass False to name
             them `column0`, `column1` and so on, or True to take the names from the first line
-            after any skipped lines.
+            after any skipped lines. Leave it out to detect the header. An explicit None is refused,
+            because it means False in pandas.
         delimiter: The CSV field separator. By default, it is detected.
         skip: The number of lines above a CSV or Excel header. By default, it is detected.
         footer: The number of rows to skip at the end of each CSV file or sheet. By default, a file

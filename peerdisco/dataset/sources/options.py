@@ -8,7 +8,7 @@ from inspect import signature
 from typing import Any, ParamSpec, TypeVar
 
 from peerdisco.client.errors import BadInput
-from peerdisco.client.warnings import did_you_mean, warn
+from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.sources.csv.nulls import NullValues
 from peerdisco.dataset.sources.formats import EXCEL
 
@@ -64,9 +64,9 @@ def with_read_hints(read: Callable[P, T]) -> Callable[P, T]:
             hints = (f": {hint}" for names, hint in HINTS.items() if name in names.split())
             raise TypeError(f"read has no option {name!r}{next(hints, did_you_mean(name, known))}")
         if named.get("header", True) is None:
-            warn(
-                "header=None is the default of read, and looks for a header. If the file has no "
-                "header, pass header=False"
+            raise TypeError(
+                "header=None would look for a header, unlike in pandas. Leave it out for that. If "
+                "the file has no header, pass header=False"
             )
         return read(*arguments, **named)
 

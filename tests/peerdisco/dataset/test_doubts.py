@@ -257,3 +257,8 @@ def test_text_dates_can_be_the_keys_and_partitions_of_an_upsert(put, nodes):
             for _ in range(2):
                 rows.write(f"tag://doubts:{name}", mode="upsert", key="day", **options)
             assert 2 == read(f"tag://doubts:{name}", peer=nodes[0].address).count()
+
+
+def test_the_way_of_pandas_to_say_that_there_is_no_header_is_refused(put):
+    with pytest.raises(TypeError, match="pass header=False"):
+        read(put("a.csv", "ann,Oslo\nbob,Rome\n"), header=None)
