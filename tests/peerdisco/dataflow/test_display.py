@@ -60,19 +60,19 @@ def test_plain_values_look_as_in_python(value):
         (frozenset([1]), "{1}", [1]),
         (range(10**12), "range(0, 1000000000000)", None),
         (ValueError("no"), "ValueError('no')", None),
-        (float("nan"), "nan", json.loads("null")),
+        (float("nan"), "nan", "NaN"),
     ],
     ids=lambda value: type(value).__name__,
 )
 def test_values_are_shown_without_constructors(value, text, encoded):
     assert text == as_text(value)
-    is_text = encoded is None and value == value
+    is_text = encoded is None
     assert (text if is_text else encoded) == json.loads(as_json(value))
 
 
 @pytest.mark.quick
 def test_bytes_that_are_not_text_stay_distinct_in_json():
-    assert ["caf\udce9", None] == json.loads(as_json(("caf\udce9", float("nan"))))
+    assert ["caf\udce9", "NaN"] == json.loads(as_json(("caf\udce9", float("nan"))))
 
 
 @pytest.mark.quick
