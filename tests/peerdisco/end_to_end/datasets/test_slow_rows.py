@@ -103,7 +103,7 @@ def test_an_undeclared_function_keeps_the_files_of_its_task(numbers):
         Path("seen", str(row["n"] % 10)).touch()
         return str(row["n"] % 10) not in known
 
-    assert numbers.filter(is_new).count() == 10
+    assert numbers.filter(is_new).count(scratch_files=True) == 10
 
 
 def test_call_limits_bind_across_the_small_tasks(numbers, tmp_path):
