@@ -135,14 +135,22 @@ def test_nine_nodes_lose_two_serve_everything_and_heal_alone(world):
 
 
 def put_without_third_copy(large):
-    """Put a blob whose writer forgets the third copy, as if it had died; return its replicas."""
+    """Put a blob that only two nodes accept, and whose writer requests no repair."""
     blob = chunk_list_of(b"x").id
     writer, second, third = large.replicas(blob)
     storage = large.node(writer).storage
     putter = storage.blobs._putter
     send = putter._start_sending
-    putter._start_sending = lambda node, *rest: node == large.id_of(third) or send(node, *rest)
+
+    def send_only_to_second(node, sent, pins, results, whole):
+        if node == large.id_of(second):
+            send(node, sent, pins, results, whole)
+        else:
+            results.put_nowait((node, Stored(Copy.FULL)))
+
+    putter._start_sending = send_only_to_second
     large.do(storage.blobs.put_bytes(b"x"), writer)
+    putter._start_sending = send
     large.do(storage.tags.append("new", [[f"blob:{blob}"]]), writer)
     assert {writer, second} == {*large.holders(blob)}
     return blob, writer, second, third

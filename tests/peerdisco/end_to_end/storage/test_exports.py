@@ -89,18 +89,23 @@ def test_any_value_is_shown_and_no_code_is_run(cluster, web, tmp_path):
         def __setstate__(self, state):
             (tmp_path / "made").touch()
 
-    def values(*_):
-        given = ["=1+1", -1, b"\xff", "\ud800", float("nan"), 10**30, dt.date(2026, 1, 2), None]
+    def values(_, number):
+        given = ["=1+1", -1, b"\xff", "\ud800", number, 10**30, dt.date(2026, 1, 2), None]
         return enumerate([*given, {"a": [Point(1)]}, Runs(), "x" * 999])
 
-    job = Job("shown", cluster).run(input=["raw://a"], map=values)
+    job, finite = (
+        Job("shown", cluster).run(input=["raw://a"], map=values, params=number)
+        for number in (float("nan"), 0.5)
+    )
     job.wait()
+    finite.wait()
     (tmp_path / "made").unlink(missing_ok=True)  # a task copies its records
     results = f"jobs/{job.name}/results"
     cells = [row[1] for row in web.csv(f"{results}/download")[1:]]
     assert ["'=1+1", "-1", r"\xff", r"\ud800", "nan", str(10**30), "2026-01-02", ""] == cells[:8]
-    found = [line["value"] for line in web.lines(f"{results}/download")]
-    assert ["=1+1", None, 10**30, {"a": ["Point(x=1)"]}] == [found[at] for at in (0, 4, 5, 8)]
+    assert "JSON cannot hold" in web.json(f"{results}/download?format=jsonl", 422)["detail"]
+    found = [line["value"] for line in web.lines(f"jobs/{finite.name}/results/download")]
+    assert ["=1+1", 0.5, 10**30, {"a": ["Point(x=1)"]}] == [found[at] for at in (0, 4, 5, 8)]
     cells = [row[1] for row in web.json(f"{results}/preview")["rows"]]
     assert (None, "x" * 199 + "…") == (cells[7], cells[10])
     assert "Runs(size=1)" == cells[9]
