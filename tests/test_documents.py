@@ -23,7 +23,7 @@ pytestmark = pytest.mark.ci
 
 COMPUTED = {
     "peerdisco.cli.run": [],
-    "peerdisco.client.runs.advice": [],
+    "peerdisco.client.leaks": [],
     "peerdisco.client.runs.main": [],
     "peerdisco.client.runs.launcher": [],
     "peerdisco.client.storage.relay": ["no_proxy"],

@@ -522,7 +522,7 @@ _TABLE = (
         "decimal_context",
         "The settings of the program's `decimal` context, unless they are Python's defaults.",
         Destination.WORKER,
-        wire=Feature.TASK_CHECKS.since,
+        wire=Feature.DECIMAL_CONTEXTS.since,
         internal=True,
     ),
     Option(

@@ -120,9 +120,7 @@ class Feature(enum.Enum):
 
     OUTPUT_GUARDS = 11, "A commit refuses to erase partitions if its write has no mode."
     CHECKED_READS = 11, "A table may have a footer, merged cells, or other titles in each file."
-    RUN_FILES = 11, "The files that a run leaves are kept with its job."
-
-    TASK_CHECKS = 11, "A task fails if it would lose a file, a line or a record."
+    DECIMAL_CONTEXTS = 11, "Tasks use the program's `decimal` context."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -55,8 +55,9 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
 
     The job may be a MapReduce job, a pipeline or a query. Raises BadJob and BadInput.
     """
-    values = plan.values | plan.functions
-    values = {name: value for name, value in values.items() if name not in _NOT_COMPARED}
+    values = _compared(plan.values | plan.functions)
+    if "by_input" in values:
+        values["by_input"] = {name: _compared(own) for name, own in values["by_input"].items()}
     if DISCO_PACK in values:
         values[DISCO_PACK] = _unzip_worker(values[DISCO_PACK])
     if "surroundings" in values:  # A Disco job sends the module search path of its machine.
@@ -73,6 +74,10 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
         found = find_inputs(cluster, given, input_plan.values.get("schemes", ()))
         parts[f"input {name}".strip()] = summarize(", ".join(map(_identify_input, found)))
     return PartsWithConstants(parts, _without_env(values))
+
+
+def _compared(values: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if name not in _NOT_COMPARED}
 
 
 def _describe_stage(stage: StageSpec) -> str:

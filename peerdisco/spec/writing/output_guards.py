@@ -68,8 +68,8 @@ def describe_append_loss() -> str:
 
 def describe_partition_loss(present: Iterable[str], new: Iterable[str]) -> str:
     """Return the error for a write whose `new` parts lack a partition of the table, or else ""."""
-    folders = {part.folder for part in parts_with_rows(present) if part.folder}
-    new_folders = {part.folder for part in parts_with_rows(new)}
+    folders = dict.fromkeys(part.folder for part in parts_with_rows(present) if part.folder)
+    new_folders = dict.fromkeys(part.folder for part in parts_with_rows(new))
     # A finer partition keeps the partition that it lies in.
     columns = {_column_of(name) for folder in folders for name in folder.split("/") if name}
     kept = set()
@@ -77,7 +77,7 @@ def describe_partition_loss(present: Iterable[str], new: Iterable[str]) -> str:
         names = [name for name in folder.split("/") if _column_of(name) in columns]
         if len(names) == len(columns):
             kept.add("/".join(names))
-    dropped = folders - in_partitions(folders, kept)
+    dropped = folders.keys() - in_partitions(folders, kept)
     if not dropped:
         return ""
     return (
