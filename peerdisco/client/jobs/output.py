@@ -29,7 +29,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.messages import Input, JobSpec
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parse_part_path
-from peerdisco.spec.writing.output_guards import APPENDED, Refusal, check_partitions
+from peerdisco.spec.writing.output_guards import APPENDED, Refusal, check_tag
 from peerdisco.spec.writing.table_folders import PARQUET, partition_folders
 from peerdisco.spec.writing.write_target import WriteTarget
 from peerdisco.spec.writing.written_output import (
@@ -165,17 +165,22 @@ def store_parts(
     """
     name = tag_name(spec.output)
     blobs = upload(cluster, [whole(Path(file_path(part.urls[0]))) for part in parts], tag=name)
-    if paths is None or spec.output_change is None:
-        names = part_names(spec.name, spec.output_format, len(parts))
-        cluster.replace(name, list(map(entry_of, blobs, names)))
-        return
-    new_paths = decode(Path(file_path(paths.urls[0])).read_bytes(), list[str])
+    change = spec.output_change
+    if paths is None or change is None:
+        new_paths = list(part_names(spec.name, spec.output_format, len(parts)))
+        if not spec.output_guard:
+            cluster.replace(name, list(map(entry_of, blobs, new_paths)))
+            return
+    else:
+        new_paths = decode(Path(file_path(paths.urls[0])).read_bytes(), list[str])
     for _ in range(RACES_MAX):
         version, entries = _read_tag(cluster, name)
         names = [str(file.name if (file := file_name(entry)) else "") for entry in entries]
+        removed, added = set(names), new_paths
         try:
-            removed, added = Write(spec.name, spec.output_change).in_tag(names, new_paths)
-            check_partitions(spec.output_guard, removed, added)
+            if change is not None:
+                removed, added = Write(spec.name, change).in_tag(names, new_paths)
+            check_tag(spec.output_guard, removed, added)
         except (Misfit, Refusal) as error:
             raise BadJob(f"cannot write the output {spec.output}: {error}") from None
         kept = [entry for entry, path in zip(entries, names, strict=True) if path not in removed]
@@ -184,7 +189,7 @@ def store_parts(
                 name,
                 [*kept, *map(entry_of, blobs, added)],
                 if_version=version,
-                as_append=spec.output_change.mode != REPLACE,
+                as_append=change is not None and change.mode != REPLACE,
             )
             return
         except Refused as refusal:

@@ -3,8 +3,9 @@
 Pure: it does no I/O and reads no clock.
 
 The client applies these rules before it submits the job (`dataset/writes/forgotten_mode.py`). The
-commit applies them again, because only the commit knows the new partitions, and because some
-folders are visible only to the nodes. `JobSpec.output_guard` says what the commit must keep.
+commit applies them again, because only the commit knows the new partitions and sees concurrent
+appends, and because some folders are visible only to the nodes. `JobSpec.output_guard` says what
+the commit must keep.
 """
 
 from __future__ import annotations
@@ -31,9 +32,11 @@ class Refusal(ValueError):
     """A commit has refused to erase rows."""
 
 
-def check_partitions(guard: str, removed: Iterable[str], added: Iterable[str]) -> None:
-    """Raise Refusal if a guarded write to a tag would remove a partition."""
-    if guard and (loss := describe_partition_loss(removed, added)):
+def check_tag(
+    guard: str, removed: Iterable[str], added: Sequence[str], *, has_appends: bool = False
+) -> None:
+    """Raise Refusal if a guarded write to a tag would erase rows that it must keep."""
+    if guard and (loss := describe_loss(guard, list(removed), added, has_appends=has_appends)):
         raise Refusal(loss)
 
 

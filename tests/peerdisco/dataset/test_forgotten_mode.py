@@ -75,6 +75,24 @@ def test_appended_rows_are_erased_only_on_request(target, options):
     assert target.days() == [2, 3]
 
 
+@pytest.mark.parametrize("target", ["tag", "folder"], indirect=True)
+@pytest.mark.parametrize("earlier", [[], [1]], ids=["new", "existing"])
+def test_rows_that_are_appended_during_the_write_are_kept(target, earlier, monkeypatch):
+    if earlier:
+        target.write(*earlier)
+    inspect = forgotten_mode._inspect
+
+    def append_after_inspection(*arguments):
+        guard = inspect(*arguments)
+        target.write(2, mode="append")
+        return guard
+
+    monkeypatch.setattr(forgotten_mode, "_inspect", append_after_inspection)
+    with pytest.raises(BadQuery, match="rows that were appended"):
+        target.write(3)
+    assert target.days() == [*earlier, 2]
+
+
 def test_one_interval_does_not_replace_earlier_rows(target):
     rows = from_items([{"day": 1, "created": datetime(2026, 1, 1, tzinfo=UTC)}])
     night = rows.filter(JANUARY)

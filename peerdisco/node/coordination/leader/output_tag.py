@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
 from peerdisco.messages import JobSpec
@@ -11,9 +11,9 @@ from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.parts.commit import list_written_blobs
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
-from peerdisco.spec.table_changes import REPLACE, Misfit, Write
-from peerdisco.spec.writing.output_guards import Refusal, check_partitions
-from peerdisco.spec.writing.write_summaries import summarize_write
+from peerdisco.spec.table_changes import APPEND, REPLACE, Misfit, Write
+from peerdisco.spec.writing.output_guards import Refusal, check_tag
+from peerdisco.spec.writing.write_summaries import adds_rows, summarize_write
 from peerdisco.spec.writing.written_output import PATHS, final_parts, part_names
 from peerdisco_common.codec import decode
 from peerdisco_common.rest.file_names import file_name, file_url, written_part_url
@@ -53,9 +53,7 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
     try:
         if spec.output_change is None:
             names = part_names(spec.name, spec.output_format, len(urls))
-            await _replace_entries(
-                ports.tags, state, make_entries(names), version=None, session=spec.name
-            )
+            await _replace_plainly(ports.tags, state, names, make_entries(names))
             return None
         (listing,) = (blob_id(blob.urls[0]) for blob in committed if blob.label == PATHS)
         paths = decode(await ports.blobs.read(listing, limit_bytes=PATHS_BYTES_MAX), list[str])
@@ -91,10 +89,10 @@ async def _compare_and_swap(
     tags = ports.tags
     for attempt in range(RACES_MAX):
         version, entries = await tags.entries(tag)
-        names = [file.name if file else "" for file in map(file_name, entries)]
+        names = _names_of(entries)
         try:
             removed, added = write.in_tag(names, paths)
-            check_partitions(spec.output_guard, removed, added)
+            await _check_guard(tags, spec, removed, added)
         except (Misfit, Refusal):
             if await _has_written(tags, tag, spec.name):
                 return  # An earlier coordinator wrote the tag, and another job has replaced it.
@@ -115,6 +113,48 @@ async def _compare_and_swap(
             await _replace_entries(tags, state, [*kept, *new], version=version, session=session)
             return
     raise Conflict(f"tag {tag}: other writes keep changing it")
+
+
+async def _replace_plainly(
+    tags: Tags, state: JobState, names: Sequence[str], entries: Entries
+) -> None:
+    """Replace all entries of the tag. A guarded write replaces only a version that it checked."""
+    spec = state.spec
+    assert spec is not None
+    tag = tag_name(spec.output)
+    for _ in range(RACES_MAX):
+        version, present = await tags.entries(tag) if spec.output_guard else (0, ())
+        try:
+            await _check_guard(tags, spec, _names_of(present), names)
+        except Refusal:
+            if await _has_written(tags, tag, spec.name):
+                return
+            raise
+        with suppress(Conflict):
+            await _replace_entries(tags, state, entries, version or None, session=spec.name)
+            return
+    raise Conflict(f"tag {tag}: other writes keep changing it")
+
+
+async def _check_guard(
+    tags: Tags, spec: JobSpec, removed: Collection[str], added: Sequence[str]
+) -> None:
+    """Raise Refusal if a write without a mode would erase rows that it must keep."""
+    if not (spec.output_guard and removed):
+        return
+    # The client has checked the earlier history, but an append may have followed since.
+    try:
+        latest = (await tags.history(tag_name(spec.output))).events[:1]
+    except (NoSuchTag, Denied):
+        latest = ()
+    has_appends = any(
+        event.what == APPEND and event.entries and adds_rows(event.summary) for event in latest
+    )
+    check_tag(spec.output_guard, removed, added, has_appends=has_appends)
+
+
+def _names_of(entries: Entries) -> list[str]:
+    return [file.name if file else "" for file in map(file_name, entries)]
 
 
 async def _has_written(tags: Tags, name: str, job: str) -> bool:
