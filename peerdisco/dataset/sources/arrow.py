@@ -22,7 +22,7 @@ from peerdisco.dataflow.texts.streams import peek
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, check_declared, declared_schema
-from peerdisco.dataset.sources.doubts import doubt_renamed_columns
+from peerdisco.dataset.sources.doubts import Doubts, doubt_renamed_columns
 from peerdisco.dataset.sources.drift import Drift, fingerprint_files
 from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.formats import FEATHER_1
@@ -46,13 +46,17 @@ def arrow_source(
     warn_of_geometries(source.name, map(mark_geoarrow, schemas), declared)
     warn_of_folders(source.name, files, schema.names)
 
-    def find_columns(cluster: Cluster, files: Sequence[File]) -> pa.Schema:
-        return _unite(source.name, declared, _read_schemas(cluster, source.name, files))
+    def find_doubts(files: Sequence[File], schemas: Sequence[pa.Schema]) -> Doubts:
+        columns = ((file.name, own.names) for file, own in zip(files, schemas, strict=True))
+        return doubt_renamed_columns(columns, declared)
 
-    columns = ((file.name, own.names) for file, own in zip(files, schemas, strict=True))
+    def find_columns(cluster: Cluster, files: Sequence[File]) -> tuple[pa.Schema, Doubts]:
+        current = _read_schemas(cluster, source.name, files)
+        return _unite(source.name, declared, current), find_doubts(files, current)
+
     return replace(
         source,
-        doubts=doubt_renamed_columns(columns, declared),
+        doubts=find_doubts(files, schemas),
         read=Read(decoding.tables, False, schema, declared=tuple(declared)),
         reader=arrow_tables,
         schema=schema,

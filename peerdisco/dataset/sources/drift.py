@@ -12,7 +12,9 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.dataset.sources.doubts import Doubt, Doubts
 from peerdisco.dataset.sources.files import File, list_files
+from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco_common.urls import FILE, file_path
 
@@ -28,28 +30,37 @@ class Drift:
     Attributes:
         schema: The columns that `read` found.
         fingerprints: Identify the files that `read` inspected.
-        find_columns: Returns the schema of a list of files, or None if they cannot be opened.
+        find_columns: Returns the schema of a list of files, or None if they cannot be opened, and
+            the doubts about renamed columns that the reader itself would not notice.
     """
 
     schema: pa.Schema
     fingerprints: frozenset[Hashable]
-    find_columns: Callable[[Cluster, Sequence[File]], pa.Schema | None]
+    find_columns: Callable[[Cluster, Sequence[File]], tuple[pa.Schema | None, Doubts]]
 
-    def describe(self, cluster: Cluster, inputs: Sequence[Input]) -> str:
-        """Describe how the inputs' columns have changed, or return "". Raises DoubtfulRows."""
+    def inspect(self, cluster: Cluster, inputs: Sequence[Input]) -> tuple[str, Doubts]:
+        """Return how the inputs' columns have changed, or "", and the doubts that this raises.
+
+        Raises DoubtfulRows.
+        """
         try:
             files = list_files(cluster, inputs)
             if not files or fingerprint_files(files) == self.fingerprints:
-                return ""
-            current = self.find_columns(cluster, files)
+                return "", {}
+            current, doubts = self.find_columns(cluster, files)
         except DoubtfulRows:
             raise
         except BadQuery as error:
-            return str(error)
+            return str(error), {}
         # The job reports this error, or skips the input under `max_failed_inputs`.
         except (BadInput, NotFound):
-            return ""
-        return "" if current is None else ", ".join(_differences(self.schema, current))
+            return "", {}
+        if current is None:
+            return "", {}
+        changes = ", ".join(_differences(self.schema, current))
+        old, new = lowercase_names(self.schema.names), lowercase_names(current.names)
+        doubt = Doubt(f"the columns have changed since read was called: {changes}. Call read again")
+        return changes, {**doubts, **dict.fromkeys(sorted(old - new) if new - old else (), doubt)}
 
 
 def fingerprint_files(files: Sequence[File]) -> frozenset[Hashable]:

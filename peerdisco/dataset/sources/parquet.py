@@ -23,7 +23,7 @@ from peerdisco.dataflow.columns.value_ranges import empty_columns
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, check_declared, declared_schema
-from peerdisco.dataset.sources.doubts import doubt_renamed_columns
+from peerdisco.dataset.sources.doubts import Doubts, doubt_renamed_columns
 from peerdisco.dataset.sources.drift import Drift, fingerprint_files
 from peerdisco.dataset.sources.far_times import Nanoseconds
 from peerdisco.dataset.sources.files import File, inspect_files, limit_read_ahead, warn_of_folders
@@ -52,9 +52,9 @@ def parquet_source(
     if source.stored is None:
         return source
 
-    def find_columns(cluster: Cluster, files: Sequence[File]) -> pa.Schema | None:
+    def find_columns(cluster: Cluster, files: Sequence[File]) -> tuple[pa.Schema | None, Doubts]:
         current = _with_columns(cluster, replace(source, stored=None), files, declared)
-        return None if current.stored is None else current.schema
+        return (None, {}) if current.stored is None else (current.schema, current.doubts)
 
     return replace(source, drift=Drift(source.schema, fingerprints, find_columns))
 

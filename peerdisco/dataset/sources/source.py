@@ -168,14 +168,16 @@ class Source:
         anchored = self.anchored_inputs
         inputs, listings = lister.pin(anchored) if lister else (pin_files(cluster, anchored), [])
         inputs = self.anchor.restore_names(cluster, self.inputs, inputs)
-        changes = self.drift.describe(cluster, inputs) if self.drift else ""
+        changes, doubts = self.drift.inspect(cluster, inputs) if self.drift else ("", {})
         if changes:
             warn(
                 f"the columns of {self.name} have changed since read was called: {changes}. This "
                 "dataset still has the earlier columns. Call read again"
             )
             listings = [replace(listing, changed_columns=changes) for listing in listings]
-        return replace(self, inputs=inputs, drift=None, listings=[*self.listings, *listings])
+        listings = [*self.listings, *listings]
+        doubts = {**self.doubts, **doubts}
+        return replace(self, inputs=inputs, drift=None, listings=listings, doubts=doubts)
 
     def with_statistics(self, cluster: Cluster, compared: Collection[str]) -> Source:
         """Return the source with statistics, including value ranges of the `compared` columns."""

@@ -9,7 +9,7 @@ import pytest
 pytest.importorskip("duckdb")
 
 import pyarrow as pa
-from pyarrow import parquet
+from pyarrow import feather, parquet
 
 from peerdisco import DDFS, BadInput, BadQuery, from_items, query, read
 from peerdisco.dataset.sources.csv import source as csv_source
@@ -262,3 +262,23 @@ def test_text_dates_can_be_the_keys_and_partitions_of_an_upsert(put, nodes):
 def test_the_way_of_pandas_to_say_that_there_is_no_header_is_refused(put):
     with pytest.raises(TypeError, match="pass header=False"):
         read(put("a.csv", "ann,Oslo\nbob,Rome\n"), header=None)
+
+
+@pytest.mark.filterwarnings("ignore:.*have changed since read was called")
+@pytest.mark.parametrize("suffix", ["parquet", "arrow"])
+def test_a_column_that_is_renamed_after_read_stops_the_queries_that_use_it(tmp_path, suffix):
+    def save(name, **columns):
+        write = parquet.write_table if suffix == "parquet" else feather.write_feather
+        write(pa.table(columns), tmp_path / f"{name}.{suffix}")
+
+    save("a", id=[1], amount=[10])
+    months = read(f"{tmp_path}/*.{suffix}")
+    save("b", id=[2], amount=[20], note=["added"])
+    assert 30 == first(months.agg(n="sum(amount)"))
+    save("b", id=[2], euros=[20])
+    with pytest.raises(BadQuery, match="has no column 'amount', but has 'euros'"):
+        first(months.agg(n="sum(amount)"))
+    save("a", id=[1], euros=[10])
+    with pytest.raises(BadQuery, match=r"'amount' is gone.*Call read again"):
+        first(months.agg(n="sum(amount)"))
+    assert 3 == first(months.agg(n="sum(id)"))

@@ -57,7 +57,7 @@ from peerdisco.dataset.sources.declared import (
     check_declared,
     declared_schema,
 )
-from peerdisco.dataset.sources.doubts import doubt_renamed_columns
+from peerdisco.dataset.sources.doubts import Doubts, doubt_renamed_columns
 from peerdisco.dataset.sources.drift import DoubtfulRows, Drift, fingerprint_files
 from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.formats import refuse_binary
@@ -182,10 +182,10 @@ def sampled_source(
         if column.spelling == TEXT and column.name not in kinds
     }
 
-    def find_columns(cluster: Cluster, files: Sequence[File]) -> pa.Schema:
+    def find_columns(cluster: Cluster, files: Sequence[File]) -> tuple[pa.Schema, Doubts]:
         current = _read_samples(cluster, source.name, files, read_sample)
         _check_footers(current, footer)
-        return _column_names(current)
+        return _column_names(current), {}
 
     return replace(
         source,
