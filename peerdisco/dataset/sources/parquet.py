@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import groupby, islice
 from operator import itemgetter
-from typing import Any
+from typing import Any, BinaryIO, cast
 
 import pyarrow as pa
 
@@ -168,7 +168,7 @@ def sample_bounds(peer: Peer, file: File, declared: Collection[str], name: str) 
     # The job reports a damaged or missing file, and fsspec's exceptions have no common base class.
     with suppress(Exception), file.open(LazyCluster(peer)) as content:
         limit_read_ahead(content)
-        group = metadata_of(content).row_group(0)
+        group = metadata_of(cast("BinaryIO", content)).row_group(0)
         chunks = map(group.column, range(group.num_columns))
         found = next(chunk.statistics for chunk in chunks if chunk.path_in_schema == name)
         return [found.min, found.max] if name not in declared else []
