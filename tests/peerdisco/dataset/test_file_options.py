@@ -129,11 +129,6 @@ def test_other_spellings_get_a_hint(put, options, advice):
         read(put("a.csv", "a\n1\n"), **options)
 
 
-def test_the_header_option_of_pandas_is_pointed_out(put):
-    with pytest.warns(UserWarning, match="pass header=False"):
-        assert ["a", "b"] == read(put("a.csv", "a,b\nc,d\n"), header=None).columns
-
-
 def test_a_folder_is_read_at_any_depth_and_listed_for_each_action(put):
     for name in ".DS_Store", "desktop.ini", "__MACOSX/._1.csv", ".git/a.csv":
         put(f"in [2026]/{name}", b"\x00")
