@@ -91,8 +91,8 @@ class CommandChecks:
         self._mentions_broken_pipe |= bool(_BROKEN_PIPE.search(self._stderr))
         self._has_withheld_lines |= bool(_WITHHELD.search(self._stderr))
 
-    def find_failed_writer(self) -> tuple[str, int] | None:
-        """Return the first command that has failed while it wrote into a pipe, with its status.
+    def find_failed_writers(self) -> Iterator[tuple[str, int]]:
+        """Yield each command that has failed while it wrote into a pipe, with its status.
 
         Some programs, such as Python, turn SIGPIPE into an error of their own. That is no failure.
         """
@@ -100,8 +100,7 @@ class CommandChecks:
         for number, status, has_reader in sorted(tuple(map(int, line.split())) for line in lines):
             if has_reader or not self._mentions_broken_pipe:
                 start, end = self._syntax.writers[number]
-                return self._line[start:end].strip(), status
-        return None
+                yield self._line[start:end].strip(), status
 
     def check_output(self) -> None:
         """Raise BadRecord if a `grep` that a script or `xargs` has started has withheld lines."""

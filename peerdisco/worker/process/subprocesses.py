@@ -153,7 +153,7 @@ def _run_piped(
             source = checks.check_input(source)
         process = start_shell(checks.script, variables, stderr=subprocess.PIPE, directory=directory)
         status, stderr_tail = yield from _exchange(process, source, checks)
-        failed_writer = checks.find_failed_writer()
+        failed_writer = next(checks.find_failed_writers(), None)
     if stderr_tail:
         for problem in filter(None, map(interpreter_problem, programs)):
             stderr_tail += (line_bytes := os.fsencode(f"{problem}\n"))

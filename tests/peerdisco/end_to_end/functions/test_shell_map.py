@@ -50,6 +50,21 @@ def test_output_and_exit_code_are_those_of_gnu_parallel(run, tmp_path, words):
     assert gnu.stderr.splitlines() == [line for line in lines if b"peerdisco:" not in line]
 
 
+def test_a_command_fails_if_an_earlier_command_of_its_pipe_fails(run):
+    lines = {
+        "(exit 3) | wc -l": 3,
+        "grep x absent | wc -l": 2,
+        "echo a | grep x | wc -l": 0,
+        "(false || true) | wc -l": 0,
+        "yes | head -n 1": 0,
+    }
+    branches = "".join(f"{number}) {line};; " for number, line in enumerate(lines))
+    done = run("-k", "--json", f"case {{}} in {branches}esac", ":::", *"01234")
+    outcomes = [json.loads(line) for line in done.stdout.splitlines()]
+    assert list(lines.values()) == [outcome["exit_code"] for outcome in outcomes]
+    assert "`(exit 3)` has exited with status 3 in its pipe" in outcomes[0]["stderr"]
+
+
 def test_outputs_come_as_commands_end_and_are_not_mixed(run):
     # The first command ends only after the second one's output could be printed.
     first = "until test -e 2; do sleep 0.1; done; sleep 1"
