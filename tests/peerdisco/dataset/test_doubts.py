@@ -133,6 +133,37 @@ def test_a_row_that_only_resembles_a_total_is_data(put, ending):
     assert 3 < read(put("a.csv", SHOPS + ending)).count(**HERE)
 
 
+@pytest.mark.parametrize(
+    ("ending", "footer"),
+    [
+        ("2026-01-01,All,70,3", 1),
+        (",Net total,70,", 1),
+        ("All,Total,70,9", 1),
+        (",,70,3", 1),
+        (",总计,70,3", 1),
+        (",Total,70,\n,Average,23.33,\n,Rows,3,", 3),
+        ("2026-01-01,All Saints,71,3", 0),
+        ("2026-01-01,east,70,9", 0),
+        ("2026-01-01,Total,25,3", 0),
+        (",Average,5,3", 0),
+    ],
+)
+def test_the_numbers_decide_if_a_label_only_hints_at_a_total(put, ending, footer):
+    rows = "".join(f"2026-01-01,s{n},{n},{2 + n // 20}\n" for n in (10, 20, 40))
+    put("a.csv", "day,shop,amount,price\n" + rows + ending)
+    if footer:
+        with pytest.raises(BadInput, match=f"Pass footer={footer} "):
+            read("a.csv")
+    else:
+        assert 4 == read("a.csv").count(**HERE)
+
+
+def test_the_margin_of_a_large_pivot_table_is_a_total(put):
+    rows = "".join(f"shop {n},2\n" for n in range(30_000))
+    with pytest.raises(BadInput, match="Pass footer=1"):
+        read(put("a.csv", f"shop,amount\n{rows}All,60000\n"))
+
+
 def test_a_footer_does_not_skip_the_data_of_a_file_without_a_total(put):
     put("a.csv", SHOPS + "Total,70\n")
     put("b.csv", SHOPS)

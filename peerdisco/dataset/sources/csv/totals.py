@@ -14,16 +14,24 @@ TAIL_ROWS = 1000
 """How much of a file's end is examined."""
 NOTES_MAX = 5
 """The number of notes that may follow a total."""
+LABEL_WORDS_MAX = 5
+"""A longer text is a sentence, and no label."""
 SUMMANDS_MIN = 3
-"""With fewer rows above it, a row without a clear label may equal their sum by chance."""
+"""With fewer rows above it, a row without a label may equal their sum by chance."""
+OUTWEIGHED_MIN = 50
+"""A number that exceeds the sum of this many rows may be a sum that includes earlier rows too."""
 ROUNDING = 0.005
 """The fraction by which a total may differ from the sum of the rounded values above it."""
 
 Fields = Sequence[str]
 
 _LABEL = re.compile(
-    r"((grand|sub)[ -]?)?total[es]?|totaal|sum|summ[ae]|gesamt(summe|ergebnis)?|итого|合[計计]"
+    r"((grand|sub)[ -]?)?total[est]?|totaal|sum|summ[ae]|gesamt(summe|ergebnis)?|insgesamt"
+    r"|celkem|toplam|yhteensä|összesen|итого|всего|[合总總総][計计]|합계"
 )
+_HINT = re.compile(rf"\b({_LABEL.pattern}|all|overall|razem)\b")
+"""A label with such a word marks a total only if the numbers agree. pandas writes `All`."""
+_STATISTIC = re.compile(r"average|avg|mean|median|count|rows|min(imum)?|max(imum)?")
 _NAMES = ("total", "sum")
 """The labels that may also be ordinary values, such as the name of a company or a word."""
 _NUMBER = re.compile(r"[$€£¥ ]*(-?)[$€£¥ ]*(\d[\d.,' ]*)[$€£¥% ]*")
@@ -43,10 +51,11 @@ def check_last_rows(file: str, rows: Sequence[Fields], *, is_end: bool = True) -
         n for n, row in enumerate(above) if "".join(map(_normalize, row[position:][:1])) == label
     ]
     group = above[repeats[-1] + 1 :] if repeats else above
-    is_labelled = bool(_LABEL.fullmatch(label))
+    is_labelled = bool(_LABEL.fullmatch(label)) and position == _list_words(last)[0]
     if repeats and not (is_end and is_labelled):
         return ""
-    if not _is_total(last, label, group or above):
+    is_total = _is_total if is_labelled else _has_sums
+    if not is_total(last, label, group or above):
         return ""
     return describe_footer(file, last, notes + 1, "a total")
 
@@ -83,41 +92,75 @@ def _find_candidate(rows: Sequence[Fields]) -> tuple[int, int, str] | None:
     Returns the number of notes, and the position and the text of the label.
     """
     for notes, row in enumerate(reversed(rows[-NOTES_MAX - 1 :])):
-        if not _is_note(row):
-            words = (n for n, text in enumerate(row) if text.strip() and _parse(text) is None)
-            position = next(words, 0)
-            label = _normalize(row[position])
-            is_candidate = not label or _LABEL.fullmatch(label) or label.startswith("total ")
-            return (notes, position, label) if is_candidate else None
+        if _is_note(row):
+            continue
+        labels = {position: _normalize(row[position]) for position in _list_words(row)}
+        for position, label in labels.items():
+            if not label or (len(label.split()) <= LABEL_WORDS_MAX and _HINT.search(label)):
+                return notes, position, label
+        if not labels:
+            gaps = (position for position, text in enumerate(row) if not text.strip())
+            return next(((notes, position, "") for position in gaps), None)
+        if not any(map(_STATISTIC.fullmatch, labels.values())):
+            return None
     return None
 
 
-def _is_total(row: Fields, label: str, group: Sequence[Fields]) -> bool:
-    """Return True if the numbers in a row may summarize those in the rows above it."""
-    columns = [[other[n] for other in group if n < len(other)] for n in range(len(row))]
-    numbers = [
+def _list_words(row: Fields) -> list[int]:
+    """Return the positions of the fields that are neither empty nor numbers."""
+    return [position for position, text in enumerate(row) if text.strip() and _parse(text) is None]
+
+
+def _list_columns(row: Fields, group: Sequence[Fields]) -> list[list[str]]:
+    return [[other[n] for other in group if n < len(other)] for n in range(len(row))]
+
+
+def _list_numbers(row: Fields, group: Sequence[Fields]) -> list[tuple[float, list[float]]]:
+    """Return each number in a row, with the numbers above it."""
+    return [
         (number, [value for value in map(_parse, column) if value is not None])
-        for text, column in zip(row, columns, strict=True)
+        for text, column in zip(row, _list_columns(row, group), strict=True)
         if (number := _parse(text)) is not None
     ]
-    if not _LABEL.fullmatch(label):  # Only the numbers can tell.
-        summed = [(own, values) for own, values in numbers if own and len(values) >= SUMMANDS_MIN]
-        exact = [math.isclose(own, sum(values)) for own, values in summed]
-        return bool(exact) and all(exact)
+
+
+def _has_sums(row: Fields, label: str, group: Sequence[Fields]) -> bool:
+    """Return True if the numbers alone show that a row without a clear label is a total."""
+    for number, values in _list_numbers(row, group):
+        summands = [value for value in values if value]
+        if len(summands) < SUMMANDS_MIN - bool(label) or _is_row_number(number, values):
+            continue
+        is_larger = len(summands) >= OUTWEIGHED_MIN and number > sum(map(abs, summands))
+        if is_larger or (number and math.isclose(number, sum(summands))):
+            return True
+    return False
+
+
+def _is_total(row: Fields, label: str, group: Sequence[Fields]) -> bool:
+    """Return True if the numbers in a row with a clear label may summarize those above it."""
+    numbers = _list_numbers(row, group)
     if not numbers or label not in _NAMES:
         return any(character.isdigit() for text in row for character in text)
+    numbers = [pair for pair in numbers if not _is_row_number(*pair)] or numbers
     if any(_summarizes(number, values) for number, values in numbers):
         return True
-    pairs = zip(row, columns, strict=True)
+    pairs = zip(row, _list_columns(row, group), strict=True)
     if any(not text.strip() and all(map(str.strip, column)) for text, column in pairs):
         return True
-    has_other_text = _count_filled(row) > len(numbers) + 1
+    has_other_text = len(_list_words(row)) > 1
     return not (has_other_text or all(_is_ordinary(*pair) for pair in numbers))
 
 
+def _is_row_number(number: float, values: Sequence[float]) -> bool:
+    return [*values, number] == list(range(1, len(values) + 2))
+
+
 def _summarizes(number: float, values: Sequence[float]) -> bool:
-    summaries = (sum(values), sum(values) / len(values)) if values else ()
-    return any(math.isclose(number, summary, rel_tol=ROUNDING) for summary in summaries)
+    """Return True for the sum of the values, or for their mean. A whole mean is likely chance."""
+    if values and math.isclose(number, sum(values), rel_tol=ROUNDING):
+        return True
+    is_fraction = bool(values) and not number.is_integer()
+    return is_fraction and math.isclose(number, sum(values) / len(values), rel_tol=ROUNDING)
 
 
 def _is_ordinary(number: float, values: Sequence[float]) -> bool:
