@@ -238,6 +238,7 @@ class BlockMaker:
     Args:
         store: Called once for each block or parcel that must be stored as a blob.
         values: The job's validated options.
+        check: Called with the pickles of each block before they are compressed. It may refuse them.
 
     Attributes:
         count: The number of items added so far.
@@ -245,9 +246,14 @@ class BlockMaker:
     """
 
     def __init__(
-        self, store: Store, values: Mapping[str, Any], sharer: Sharer | None = None
+        self,
+        store: Store,
+        values: Mapping[str, Any],
+        sharer: Sharer | None = None,
+        check: Callable[[Sequence[bytes]], None] | None = None,
     ) -> None:
         self._store = store
+        self._check = check
         self.values = values
         self.sharer = sharer or Sharer()
         self._stored: dict[bytes, str] = {}
@@ -489,8 +495,10 @@ class BlockMaker:
         if not self._groups:
             return
         places = [*self._common.values(), *self._table.values()]
+        small = [data for data in self._table.values() if isinstance(data, bytes)]
+        if self._check is not None:
+            self._check([*small, *(data for _, data in self._groups)])
         if not self._blocks and not self._named:
-            small = (data for data in self._table.values() if isinstance(data, bytes))
             self._named = b"".join(small)[:NAMED_BYTES_MAX]
         urls = tuple(dict.fromkeys(place for place in places if isinstance(place, str)))
         data = BlockContent(self._table, self._groups).encoded()

@@ -294,7 +294,7 @@ class ItemJob:
         else:
             sharer = calls.sharer
         self._warnings = sharer.by_value.warnings
-        maker = BlockMaker(self._store, values, sharer)
+        maker = BlockMaker(self._store, values, sharer, self._check_secrets)
         weak_maker = weakref.proxy(maker)  # a Map keeps this job, but must not keep its pickles
         self._libraries = lambda: libraries_of(weak_maker.imports(), values)
         return self, maker
@@ -459,7 +459,6 @@ class ItemJob:
         name = self.job.name
         self._show_warnings()
         self._tag_new_blobs()
-        self._check_secrets(block.data for block in blocks)
         try:
             self.outages.retry(lambda: self.job.cluster.add_items(name, self.count, blocks))
         except Refused as error:

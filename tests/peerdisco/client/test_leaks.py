@@ -9,7 +9,7 @@ from peerdisco import Job
 from peerdisco.client.errors import BadJob
 from peerdisco.client.leaks import check_secrets
 
-KEY = "made/up+key-0123456789abcdef"
+KEY = "made/up+key-aaaaaaaaaaaaaaaaaaaaaaaa"  # It is no longer visible once it is compressed.
 REFUSAL = r"contains the value of API_KEY.*secrets=\['API_KEY'\]"
 
 
