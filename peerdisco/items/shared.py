@@ -11,6 +11,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from peerdisco.items.parcels import Parcel, Part, Trailer, trailer_of
 from peerdisco.items.shared_changes import copy_frame
+from peerdisco.program.generators import refuse_shared_generator
 from peerdisco.program.pickling import Contents, new_pickler
 from peerdisco.program.survey import DEFINITIONS, has_data
 
@@ -49,6 +50,7 @@ class Shared:
     """The handle that `shared` returns. Functions and classes in the value are sent separately."""
 
     def __init__(self, value: object) -> None:
+        refuse_shared_generator(value)
         numbers: dict[int, int] = {}
         definitions: list[object] = []
         buffers: list[memoryview] = []

@@ -60,6 +60,12 @@ def refuse_bound_generator(function: object) -> None:
         raise _refusal("the function's object")
 
 
+def refuse_shared_generator(value: object) -> None:
+    """Raise CopiedGenerator if the value that many calls are to share is a generator."""
+    if _is_copied_generator(value):
+        raise _refusal("the shared value")
+
+
 def refuse_in_job(options: Mapping[str, Any], params: object) -> None:
     """Raise CopiedGenerator if a job's functions or its `params` would repeat random numbers."""
     if _is_copied_generator(params):

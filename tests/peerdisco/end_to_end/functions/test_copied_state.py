@@ -84,6 +84,11 @@ def test_a_generator_that_is_bound_to_the_function_is_refused(cluster, apply):
             apply(cluster, function)
 
 
+def test_a_generator_cannot_be_shared():
+    with pytest.raises(CopiedGenerator, match="the shared value is a random number generator"):
+        peerdisco.shared(DICE)
+
+
 def test_params_may_not_be_a_generator(cluster):
     with pytest.raises(BadJob, match="params is a random number generator"):
         Job(peer=cluster).run(input=["raw://a"], map=lambda _, dice: [], params=DICE)
