@@ -18,7 +18,7 @@ from peerdisco.dataset.writes.reloading import is_filtered_by_interval
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery, CommError
-from peerdisco.spec.table_changes import APPEND, REPLACE, REPLACING
+from peerdisco.spec.table_changes import REPLACE, REPLACING
 from peerdisco.spec.writing import output_guards, write_summaries
 from peerdisco.spec.writing.output_guards import parts_with_rows
 from peerdisco.spec.writing.write_target import WriteTarget
@@ -117,9 +117,9 @@ def _history_shows_append(cluster: Cluster, tag: str, rewrites: Collection[str])
             is_undeleted = True
         elif event.what == "delete" and not is_undeleted:
             return False
-        elif event.what == APPEND and event.entries and write_summaries.adds_rows(event.summary):
+        elif event.entries and write_summaries.adds_rows(event.what, event.summary):
             return True
-        elif event.what == REPLACE and not write_summaries.is_rewrite(event.summary):
+        elif event.what == REPLACE and not write_summaries.keeps_rows(event.summary):
             # The history does not name an inline job.
             is_rewrite = mark_of(event.job) in rewrites if event.job else bool(rewrites)
             if not is_rewrite:

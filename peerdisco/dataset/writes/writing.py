@@ -108,8 +108,14 @@ def _write_table(
     return write_parts(run, rows)
 
 
+def _reads_whole_table(listings: Sequence[Listing]) -> bool:
+    if not listings:
+        return False
+    return not parts_with_rows(frozenset.intersection(*(listing.unread for listing in listings)))
+
+
 def _write_parts(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
-    if not (request.is_mode_given or listings):
+    if not (request.is_mode_given or _reads_whole_table(listings)):
         guard = forgotten_mode.choose_guard(run.cluster, rows, request)
         request = dataclasses.replace(request, guard=guard)
     rows = add_partition_step(rows, request.partition_by)

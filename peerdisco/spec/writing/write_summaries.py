@@ -9,6 +9,7 @@ from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import APPEND, REPLACE_PARTITIONS, REPLACE_WHERE, UPSERT
 
 _REPLACED_PARTITIONS = "replaced partitions"
+_REPLACED_TABLE = "replaced the table"
 _DELETED = "deleted"
 _REWROTE = "rewrote the table"
 
@@ -30,17 +31,22 @@ def summarize_write(change: TableChange | None, written_rows: int | None) -> str
         return f"replaced {_rows(change.replaced_rows)} with {_rows(change.new_rows)}"
     if change.snapshot is not None:
         return f"{_REWROTE} with {_rows(written_rows)}"
-    return f"replaced the table with {_rows(written_rows)}" if written_rows else ""
+    return f"{_REPLACED_TABLE} with {_rows(written_rows)}" if written_rows else ""
 
 
-def adds_rows(summary: str) -> bool:
-    """Return True unless a write to a part of a table has only deleted or replaced partitions."""
-    return not summary.startswith((_REPLACED_PARTITIONS, _DELETED))
+def adds_rows(kind: str, summary: str) -> bool:
+    """Return True if a change in a tag's history has added rows to those that the table had.
+
+    `kind` is "append" unless the change has removed files, as an upsert may.
+    """
+    if summary.startswith((_REPLACED_PARTITIONS, _REPLACED_TABLE, _REWROTE, _DELETED)):
+        return False
+    return kind == APPEND or bool(summary)
 
 
-def is_rewrite(summary: str) -> bool:
-    """Return True if a write has replaced a table with rows that it computed from that table."""
-    return summary.startswith(_REWROTE)
+def keeps_rows(summary: str) -> bool:
+    """Return True if a write that has removed files may have kept the table's earlier rows."""
+    return summary.startswith((_REWROTE, _DELETED))
 
 
 def _rows(count: int | None) -> str:

@@ -131,3 +131,27 @@ def test_the_history_of_a_tag_shows_whether_it_has_added_rows(target):
     target.write(7, mode="replace_partitions", **BY_DAY)
     target.write(7, 8, **BY_DAY)
     assert target.days() == [7, 8]
+
+
+@pytest.mark.parametrize("target", ["tag"], indirect=True)
+def test_changes_that_rewrite_every_file_do_not_hide_added_rows(target):
+    target.write(1)
+    target.write(1, 2, mode="upsert", key="day")
+    with pytest.raises(BadQuery, match="appended"):
+        target.write(3)
+    target.write(1, mode="replace")
+    target.write(2, mode="append")
+    target.store(from_items([]), replace_where="day = 1")
+    with pytest.raises(BadQuery, match="appended"):
+        target.write(3)
+    assert target.days() == [2]
+
+
+@pytest.mark.parametrize("target", ["folder"], indirect=True)
+def test_reading_one_partition_is_not_reading_the_table(target):
+    target.write(1, 2, **BY_DAY)
+    first, second = (read(f"{target.url}day={day}") for day in (1, 2))
+    with pytest.raises(BadQuery, match="erase the partition day=2"):
+        target.store(first, **BY_DAY)
+    target.store(first.union(second).filter("day = 2"), **BY_DAY)
+    assert target.days() == [2]

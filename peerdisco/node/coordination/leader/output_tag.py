@@ -11,7 +11,7 @@ from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.parts.commit import list_written_blobs
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
-from peerdisco.spec.table_changes import APPEND, REPLACE, Misfit, Write
+from peerdisco.spec.table_changes import REPLACE, Misfit, Write
 from peerdisco.spec.writing.output_guards import Refusal, check_tag
 from peerdisco.spec.writing.write_summaries import adds_rows, summarize_write
 from peerdisco.spec.writing.written_output import PATHS, final_parts, part_names
@@ -147,9 +147,7 @@ async def _check_guard(
         latest = (await tags.history(tag_name(spec.output))).events[:1]
     except (NoSuchTag, Denied):
         latest = ()
-    has_appends = any(
-        event.what == APPEND and event.entries and adds_rows(event.summary) for event in latest
-    )
+    has_appends = any(event.entries and adds_rows(event.what, event.summary) for event in latest)
     check_tag(spec.output_guard, removed, added, has_appends=has_appends)
 
 
