@@ -46,9 +46,10 @@ from peerdisco.errors import BadQuery
 
 _COMPARES = re.compile(r"[<>=]|\b(IN|BETWEEN|DISTINCT)\b")
 _REMEDY = (
-    "Cast the column with ::date, ::timestamp or ::timestamptz to compare times, or with ::varchar "
-    "to compare text"
+    "Cast the column with ::date or ::timestamp to compare times, with ::timestamptz if they have "
+    "zones, or with ::varchar to compare text"
 )
+_AMOUNT = re.compile(r"-?[$€£¥] ?-?[\d.,]+|-?[\d.,]+ ?[$€£¥]")
 _LOWER_BOUNDS = {
     "COMPARE_GREATERTHANOREQUALTO": "right",
     "COMPARE_LESSTHAN": "right",
@@ -118,14 +119,23 @@ class _Checker:
             if source.sample_rows:
                 rows = self._call(source.sample_rows)
             elif source.sample_column and not any(name in folder for folder in rows):
-                if source.stored is not None and not source.stored_rows and not opens_parquet:
+                is_parquet = source.stored is not None and not source.stored_rows
+                if is_parquet and not (opens_parquet and _is_string(source.schema, name)):
                     continue
                 rows = ({name: value} for value in self._call(source.sample_column, name))
             values += _values_at(rows, (name, *keys))
         return [value for value in values if value is not None]
 
     def check_order(self, node: Node, column: _Column) -> None:
-        formats = list_formats(self.sample(column))
+        values = self.sample(column, opens_parquet=True)
+        is_json = any(origin.source.sample_rows for origin in column.find_origins())
+        if is_json and values and all(_AMOUNT.fullmatch(str(value)) for value in values):
+            raise BadQuery(
+                f"{node.step}: {column.name!r} contains strings such as {values[0]!r}, which would "
+                "be ordered as text, in which '9' follows '10'. Remove the currency with replace "
+                "and cast the rest to a number, or cast the column with ::varchar to order text"
+            )
+        formats = list_formats(values)
         if formats and not sort_as_text(formats):
             shapes = {(time.shape, time.zone, time.is_iso): text for time, text in formats.items()}
             examples = " and ".join(map(repr, list(shapes.values())[:2]))
@@ -165,6 +175,11 @@ class _Checker:
                 self.guards.add(
                     node, child, column.use, wrong=f"^(?:{DAY})", right=right, problem=problem
                 )
+
+
+def _is_string(schema: pa.Schema | None, name: str) -> bool:
+    kinds = (field.type for field in schema or () if field.name == name)
+    return any(pa.types.is_string(kind) or pa.types.is_large_string(kind) for kind in kinds)
 
 
 def _find_comparisons(node: Node, step: SqlStep) -> Iterator[_Comparison]:

@@ -313,3 +313,20 @@ def test_a_column_that_is_renamed_after_read_stops_the_queries_that_use_it(tmp_p
     with pytest.raises(BadQuery, match=r"'amount' is gone.*Call read again"):
         first(months.agg(n="sum(amount)"))
     assert 3 == first(months.agg(n="sum(id)"))
+
+
+def test_given_names_do_not_turn_a_header_into_a_row(put):
+    put("a.csv", "north,10\n")
+    put("b.csv", SHOPS)
+    with pytest.raises(BadInput, match=r"b\.csv begins with the names in header="):
+        read("*.csv", header=["Shop", "amount"])
+    assert 3 == read("b.csv", header=["shop", "amount"], skip=1).count(**HERE)
+    assert 4 == read("b.csv", header=["shop", "amount"], skip=0).count(**HERE)
+
+
+def test_amounts_in_json_are_not_ordered_as_text(put):
+    prices = read(put("a.jsonl", '{"price": "$9.00"}\n{"price": "$10.00"}\n'))
+    with pytest.raises(BadQuery, match="ordered as text"):
+        first(prices.agg(most="max(price)"))
+    assert 10 == first(prices.agg(most="max(replace(price, '$', '')::double)"))
+    assert "$9.00" == first(prices.agg(most="max(price::varchar)"))

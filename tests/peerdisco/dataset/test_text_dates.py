@@ -129,6 +129,15 @@ def test_another_format_after_the_sample_fails_the_query(tmp_path, monkeypatch):
     assert 3 == log.filter("t >= '2026-01-05'").count(runner="inline")
 
 
+def test_strings_in_parquet_are_ordered_only_in_an_iso_format(tmp_path):
+    days = {"us": ["9/1/2025", "10/1/2025"], "iso": ["2025-09-01", "2025-10-01"]}
+    parquet.write_table(pa.table(days), tmp_path / "a.parquet")
+    log = read(tmp_path / "a.parquet")
+    assert [{"last": "2025-10-01"}] == log.agg(last="max(iso)").take(1, runner="inline")
+    with pytest.raises(BadQuery, match="not their order in time"):
+        log.agg(last="max(us)").take(1, runner="inline")
+
+
 def test_strings_in_parquet_are_not_compared_with_another_format(tmp_path):
     parquet.write_table(pa.table({"t": ["2026-01-05T08:00:00"]}), tmp_path / "a.parquet")
     log = read(tmp_path / "a.parquet")

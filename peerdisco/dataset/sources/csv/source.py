@@ -340,6 +340,8 @@ def _read_sample(
     if options.get("header") is False:  # Only the number of columns is needed.
         texts = pa.schema(dict.fromkeys(number_columns(len(fields)), "string")).empty_table()
         return Sample(name, (parser.delimiter, skip), texts, False, (), ())
+    if "header" in options and "skip" not in options:
+        _check_given_names(name, fields, header_line, parser.delimiter)
     header = build_header(fields)
     rows_max = count_sample_rows(count)
     tables = [pa.schema(dict.fromkeys(header.names, "string")).empty_table()]
@@ -374,6 +376,17 @@ def _read_sample(
         footer_problem=footer_problem,
         is_exact=parser.is_output,
     )
+
+
+def _check_given_names(file: str, names: Sequence[str], first_line: str, delimiter: str) -> None:
+    """Raise DoubtfulRows if a file that is said to have no header begins with the given names."""
+    fields = [field.strip(' "').lower() for field in first_line.split(delimiter)]
+    if fields == [name.lower() for name in names]:
+        raise DoubtfulRows(
+            f"{file} begins with the names in header=[...], which would become a row. Leave out "
+            "header= for the files that have a header, and combine them with the others by union. "
+            "If that line is data, pass skip=0"
+        )
 
 
 def count_sample_rows(files: int, limit: int | None = None) -> int:
