@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from peerdisco import DDFS, Job, result_iterator
+from peerdisco import DDFS, BadInput, Job, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
 
@@ -215,8 +215,9 @@ def test_disco_programs_and_ddfs_see_each_others_blobs_by_name(old, tag, three, 
     urls = [replicas[0] for replicas in old.ask("GET", f"{tag}:both")["urls"]]
     assert [DDFS.blob_name(url) for url in urls] == ["key", "other", "key"]
     assert [old.pull(url) for url in urls] == [b"new", b"2", b"old"]
-    # With `update` a name that is there stands for what it named first, as in Disco.
-    ddfs.push(name, [(io.BytesIO(b"3"), "third"), (io.BytesIO(b"?"), "key")], update=True)
+    with pytest.raises(BadInput, match="does not begin with its contents"):
+        ddfs.push(name, [(io.BytesIO(b"3"), "third"), (io.BytesIO(b"?"), "key")], update=True)
+    ddfs.push(name, [(io.BytesIO(b"3"), "third"), (io.BytesIO(b"2"), "other")], update=True)
     assert len(old.ask("GET", f"{tag}:both")["urls"]) == 4
     kept = ddfs.save(f"{name}-job", [Path(__file__)])
     assert ddfs.save(f"{name}-job", [Path(__file__)], 600) == kept
