@@ -895,6 +895,7 @@ class Cluster:
         token: str | None = None,
         user: str = "",
         as_append: bool | None = None,
+        summary: str = "",
     ) -> TagView:
         """Replace all URLs in a tag atomically, and return the updated tag.
 
@@ -906,8 +907,10 @@ class Cluster:
             user: The owner to record if the tag is new. The default is the current user.
             as_append: Whether the history records the change as an append if no entry is removed.
                 The default is True if `if_version` names an existing version.
+            summary: A short description of the change, for the tag's history.
         """
-        change = Replace(urls=tuple(map(tuple, urls)), if_version=if_version, as_append=as_append)
+        entries = tuple(map(tuple, urls))
+        change = Replace(urls=entries, if_version=if_version, as_append=as_append, summary=summary)
         headers = self._change_headers(token) | user_header(user)
         return self.session.call("PUT", tag_path(name), TagView, value=change, headers=headers)
 

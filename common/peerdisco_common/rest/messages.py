@@ -583,11 +583,13 @@ class Replace(View, frozen=True, kw_only=True):
     Attributes:
         as_append: Whether the tag's history records the change as an append, provided that no entry
             is removed. The default is true if `if_version` names an existing version.
+        summary: A short description of the change, for the tag's history.
     """
 
     urls: tuple[tuple[str, ...], ...]
     if_version: int | None = None
     as_append: bool | None = None
+    summary: str = ""
 
 
 class Revert(View, frozen=True, kw_only=True, forbid_unknown_fields=True):

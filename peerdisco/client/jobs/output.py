@@ -31,6 +31,7 @@ from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parse_part_path
 from peerdisco.spec.writing.output_guards import APPENDED, Refusal, check_tag
 from peerdisco.spec.writing.table_folders import PARQUET, partition_folders
+from peerdisco.spec.writing.write_summaries import summarize_write
 from peerdisco.spec.writing.write_target import WriteTarget
 from peerdisco.spec.writing.written_output import (
     COMMIT,
@@ -190,6 +191,7 @@ def store_parts(
                 [*kept, *map(entry_of, blobs, added)],
                 if_version=version,
                 as_append=change is not None and change.mode != REPLACE,
+                summary=summarize_write(change, None),
             )
             return
         except Refused as refusal:

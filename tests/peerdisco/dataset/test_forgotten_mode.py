@@ -133,7 +133,7 @@ def test_the_history_of_a_tag_shows_whether_it_has_added_rows(target):
     assert target.days() == [7, 8]
 
 
-@pytest.mark.parametrize("target", ["tag"], indirect=True)
+@pytest.mark.parametrize("target", ["tag", "inline tag"], indirect=True)
 def test_changes_that_rewrite_every_file_do_not_hide_added_rows(target):
     target.write(1)
     target.write(1, 2, mode="upsert", key="day")

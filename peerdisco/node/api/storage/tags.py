@@ -196,6 +196,7 @@ class TagsApi:
                 op_id=caller.operation,
                 caller=storage_caller,
                 as_append=change.as_append,
+                summary=change.summary,
                 source=caller.run,
             )
             return await self._read_after_write(info, storage_caller)
