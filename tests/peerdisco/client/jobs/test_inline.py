@@ -192,10 +192,12 @@ def records_of(*values):
 @pytest.mark.quick
 def test_saving_json_converts_unsupported_types_to_the_closest_json_value(tmp_path):
     numpy = pytest.importorskip("numpy")
-    given = (numpy.arange(2), numpy.float32(0.5), {7}, Point(1), [math.nan], {b"a": 1, (1, 2): 2})
+    given = (numpy.arange(2), numpy.float32(0.5), {7}, Point(1), {b"a": 1, (1, 2): 2})
     records_of(*given).save(tmp_path / "a.jsonl")
     values = [json.loads(line)["value"] for line in (tmp_path / "a.jsonl").read_text().splitlines()]
-    assert [[0, 1], 0.5, [7], {"x": 1}, [None], {"a": 1, "(1, 2)": 2}] == values
+    assert [[0, 1], 0.5, [7], {"x": 1}, {"a": 1, "(1, 2)": 2}] == values
+    with pytest.raises(BadInput, match="nan, which JSON cannot hold"):
+        records_of([math.nan]).save(tmp_path / "b.jsonl")
 
 
 @pytest.mark.ci
