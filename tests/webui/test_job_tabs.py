@@ -200,7 +200,7 @@ async def test_a_job_that_has_written_a_tag_shows_that_tag(cluster, web):
     assert f'"{path}"' not in page
     assert "walrus,'=1" in await (await web.get(f"{path}?format=csv")).text()
     assert "key,value\nwalrus,=1\n" == await (await web.get(path)).text()
-    await eventually(web, "/data/zoo", "download the file unchanged")
+    await eventually(web, "/data/zoo", "stored whole is unchanged")
 
 
 async def test_refreshes_do_not_render_an_ended_job_again(retried, web, monkeypatch):

@@ -73,7 +73,7 @@ def test_an_iterator_that_comes_to_its_end_is_accepted():
     assert [("a", "b"), ("a", "c")] == run(reduce=reduce)
 
 
-def test_rows_that_a_quote_joins_are_a_warning_of_the_task(bench):
+def test_rows_that_a_quote_joins_fail_the_task(bench):
     functions = {"map_reader": csv_reader, "map": lambda row, params: row.items()}
-    (warning,) = bench.map(functions, bench.text('n\tsize\n1\t"big\n2\t7"\n')).warnings
-    assert "line 2: a quote joins 2 lines" in warning
+    error = bench.fail("map", functions, bench.text('n\tsize\n1\t"big\n2\t7"\n')).error
+    assert "line 2: a quote joins 2 lines" in error.message

@@ -56,6 +56,9 @@ async def test_a_minority_answers_requests_that_accept_stale_data():
 
 async def test_a_listing_says_which_partitions_did_not_respond():
     class Listing(Tags):
+        def check_listing(self, prefix):
+            assert not prefix
+
         async def list(self, prefix, *, after, limit, deleted):
             assert not deleted
             return TagPage(("a",), None, (7, 11))
