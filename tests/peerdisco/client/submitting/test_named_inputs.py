@@ -95,7 +95,7 @@ def test_one_file_under_three_names_is_split_as_each_reader_allows(inputs):
     job = run(pipeline=[("split", stage)])
     assert expected == totals(job)
     tasks = Counter(name for name, _ in job.result())
-    assert tasks["rows"] > 1 < tasks["lines"]
+    assert tasks["rows"] > 1 == tasks["lines"]  # Only the first part would have the header.
 
 
 def test_tags_and_results_keep_their_names_also_when_run_again(cluster, ddfs, inputs):
