@@ -1,6 +1,6 @@
 """Finds the strings, numbers and times in a job's functions and options.
 
-Warnings and errors use these constants to point out a specific value.
+If a restarted program makes another request, the error uses them to name the value that differs.
 
 Requests are compared by their hashes (`job_requests.py`). Constants only explain, so the list may
 be incomplete.
@@ -168,7 +168,7 @@ def _printable(text: str) -> str:
     return Mask.current.apply(text[:CHARACTERS_MAX].encode(errors="backslashreplace").decode())
 
 
-def name_constant(path: Path) -> str:
+def _name_constant(path: Path) -> str:
     """Format the end of the path that leads to a constant, such as `settings.started`."""
     names = [key for key in path if isinstance(key, str) and key != f"{_OURS}text"]
     own = list(takewhile(lambda name: not name.startswith(_OURS), reversed(names)))
@@ -188,7 +188,7 @@ def find_differences(before: Texts, now: Texts) -> list[tuple[str, str, str]]:
             equal = takewhile(lambda pair: pair[0] == pair[1], zip(old, text, strict=False))
             start = max(0, len(list(equal)) - CONTEXT_CHARACTERS)
             differences.setdefault(
-                (_excerpt(old, start), _excerpt(text, start)), name_constant(path)
+                (_excerpt(old, start), _excerpt(text, start)), _name_constant(path)
             )
     return [(name, old, new) for (old, new), name in differences.items()]
 

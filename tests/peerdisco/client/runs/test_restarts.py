@@ -190,10 +190,7 @@ def test_check_restart_names_the_dataset_value_that_differs(start, finish):
         rows.with_columns(day=peerdisco.run_time(), loaded_at=datetime.datetime.now()).take(1)
         """
     run = finish(start(source, check_restart=True))
-    first, second = run.stderr.split("runs again to check a restart")
-    assert first.count("warning") == 1
-    assert "loaded_at (CAST(" in first
-    assert "differences:\n  loaded_at\n    before: " in second
+    assert "differences:\n  loaded_at\n    before: " in run.stderr
     assert run.status == 1
 
 
