@@ -22,17 +22,6 @@ class UdpLibrary(enum.StrEnum):
     ASYNCIO = "asyncio"
 
 
-class LocalUsers(enum.StrEnum):
-    """Selects which users of the node's own machine may use the REST API without a token."""
-
-    OWN = "own"
-    """The user that runs the node, and root."""
-    ALL = "all"
-    """Every user of the machine, by configuration."""
-    STILL_ALL = "still all"
-    """Every user, because an earlier release created the data and no setting has changed it."""
-
-
 class DiscoClients(enum.StrEnum):
     """Which legacy Disco clients are served. Such clients cannot send a token."""
 
@@ -62,7 +51,8 @@ class NodeConfig:
         seeds: The addresses of the nodes through which to find the cluster.
         local: True to use the timings for a cluster on one machine instead of a network.
         task_memory_bytes: The memory that one task may use for records before it spills to disk.
-        local_users: The users that need no token on the loopback interface.
+        trusts_local_users: Whether no user needs a token on the loopback interface. Otherwise, that
+            applies only to root and to the user that runs the node.
         disco_clients: Whether Disco clients on other machines are served.
         local_token: The token for programs of the node's own user, or "" if there is none.
         record_memory_bytes: The limit on the sum of `task_memory_bytes` over all slots. It applies
@@ -96,7 +86,7 @@ class NodeConfig:
     local: bool = False
     task_memory_bytes: int = TASK_MEMORY_BYTES
     udp: UdpLibrary = UdpLibrary.AIOUDP
-    local_users: LocalUsers = LocalUsers.OWN
+    trusts_local_users: bool = False
     disco_clients: DiscoClients = DiscoClients.LOCAL
     local_token: str = field(default="", repr=False)
     record_memory_bytes: int = 1 << 50

@@ -20,7 +20,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from peerdisco.config import LocalUsers, NodeConfig
+from peerdisco.config import NodeConfig
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.node.api.cluster.cluster import ClusterApi
@@ -68,7 +68,7 @@ class WholeNode:
             http_port=http_port,
             slots=2,
             local=True,
-            local_users=LocalUsers.ALL,
+            trusts_local_users=True,
             seeds=(beside.node.config.advertise,) if beside else (),
         )
         self._secret = beside.node.identity.secret if beside else None

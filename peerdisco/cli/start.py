@@ -245,9 +245,9 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
 )
 @click.option(
     "--trust-local-users/--no-trust-local-users",
-    default=None,
+    default=False,
     help="Let every user of this machine use the node without a token, with the same rights as "
-    "the node's own user.  [default: no, except for data directories created by 0.1.0]",
+    "the node's own user.  [default: no]",
 )
 @click.option(
     "--disco-clients",

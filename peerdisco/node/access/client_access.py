@@ -13,10 +13,9 @@ from collections.abc import Callable, Sequence
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from peerdisco.config import LocalUsers, NodeConfig
-from peerdisco.machine import Disk, Machine
+from peerdisco.config import NodeConfig
+from peerdisco.machine import Machine
 from peerdisco.node.access.token_list import TokenEntry, TokenList
-from peerdisco.node.joining.identity import KEY_PATH
 from peerdisco.node.joining.joining import JOIN_PURPOSE
 from peerdisco.node.status.facts import FACTS_KEY, NodeFacts, facts_of, name_of
 from peerdisco.security.certificates import authority_certificate
@@ -48,7 +47,6 @@ they reject such tokens instead of granting full access."""
 ACCESS = {PURPOSE: Access.ADMIN, READ_PURPOSE: Access.READ}
 CLIENT_GRANT_LIFE_S = 30 * 86400.0
 SPARE_ADDRESSES_MAX = 2
-LOCAL_USERS_PATH = "local-users"
 
 
 class ClientAccess:
@@ -66,7 +64,7 @@ class ClientAccess:
     def is_open(self) -> bool:
         """True if everyone who can reach the client port may use it without a token."""
         config = self._config
-        return is_loopback(config.http_host) and config.local_users is not LocalUsers.OWN
+        return is_loopback(config.http_host) and config.trusts_local_users
 
     def policy(self) -> Policy:
         """Return the rules for who may use the client port.
@@ -218,55 +216,6 @@ def _find_open_port(member: Member) -> Address | None:
     except BadToken:
         return None
     return None if is_loopback(address[0]) else address
-
-
-async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:
-    """Return which users of this machine may use the node without a token.
-
-    `setting` decides if it is given, and otherwise the data directory does. Earlier releases
-    admitted every local user, and their data directories keep that behaviour. Call this before
-    anything else is written to the directory. An old directory is recognized by having a node key
-    but no `local-users` file.
-    """
-    if await disk.size(LOCAL_USERS_PATH) is None:
-        was_used = await disk.size(KEY_PATH) is not None
-        await _save(disk, LocalUsers.STILL_ALL if was_used else LocalUsers.OWN)
-    if setting is False:
-        await _save(disk, LocalUsers.OWN)
-    if setting:
-        return LocalUsers.ALL
-    is_open = (await disk.read(LOCAL_USERS_PATH)).decode(errors="replace") == LocalUsers.STILL_ALL
-    return LocalUsers.STILL_ALL if is_open else LocalUsers.OWN
-
-
-async def _save(disk: Disk, users: LocalUsers) -> None:
-    await disk.write(LOCAL_USERS_PATH, users.encode())
-
-
-def is_left_open(config: NodeConfig) -> bool:
-    """Return True if a node trusts all local users only because an earlier release did.
-
-    This means that the operator has not chosen whether to trust them.
-    """
-    return config.local_users is LocalUsers.STILL_ALL and is_loopback(config.http_host)
-
-
-def left_open(living: Sequence[Member]) -> tuple[str, ...]:
-    """Warn about nodes that let every user of their machine in without a token.
-
-    Returns a tuple that contains the warning, or () if there are no such nodes.
-
-    This concerns only nodes that have kept that behaviour from an earlier release.
-    """
-    names = [name_of(member) for member in living if _get_facts(member).left_open]
-    if not names:
-        return ()
-    warning = (
-        "Every user of these machines can run code as the node's user, as before the upgrade: "
-        f"{few(names)}. Restart the node with `--no-trust-local-users` to prevent this, or with "
-        "`--trust-local-users` to keep it."
-    )
-    return (warning,)
 
 
 def open_to_network(living: Sequence[Member]) -> tuple[str, ...]:

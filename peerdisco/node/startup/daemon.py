@@ -29,7 +29,6 @@ from peerdisco.config import (
     LOOPBACK,
     VIA,
     DiscoClients,
-    LocalUsers,
     NodeConfig,
     UdpLibrary,
 )
@@ -66,7 +65,6 @@ from peerdisco.host.processes.deployer import host_deployer
 from peerdisco.host.service_manager import ServiceManager
 from peerdisco.host.worker_user import worker_user
 from peerdisco.machine import CorruptStore, Machine, Setting
-from peerdisco.node.access.client_access import local_users
 from peerdisco.node.joining.adoption import finish_adoption
 from peerdisco.node.joining.forgotten import read_forgotten
 from peerdisco.node.joining.seed_joiner import known_addresses
@@ -150,7 +148,7 @@ class Options:
     zone: str = ""
     settings: tuple[str, ...] = ()
     udp: str = UdpLibrary.AIOUDP
-    trust_local_users: bool | None = None
+    trust_local_users: bool = False
     disco_clients: str = "local"
     worker_user: str = ""
     log_level: str = "info"
@@ -247,10 +245,9 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
 
     stop_signals = _StopSignals(_get_current_task().cancel)
     try:
-        users = await local_users(machine.disk, options.trust_local_users)
-        _check_worker_user(options, users)
+        _check_worker_user(options)
         others = await _wait_for_network(machine, options, invitation)
-        config = replace(_build_config(root, options, invitation, others), local_users=users)
+        config = _build_config(root, options, invitation, others)
         await accept_invitation(invitation, machine, config)
         if _must_detect_address(options) and not config.local:
             find_host = partial(own_host, first=config.advertise[0], saved=others)
@@ -352,6 +349,7 @@ def _build_config(
         names=(*advertised, *list_machine_names(), *(host for host, _ in invitation.seeds)),
         http_host=http[0] if http else LOOPBACK,
         http_port=http_port,
+        trusts_local_users=options.trust_local_users,
         policy=options.policy,
         stores=options.stores and not is_ephemeral,
         is_ephemeral=is_ephemeral,
@@ -377,7 +375,7 @@ def _is_ephemeral(options: Options) -> bool:
     return bool(options.ephemeral or options.exit_when_idle or options.exit_after)
 
 
-def _check_worker_user(options: Options, users: LocalUsers) -> None:
+def _check_worker_user(options: Options) -> None:
     """Check that the `--worker-user` account cannot use the REST API without a token.
 
     Raises ConfigurationError if it can.
@@ -386,7 +384,7 @@ def _check_worker_user(options: Options, users: LocalUsers) -> None:
     """
     if not options.worker_user:
         return
-    if users is not LocalUsers.OWN:
+    if options.trust_local_users:
         raise ConfigurationError(
             "--worker-user has no effect on a node that trusts all users of its machine: add "
             "--no-trust-local-users"

@@ -23,7 +23,6 @@ from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 from peerdisco.machine import Machine
-from peerdisco.node.access.client_access import local_users
 from peerdisco.node.coordination.errors import JobUnreachable
 from peerdisco.node.coordination.ports import STORAGE_ERRORS
 from peerdisco.node.node import Node
@@ -136,8 +135,6 @@ class Embedded:
             peer_port=peer_port,
             http_port=http_port,
             local=True,
-            # This marks the directory as private, also for a daemon that takes it over.
-            local_users=await local_users(machine.disk, None),
         )
         config = configure_capacity(config, None, **read_embedded_options())
         loop = asyncio.get_running_loop()

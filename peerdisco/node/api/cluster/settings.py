@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from aiohttp import web
 
-from peerdisco.config import LocalUsers, NodeConfig
+from peerdisco.config import NodeConfig
 from peerdisco.machine import Machine, Setting
 from peerdisco.node.startup.settings import Number, describe_settings
 from peerdisco_common.addresses import format_address
@@ -71,6 +71,6 @@ class SettingsApi:
             "slots": config.slots,
             "memory": config.memory_bytes,
             "gpus": len(config.gpus),
-            "trust-local-users": config.local_users is not LocalUsers.OWN,
+            "trust-local-users": config.trusts_local_users,
         }
         return replace(option, value=chosen.get(option.name)) if option.value is None else option

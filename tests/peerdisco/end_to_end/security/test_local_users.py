@@ -25,7 +25,7 @@ from peerdisco.node.startup.embedded import start_temporary
 from peerdisco_common.addresses import Address
 from tests.peerdisco.end_to_end.conftest import ForkedDaemon, forked_daemons
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root
-from tests.released.nodes import RELEASE, NoHistory, environment, take_out, unpack
+from tests.released.nodes import unpack
 
 if TYPE_CHECKING:
     from tests.peerdisco.end_to_end.conftest import CommandLine, Nodes
@@ -52,15 +52,6 @@ def ask(
         status = connection.getresponse().status
     connection.close()
     return status
-
-
-def page(node: DaemonProcess) -> str:
-    """The page that a browser of the same user shows."""
-    connection = http.client.HTTPConnection(*address_of(node), timeout=10)
-    connection.request("GET", "/", headers={"Accept": "text/html"})
-    text = connection.getresponse().read().decode()
-    connection.close()
-    return text
 
 
 def address_of(node: DaemonProcess) -> Address:
@@ -146,44 +137,20 @@ def test_one_option_admits_all_users(nodes: Nodes, peerdisco: CommandLine) -> No
     assert [] == peerdisco.json("status", peer=node.http)["facts"]["notices"]
 
 
+@pytest.mark.ci
 @needs_root
-def test_a_node_of_the_first_release_still_admits_all_users_and_says_so(
-    nodes: Nodes, peerdisco: CommandLine, until: Until, tmp_path: Path
+@pytest.mark.parametrize("stored_setting", [None, "still all"])
+def test_a_data_directory_of_the_first_release_admits_no_other_users(
+    nodes: Nodes, until: Until, tmp_path: Path, stored_setting: str | None
 ) -> None:
     with tarfile.open(ARCHIVE) as archive:
         unpack(archive, tmp_path)
+    if stored_setting:  # Releases up to 0.10.0 have added this file.
+        (tmp_path / "n1" / "local-users").write_text(stored_setting)
     node = nodes("n1", wait=False)
-    for _ in range(2):
-        until(lambda: is_node(address_of(node)), "the node answers")
-        assert 200 == ask(address_of(node), "/api/v1/status")
-        (notice,) = peerdisco.json("status", peer=node.http)["facts"]["notices"]
-        assert "--no-trust-local-users" in notice
-        assert notice in peerdisco("status", peer=node.http).stdout
-        node.stop()
-        node.start()
-    node.stop()
-    closed = nodes("n1", "--no-trust-local-users", wait=False)
-    until(lambda: is_node(address_of(closed)), "the node answers")
-    assert 401 == ask(address_of(closed), "/api/v1/status")
-    assert [] == peerdisco.json("status", peer=closed.http)["facts"]["notices"]
-
-
-@needs_root
-def test_an_upgrade_excludes_no_user_and_the_page_says_so(nodes: Nodes, tmp_path: Path) -> None:
-    try:
-        source = take_out(RELEASE, tmp_path / "source")
-    except NoHistory as reason:
-        pytest.skip(str(reason))
-    node = DaemonProcess(tmp_path, "old")
-    with pytest.MonkeyPatch.context() as patch:
-        for name, value in environment(source).items():
-            patch.setenv(name, value)
-        node.start()
-    node.wait_ready()
-    node.stop()
-    node = nodes("old")
-    assert 200 == ask(address_of(node), "/api/v1/members")
-    assert "<code>--no-trust-local-users</code>" in page(node)
+    until(lambda: is_node(address_of(node)), "the node answers")
+    assert 200 == ask(address_of(node), "/api/v1/status", user=0)
+    assert 401 == ask(address_of(node), "/api/v1/status")
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from dataclasses import replace
 import aiohttp
 import pytest
 
-from peerdisco.config import DiscoClients, LocalUsers
+from peerdisco.config import DiscoClients
 from peerdisco.host.free_ports import free_ports
 from peerdisco.node.access.client_access import ClientAccess, open_to_network
 from peerdisco.node.api.client_ports import serve_client_ports
@@ -33,7 +33,7 @@ async def ports(whole_node, disco_clients):
         listen_host=None,
         advertise=(NETWORK, 1),
         disco_clients=disco_clients,
-        local_users=LocalUsers.OWN,
+        trusts_local_users=False,
     )
     access = ClientAccess(node._machine, config, node.identity.secret, node.access.tokens)
     listening = serve_client_ports(node.api, config, [NETWORK], access, None)
