@@ -174,3 +174,12 @@ def test_unambiguous_idioms_of_other_libraries_work_and_others_get_hints(tmp_pat
         rows.sort("2025", ascending=False)
     with pytest.raises(TypeError, match="named in SQL"):
         rows["2025"]
+
+
+@pytest.mark.ci
+@KNOWN_OR_LEARNT
+def test_a_result_is_false_if_it_has_no_rows(rows):
+    assert not rows.filter("x > 99").collect(**HERE)
+    assert not rows.filter("x > 99").head(**HERE)
+    assert (found := rows.filter("x > 20").collect(**HERE))
+    assert not found.head(0)
