@@ -83,7 +83,7 @@ _BINARY = Content(
 
 
 def format_from_name(name: str) -> str:
-    """Return the format that a file's extensions stand for, or "" if there is none."""
+    """Return the format of a file's last known extension, or "" if there is none."""
     path = urlsplit(name).path if name.startswith(WEB) else name
     extensions = path.rpartition("/")[2].lower().split(".")[:0:-1]
     candidates = [
@@ -93,8 +93,6 @@ def format_from_name(name: str) -> str:
         if extension in FORMATS[file_format]
         if index == 0 or file_format not in (ARROW, EXCEL)  # These are not read compressed.
     ]
-    # Prefer other extensions, because earlier releases read app.log.json as text.
-    candidates.sort(key=lambda file_format: file_format == "json")
     candidates += [FALLBACKS[extension] for extension in extensions if extension in FALLBACKS]
     return candidates[0] if candidates else ""
 

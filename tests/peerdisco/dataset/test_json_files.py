@@ -113,3 +113,11 @@ def test_the_format_json_is_advised_only_to_a_file_that_lacks_it(tmp_path):
         with pytest.raises(BadRow) as refusal:
             rows(read(tmp_path / name))
         assert (name == "a.jsonl") == ("the format 'json'" in str(refusal.value))
+
+
+@pytest.mark.ci
+def test_the_last_known_extension_decides_the_format(tmp_path):
+    for name in ("app.log.json", "app.json.log"):
+        (tmp_path / name).write_text(LINES)
+    assert ROWS == rows(read(tmp_path / "app.log.json"))
+    assert LINES.splitlines() == rows(read(tmp_path / "app.json.log"))
