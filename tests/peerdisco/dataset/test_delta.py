@@ -216,33 +216,27 @@ def ids_of(dataset):
 
 @pytest.mark.ci
 @pytest.mark.filterwarnings("ignore:.*leaves out the columns")
-@pytest.mark.parametrize(("file_format", "has_checkpoint"), [(None, False), ("parquet", True)])
+@pytest.mark.parametrize("file_format", [None, "parquet"])
 @pytest.mark.parametrize(
     "source", ["a=x%20y", "a=x%20y/b=0/", "a=x*", "*=x*/*/*.parquet", "a=x*/**/*.parquet"]
 )
-def test_files_are_read_directly_only_while_the_log_agrees(
-    orders, source, file_format, has_checkpoint, monkeypatch
-):
-    source = f"{orders}/{source}"
-    with monkeypatch.context() as patch:
-        patch.setitem(sys.modules, "deltalake", None)
-        earlier = read(source, file_format)
-        assert [1, 2] == ids_of(earlier)
-    DeltaTable(orders).delete("id = 1")
-    if has_checkpoint:
-        DeltaTable(orders).create_checkpoint()
-        (orders / f"_delta_log/{0:020}.json").unlink()
-    assert [3] == ids_of(read(orders / "a=z"))
-    for attempt in (
-        lambda: ids_of(earlier),
-        lambda: earlier.take(1, runner="inline"),
-        lambda: read(source, file_format),
-        lambda: read([orders / "a=z", source], file_format),
-    ):
+def test_the_files_of_a_table_are_refused(orders, source, file_format, monkeypatch):
+    monkeypatch.setitem(sys.modules, "deltalake", None)
+    for sources in (f"{orders}/{source}", [orders / "a=z", f"{orders}/{source}"]):
         with pytest.raises(BadInput, match=BYPASS):
-            attempt()
-    DeltaTable(orders).vacuum(0, dry_run=False, enforce_retention_duration=False)
-    assert [2] == ids_of(earlier)
+            read(sources, file_format)
+
+
+@pytest.mark.quick
+def test_files_that_become_a_table_after_read_are_refused(tmp_path):
+    (tmp_path / "Xy").mkdir()
+    parquet.write_table(pa.table({"id": [1]}), tmp_path / "Xy/data.parquet")
+    files = read(f"{tmp_path}/*/*.parquet")
+    assert [1] == ids_of(files)
+    create(tmp_path, [field("id")], "timestampNtz")
+    for action in (lambda: ids_of(files), lambda: files.take(1, runner="inline")):
+        with pytest.raises(BadInput, match=BYPASS):
+            action()
 
 
 @pytest.mark.quick
@@ -273,42 +267,6 @@ def test_one_named_file_and_other_contents_of_a_table_can_be_read(orders):
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize(
-    ("number", "deleted", "reason"), [(None, [0], "rows of .* are deleted"), (1, [], "other names")]
-)
-def test_deletion_vectors_and_renamed_columns_need_the_log(tmp_path, number, deleted, reason):
-    create(tmp_path, [field("id", "long", number)], "deletionVectors")
-    (tmp_path / "Xy").mkdir()
-    parquet.write_table(pa.table({"id": [1, 2]}), tmp_path / "Xy/data.parquet")
-    add(tmp_path, "Xy/data.parquet", deleted)
-    with pytest.raises(BadInput, match=reason):
-        read(f"{tmp_path}/*/*.parquet")
-
-
-@pytest.mark.quick
-@pytest.mark.parametrize(
-    ("feature", "last_id", "reason"),
-    [("teleportation", "1", "uses teleportation"), ("columnMapping", "2", "were dropped")],
-)
-def test_unknown_features_and_dropped_columns_need_the_log(tmp_path, feature, last_id, reason):
-    column = field("c1", "long", 1)
-    create(tmp_path, [column], feature, (), "name", **{"delta.columnMapping.maxColumnId": last_id})
-    parquet.write_table(pa.table({"c1": [1], "c2": [2]}), tmp_path / "data.parquet")
-    add(tmp_path, "data.parquet")
-    with pytest.raises(BadInput, match=reason):
-        read(f"{tmp_path}/*.parquet")
-
-
-@pytest.mark.quick
-def test_a_pattern_warns_of_partition_columns_that_only_the_log_has(tmp_path):
-    create(tmp_path, [field("id"), field("shop", "string")], "timestampNtz", ["shop"])
-    parquet.write_table(pa.table({"id": [1]}), tmp_path / "data.parquet")
-    add(tmp_path, "data.parquet", shop="north")
-    with pytest.warns(UserWarning, match="partition columns shop"):
-        read(f"{tmp_path}/*.parquet")
-
-
-@pytest.mark.quick
 def test_a_pattern_warns_if_the_log_cannot_be_listed(tmp_path, monkeypatch):
     from fsspec.implementations.memory import MemoryFileSystem
 
@@ -329,20 +287,6 @@ def test_a_pattern_warns_if_the_log_cannot_be_listed(tmp_path, monkeypatch):
 
 
 @pytest.mark.quick
-def test_sidecars_count_and_incomplete_checkpoints_do_not(tmp_path):
-    log = tmp_path / "_delta_log"
-    (log / "_sidecars").mkdir(parents=True)
-    parquet.write_table(pa.table({"add": [{"path": "new.parquet"}]}), log / "_sidecars/s.parquet")
-    (log / f"{7:020}.checkpoint.3a0d-65cd.json").write_text('{"sidecar": {"path": "s.parquet"}}')
-    (log / f"{8:020}.checkpoint.{1:010}.{2:010}.parquet").touch()
-    for name in ("old", "new"):
-        parquet.write_table(pa.table({"id": [1]}), tmp_path / f"{name}.parquet")
-    assert [1] == ids_of(read(f"{tmp_path}/n*.parquet"))
-    with pytest.raises(BadInput, match=r"old\.parquet is not in its current version"):
-        read(f"{tmp_path}/*.parquet")
-
-
-@pytest.mark.quick
 @pytest.mark.parametrize("source", ["a=1/", "a=1/**/*.parquet", "**/*.parquet"])
 def test_an_object_store_is_not_asked_about_each_partition(tmp_path, monkeypatch, source):
     from fsspec.implementations.memory import MemoryFileSystem
@@ -359,7 +303,7 @@ def test_an_object_store_is_not_asked_about_each_partition(tmp_path, monkeypatch
     monkeypatch.setattr(
         MemoryFileSystem, "isdir", lambda self, path: asked.append(path) or isdir(self, path)
     )
-    with pytest.raises(BadInput, match="Delta table memory://lake/t: a=1/b=39/"):
+    with pytest.raises(BadInput, match="Delta table memory://lake/t,"):
         read(f"memory://lake/t/{source}")
     assert sum(path.endswith("_delta_log") for path in asked) <= 3
 

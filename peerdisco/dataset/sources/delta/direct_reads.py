@@ -1,14 +1,12 @@
-"""Refuses to read a Delta table's Parquet files directly if that would give wrong rows.
+"""Refuses to read a Delta table's Parquet files directly.
 
-A file within a table must be one of the table's current files, and the log must not change its rows
-or column names. That is true of a table that only receives appends. A single file that the user has
-named is always read.
+Only the log knows which files and rows are current, and what the columns are called. A single file
+that the user has named is always read.
 """
 
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -21,7 +19,6 @@ from peerdisco.client.jobs.inputs import Input, find_inputs
 from peerdisco.client.jobs.output import is_external
 from peerdisco.client.runs.current import read_recorded
 from peerdisco.client.warnings import warn
-from peerdisco.dataset.sources.delta.current_files import read_current_files
 from peerdisco.dataset.sources.delta.log import LOG_FOLDER, has_log
 from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, list_locations
 from peerdisco.dataset.sources.listing import Lister
@@ -40,7 +37,7 @@ _RANDOM_PREFIX = re.compile(r"[0-9A-Za-z]{2}")
 
 @dataclass(frozen=True)
 class CheckedSource(Source):
-    """A Parquet source that checks its files against any Delta log before each action.
+    """A Parquet source that checks before each action that its files are not in a Delta table.
 
     The check is repeated because each action lists the files again.
 
@@ -65,7 +62,7 @@ class CheckedSource(Source):
 
 
 def check_direct_read(source: Source, files: Sequence[File]) -> Source:
-    """Raise BadInput if reading these Parquet files would contradict a Delta table's log.
+    """Raise BadInput if these Parquet files are within a Delta table.
 
     The returned source repeats this check before each later action.
     """
@@ -87,23 +84,17 @@ def _check_files(given: Sequence[Input], places: Iterable[Input]) -> None:
 
 
 def _find_problem(given: Sequence[Input], names: Sequence[str]) -> str:
-    """Return a message for the first conflict between the files and a Delta log, or ""."""
+    """Return an error message if any of the files is within a Delta table, or else ""."""
     folders = {name.rpartition("/")[0] for name in names}
     roots = _find_tables(given, {root for folder in folders for root in _possible_roots(folder)})
-    paths = defaultdict(list)
-    for name in names if roots else ():
-        root = name
-        while root and root not in roots:
-            root = root.rpartition("/")[0]
-        if root:
-            paths[root].append(name.removeprefix(f"{root}/"))
-    for root, selected in paths.items():
-        if reason := _compare_with_log(root, selected):
-            return (
-                f"these Parquet files bypass the log of the Delta table {shown(root)}: {reason}. "
-                f"Call read({shown(root)!r}) without a format, and select rows with filter"
-            )
-    return ""
+    if not roots:
+        return ""
+    table = shown(min(roots))
+    return (
+        f"these Parquet files bypass the log of the Delta table {table}, so they may contain "
+        f"deleted or outdated rows. Call read({table!r}) without a format, and select rows with "
+        "filter"
+    )
 
 
 def _possible_roots(folder: str) -> Iterator[str]:
@@ -167,28 +158,3 @@ def _has_remote_log(folder: str) -> bool | None:
         system, path = locate(folder)
         return bool(system.isdir(f"{path.rstrip('/')}/{LOG_FOLDER}"))
     return None
-
-
-def _compare_with_log(root: str, paths: Sequence[str]) -> str:
-    """Return the reason why a table's files must not be read directly, or ""."""
-    try:
-        current = read_current_files(root)
-    except Exception as error:  # This includes the errors of fsspec and of a damaged log.
-        return f"the log cannot be read ({type(error).__name__}: {error})"
-    if current.unknown_features:
-        return f"it uses {' and '.join(current.unknown_features)}"
-    for path in paths:
-        if path not in current.deletions:
-            return f"{path} is not in its current version, so its rows may be deleted or outdated"
-        if current.deletions[path]:
-            return f"some rows of {path} are deleted"
-    if current.renames_columns:
-        return "its columns have other names in the files"
-    if current.has_dropped_columns:
-        return "the files may still contain columns that were dropped"
-    if current.partition_columns and any("=" not in path for path in paths):
-        warn(
-            f"only the log of the Delta table {shown(root)} has the values of its partition "
-            f"columns {', '.join(current.partition_columns)}. Call read({shown(root)!r}) instead"
-        )
-    return ""

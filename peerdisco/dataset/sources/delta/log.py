@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib import import_module
@@ -89,17 +89,11 @@ def _local_path(location: str) -> str:
     return file_path(location) if location.startswith(FILE) else location
 
 
-def list_unknown_features(reader_version: int, features: Iterable[str] | None) -> list[str]:
-    """Return the reader features that a Delta table requires and peerdisco does not support."""
-    unknown = sorted(set(features or ()) - READER_FEATURES)
-    if reader_version > READER_VERSION_MAX:
-        unknown.append(f"reader version {reader_version}")
-    return unknown
-
-
 def _check_protocol(table: Any) -> None:
     protocol = table.protocol()
-    unknown = list_unknown_features(protocol.min_reader_version, protocol.reader_features)
+    unknown = sorted(set(protocol.reader_features or ()) - READER_FEATURES)
+    if protocol.min_reader_version > READER_VERSION_MAX:
+        unknown.append(f"reader version {protocol.min_reader_version}")
     if _VARIANT.search(table.schema().to_json()):
         unknown.append("a variant column")
     if unknown:
