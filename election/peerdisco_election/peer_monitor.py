@@ -6,12 +6,15 @@ groups in which it leads that node. The receiver compares the digest with the gr
 follows the sender. If they differ, the sender transmits the full list (`LedGroups`) over the
 ordered link.
 
-There are two timeouts, each one election timeout long:
+There are three timeouts. The first two are one election timeout long:
 
 - A leader's node sends no matching *heartbeat*. Its groups then start elections. Other messages do
   not count, because they do not show that the node still leads.
 - A follower's node sends *no message at all*. It then no longer counts towards the leader's check
   that a quorum is reachable.
+- A follower's node sends *no response over the link*, with the same effect. Only the link carries
+  the log, so a leader whose TCP is blocked steps down although its datagrams are answered. An idle
+  link is tested with a heartbeat, so this happens before the leader has anything to commit.
 
 `driver/groups.py` reports who leads each group, and acts on the timeouts. This module is pure.
 """
@@ -24,6 +27,13 @@ from hashlib import blake2b
 
 from peerdisco_election.config import RaftConfig
 from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatResponse
+
+LINK_TIMEOUTS = 6
+"""A follower's node must respond over the link within this many election timeouts."""
+LINK_IDLE_TIMEOUTS = 2
+"""After this many election timeouts without such a response, heartbeats use the link too."""
+LINK_BYTES_PER_S_MIN = 128 << 10
+"""The wait is long enough to send any frame at this speed, so that a slow link still commits."""
 
 
 def digest(groups: Iterable[tuple[str, int]]) -> int:
@@ -63,6 +73,7 @@ class PeerState:
         heard_at: When the peer's last message of any kind arrived.
         heartbeat_at: When the peer last sent a heartbeat with a matching digest, or became a
             leader.
+        link_due_at: When the peer becomes silent unless it responds over the link.
         hinted_at: When the last sign of the peer's failure arrived, or None if it was withdrawn.
         generation: How many times the peer has started, according to its latest heartbeat.
         led: The groups in which this node leads the peer, and must therefore send heartbeats.
@@ -74,6 +85,7 @@ class PeerState:
 
     heard_at: float
     heartbeat_at: float
+    link_due_at: float = 0.0
     hinted_at: float | None = None
     generation: int = 0
     led: GroupSet = field(default_factory=GroupSet)
@@ -111,7 +123,7 @@ class DueEvents:
 
     Attributes:
         heartbeats: Each peer that needs a heartbeat, with True if it should also go over TCP.
-        silent: Followers' nodes that have sent no message for an election timeout.
+        silent: Followers' nodes that have sent no message, or no response over the link, in time.
         missing: Leaders' nodes that have sent no matching heartbeat for an election timeout.
     """
 
@@ -126,6 +138,7 @@ class PeerMonitor:
     def __init__(self, generation: int, config: RaftConfig) -> None:
         self._generation = generation
         self._config = config
+        self._link_timeout = LINK_TIMEOUTS * config.election_timeout
         self._peers: dict[str, PeerState] = {}
         self._roles: dict[str, GroupRole] = {}
         self._number = 0
@@ -183,6 +196,7 @@ class PeerMonitor:
             state = self._peers.setdefault(peer, PeerState(heard_at=now, heartbeat_at=now))
             if not state.led.groups:
                 state.heard_at = now
+                state.link_due_at = now + self._link_timeout
                 state.silent = False
             state.led.add(group, hashed)
         if role.followed is not None:
@@ -198,7 +212,7 @@ class PeerMonitor:
         times = [] if self._heartbeat_at is None else [self._heartbeat_at]
         for state in self._peers.values():
             if state.led.groups and not state.silent:
-                times.append(state.heard_at + timeout)
+                times.append(self._find_silence_time(state))
             if state.followed.groups:
                 times.append(state.missing_since + timeout)
         return min(times, default=None)
@@ -209,7 +223,7 @@ class PeerMonitor:
         silent = []
         missing = []
         for peer, state in self._peers.items():
-            if state.led.groups and not state.silent and now >= state.heard_at + timeout:
+            if state.led.groups and not state.silent and now >= self._find_silence_time(state):
                 state.silent = True
                 silent.append(peer)
             if state.followed.groups and now >= state.missing_since + timeout:
@@ -218,11 +232,15 @@ class PeerMonitor:
                 missing.append(peer)
         return DueEvents(self._due_heartbeats(now), tuple(silent), tuple(missing))
 
+    def _find_silence_time(self, state: PeerState) -> float:
+        return min(state.heard_at + self._config.election_timeout, state.link_due_at)
+
     def on_stall(self, seconds: float) -> None:
         """Extend all peers' timeouts by `seconds`, during which we could not read messages."""
         for state in self._peers.values():
             state.heard_at += seconds
             state.heartbeat_at += seconds
+            state.link_due_at += seconds
 
     def heartbeat(self, peer: str) -> NodeHeartbeat:
         state = self._peers[peer]
@@ -238,15 +256,26 @@ class PeerMonitor:
             state.awaits_response = False
         return response.agreed
 
-    def note_message(self, peer: str, now: float) -> bool:
-        """Record that a message came from `peer`. Returns True if the peer had timed out before."""
+    def note_frame_sent(self, peer: str, size: int, now: float) -> None:
+        """Allow `peer` enough time to receive a frame of `size` bytes before it must respond."""
+        state = self._peers.get(peer)
+        if state is not None and not state.silent:
+            state.link_due_at = max(state.link_due_at, now + size / LINK_BYTES_PER_S_MIN)
+
+    def note_message(self, peer: str, now: float, *, proves_link: bool = False) -> bool:
+        """Record that a message came from `peer`. Returns True if this ends the peer's silence.
+
+        Only a response over the link proves that the link works in both directions.
+        """
         state = self._peers.get(peer)
         if state is None:
             return False
         state.heard_at = now
+        if proves_link:
+            state.link_due_at = max(state.link_due_at, now + self._link_timeout)
         was_silent = state.silent
-        state.silent = False
-        return was_silent
+        state.silent = was_silent and now >= state.link_due_at
+        return was_silent and not state.silent
 
     def on_heartbeat(
         self, peer: str, heartbeat: NodeHeartbeat, now: float
@@ -314,9 +343,11 @@ class PeerMonitor:
         self._heartbeat_at = now + self._config.heartbeat_interval
         self._number += 1
         due = []
+        response_s = self._link_timeout - LINK_IDLE_TIMEOUTS * self._config.election_timeout
         for peer, state in self._peers.items():
             if state.led.groups:
                 # After a missing response the link is used too, in case datagrams are lost.
-                due.append((peer, state.awaits_response))
+                is_link_idle = state.link_due_at - now <= response_s
+                due.append((peer, state.awaits_response or is_link_idle))
                 state.awaits_response = True
         return tuple(due)

@@ -63,6 +63,7 @@ class Net:
         self.starts: dict[str, int] = {}
         self.handlers: dict[str, Callable[[str, Address, bytes], None]] = {}
         self.blocked: dict[tuple[str, str], None] = {}
+        self.blocked_links: set[tuple[str, str]] = set()
         self.datagrams_lost = False
         self._tasks: asyncio.TaskGroup | None = None
 
@@ -144,7 +145,8 @@ class _Port:
 
     def send(self, peer, frame):
         net = self._net
-        if self._me in net.nodes and net.reaches(self._me, peer):
+        is_blocked = (self._me, peer) in net.blocked_links
+        if self._me in net.nodes and net.reaches(self._me, peer) and not is_blocked:
             asyncio.get_running_loop().call_soon(net.nodes[peer].receive, self._me, frame)
         return True
 

@@ -142,6 +142,31 @@ async def test_no_election_happens_while_all_is_well(make_net, lost):
         assert groups["c"].is_leader
 
 
+@pytest.mark.parametrize("links", ["ca cb", "ac bc"])
+async def test_an_idle_leader_steps_down_if_only_its_datagrams_arrive(make_net, links):
+    """Regression: it kept its quorum, and could commit nothing."""
+    net = make_net()
+    async with net.running("abc"):
+        groups = await net.form("abc")
+        await groups["c"].propose(b"x", timeout=9)
+        net.blocked_links = set(map(tuple, links.split()))
+        await net.until(lambda: groups["a"].is_leader or groups["b"].is_leader)
+        assert not groups["c"].is_leader
+        assert 2 == await (await net.leader(groups)).propose(b"y", timeout=9)
+
+
+async def test_a_leader_outlasts_the_blocked_link_of_one_follower(make_net):
+    net = make_net(election_timeout=1.0)
+    async with net.running("abc"):
+        groups = await net.form("abc")
+        net.blocked_links = {("c", "a"), ("a", "c")}
+        await asyncio.sleep(20)
+        await groups["c"].propose(b"x", timeout=9)
+        net.blocked_links = set()
+        await net.until(lambda: net.machines["a", "g"].words == [b"x"])
+        assert [1, 1, 1] == [group.term for group in groups.values()]
+
+
 async def test_followers_notice_that_a_restarted_leader_no_longer_leads(make_net):
     """Nobody told its followers; its node sends no more heartbeats, or lists what it leads."""
     net = make_net()

@@ -72,6 +72,17 @@ def test_a_silent_peer_is_reported_once_and_when_it_is_heard_again():
     assert ("b",) == monitor.tick(4.2).silent
 
 
+@pytest.mark.parametrize(("frame_bytes", "silent_at"), [(100, 6), (4 << 20, 32)])
+def test_datagrams_do_not_make_up_for_a_link_without_responses(frame_bytes, silent_at):
+    """A large frame on a slow link is no failure."""
+    monitor = leading()
+    monitor.note_frame_sent("b", frame_bytes, 0.0)
+    for now in range(40):
+        assert not monitor.note_message("b", now)
+        assert bool(monitor.tick(now).silent) == (now == silent_at)
+    assert monitor.note_message("b", 40, proves_link=True)
+
+
 def test_missing_heartbeats_are_reported_despite_other_messages():
     """It may be alive and lead no more."""
     monitor = following()

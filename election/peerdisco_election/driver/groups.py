@@ -20,7 +20,7 @@ import logging
 import random
 import zlib
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
 from peerdisco_common.codec import BadMessage, decode, encode
@@ -36,6 +36,7 @@ from peerdisco_election.log import Recovered
 from peerdisco_election.membership import configuration
 from peerdisco_election.messages import (
     Append,
+    AppendResponse,
     Datagram,
     Envelope,
     Frame,
@@ -48,7 +49,9 @@ from peerdisco_election.messages import (
     PairMessage,
     Recovery,
     SnapshotChunk,
+    SnapshotResponse,
     VoteRequest,
+    VoteResponse,
 )
 from peerdisco_election.peer_monitor import GroupRole, PeerMonitor
 from peerdisco_election.recovery import describe
@@ -69,6 +72,10 @@ TURN_PROPOSALS = 1024
 G = TypeVar("G")
 
 Part = Envelope | NodeHeartbeat | NodeHeartbeatResponse | LedGroups
+
+Response = (
+    NodeHeartbeatResponse | AppendResponse | HeartbeatResponse | SnapshotResponse | VoteResponse
+)
 
 PART_BYTES = 96
 """Approximate size of a message without its data."""
@@ -327,7 +334,9 @@ class Groups:
             self._receive(peer, frame, now)
         self._flush(now)
         self._update_monitor()
-        self.counters.full_links += self._outbox.flush()
+        self.counters.full_links += self._outbox.flush(
+            lambda peer, size: self._monitor.note_frame_sent(peer, size, now)
+        )
         self._excuse_stall(self.now() - now)
         self._schedule_wake_up()
 
@@ -388,7 +397,7 @@ class Groups:
             self.counters.bad_frames += 1
             logger.debug("event=bad_frame peer=%s error=%s", peer, error)
             return
-        self._note_message(peer, now)
+        self._note_message(peer, now, proves_link=any(map(_is_response, parts)))
         for part in parts:
             match part:
                 case Envelope():
@@ -424,8 +433,8 @@ class Groups:
 
     # Heartbeats between nodes.
 
-    def _note_message(self, peer: str, now: float) -> None:
-        if self._monitor.note_message(peer, now):
+    def _note_message(self, peer: str, now: float, *, proves_link: bool = False) -> None:
+        if self._monitor.note_message(peer, now, proves_link=proves_link):
             for group in self._led_with(peer):
                 group.on_peer_heard(peer)
             self._wake_up.set()  # the timer must watch for the peer's silence again
@@ -600,14 +609,19 @@ class Outbox:
     def add(self, peer: str, part: Part) -> None:
         self._parts.setdefault(peer, []).append(part)
 
-    def flush(self) -> int:
-        """Send all queued Raft messages, and return the number of batches that were dropped."""
+    def flush(self, on_sent: Callable[[str, int], None]) -> int:
+        """Send all queued Raft messages, and return the number of frames that were dropped.
+
+        `on_sent` receives the peer and the size of each frame.
+        """
         parts = self._parts
         self._parts = {}
         dropped = 0
         for peer, queued in parts.items():
             for frame in self._frames(queued):
-                dropped += not self._links.send(peer, encode(frame))
+                data = encode(frame)
+                dropped += not self._links.send(peer, data)
+                on_sent(peer, len(data))
         return dropped
 
     def _frames(self, parts: list[Part]) -> list[Frame]:
@@ -623,6 +637,10 @@ class Outbox:
             batch.append(part)
             size += part_size
         return [*frames, Frame(tuple(batch))]
+
+
+def _is_response(part: Part) -> bool:
+    return isinstance(part.message if isinstance(part, Envelope) else part, Response)
 
 
 def _size_of(part: Part) -> int:

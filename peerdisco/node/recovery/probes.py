@@ -79,10 +79,6 @@ class Probes:
                 self._announce(self._collect_findings())
                 await asyncio.sleep(ROUND_S - TIMEOUT_S)
 
-    def is_unreached(self, peer: str) -> bool:
-        """Return True if this node keeps failing to reach a peer over TCP."""
-        return peer in self._announced.unreached
-
     def announce_failed_store(self) -> None:
         """Tell the other nodes that this node is stopping because of its disk."""
         self._announce(Findings(disk=STOPPED))
