@@ -27,6 +27,7 @@ from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.rules import is_at_risk
+from peerdisco_dht.repair.silence import SilentPeers
 
 logger = logging.getLogger(__name__)
 
@@ -86,8 +87,9 @@ class MissingCopies:
         news: An event that is set after each search for other copies of the lost blobs.
     """
 
-    def __init__(self, context: StorageContext, blob_store: BlobStore) -> None:
+    def __init__(self, context: StorageContext, blob_store: BlobStore, peers: SilentPeers) -> None:
         self._context = context
+        self._peers = peers
         self._blob_store = blob_store
         self._lost: dict[str, LostCopy] = {}
         self._unasked: dict[NodeId, None] = {}
@@ -163,7 +165,9 @@ class MissingCopies:
         """Ask the live nodes to scan. A node that is down scans when it starts."""
         nodes = [node for node in self._context.members.alive() if node in self._unasked]
         self._unasked = {}
-        responses = await ask_all(nodes, lambda node: self._context.call(node, SCAN, NOTHING))
+        responses = await self._peers.ask_all(
+            nodes, lambda node: self._context.call(node, SCAN, NOTHING)
+        )
         self._unasked |= {node: None for node in nodes if isinstance(responses[node], Exception)}
 
     async def _find_copies(self, blobs: Sequence[str]) -> None:
@@ -217,7 +221,7 @@ class MissingCopies:
             for node in nodes:
                 if node != self._context.me:
                     blobs_by_node.setdefault(node, []).append(blob)
-        responses = await ask_all(
+        responses = await self._peers.ask_all(
             list(blobs_by_node),
             lambda node: self._context.call(
                 node, CHECK, CheckRequest(tuple(blobs_by_node[node]), report_only)

@@ -45,7 +45,6 @@ from peerdisco_dht.blobs.messages import (
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.context import StorageContext
-from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.kademlia.service import Kademlia
 from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
@@ -55,6 +54,7 @@ from peerdisco_dht.repair.excess import ExcessCopies
 from peerdisco_dht.repair.file_check import FileCheck
 from peerdisco_dht.repair.missing import CHECK, MissingCopies
 from peerdisco_dht.repair.rules import Action, Check, Remedy, View
+from peerdisco_dht.repair.silence import SilentPeers
 
 logger = logging.getLogger(__name__)
 
@@ -92,7 +92,10 @@ class Repair:
         replica_sets: ReplicaSets,
         kademlia: Kademlia | None,
     ) -> None:
-        self.missing = MissingCopies(context, blob_store)
+        self._peers = SilentPeers(context)
+        # A peer whose disk hangs still responds to checks, which must not end its silence here.
+        self._receivers = SilentPeers(context)
+        self.missing = MissingCopies(context, blob_store, self._peers)
         self.sent_bytes = 0
         self._context = context
         self._blob_store = blob_store
@@ -309,7 +312,7 @@ class Repair:
             except OSError as error:  # this node's own disk or index has failed
                 logger.warning(f"event=repair_failed {blob=} {error=}")
                 self._poll_later(blob)
-        await ask_all(
+        await self._peers.ask_all(
             list(news), lambda node: self._context.call(node, CHECK, CheckRequest((*news[node],)))
         )
 
@@ -321,7 +324,7 @@ class Repair:
             for node in self._list_other_replicas(blob, row):
                 holds.setdefault(node, []).append(hold)
         alive = self._context.members.alive()
-        replies = await ask_all(
+        replies = await self._peers.ask_all(
             [node for node in holds if node in alive],
             lambda node: self._sender.hold(node, holds[node]),
         )
@@ -416,7 +419,7 @@ class Repair:
         """Send the backlog's transfers, one after the other, until cancelled."""
         while True:
             if (transfer := self._backlog.take()) is not None:
-                self._finish_transfer(transfer, await self._send(transfer))
+                self._finish_transfer(transfer, await self._send_unless_silent(transfer))
                 continue
             if self._backlog.dropped:  # a scan finds the dropped transfers again
                 self._backlog.dropped = False
@@ -434,6 +437,20 @@ class Repair:
             await set_within(self._has_work, retry_s)
         else:
             await self._has_work.wait()
+
+    async def _send_unless_silent(self, transfer: Transfer) -> Stored:
+        """Send a copy, but never let an unresponsive receiver occupy all sending tasks."""
+
+        async def send(_: NodeId) -> Stored:
+            if (stored := await self._send(transfer)).copy is Copy.FAILED:
+                raise OSError(stored.reason)
+            return stored
+
+        try:
+            return await self._receivers.call(transfer.node, send)
+        except OSError as error:
+            await asyncio.sleep(0)  # A whole backlog may fail without any I/O.
+            return Stored(Copy.FAILED, reason=str(error))
 
     async def _send(self, transfer: Transfer) -> Stored:
         row = self._blob_store.row(transfer.blob)
