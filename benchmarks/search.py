@@ -3,8 +3,8 @@
     make bench NAME=search                       everything, about 10 minutes
     make bench NAME=search ARGS="--size 0.02"    a quick run
 
-The benchmark needs `wget`, and `apt-get` unless you pass `--pages`. The last line of output is a
-JSON object with these figures:
+The benchmark needs `w3lib`, `selectolax` and `wget`, and `apt-get` unless you pass `--pages`. The
+last line of output is a JSON object with these figures:
 
     wrong_queries    The queries, out of 200, whose pages differ from those of SQLite's FTS5, in an
                      index that was built without a failure or in one built with a node killed.

@@ -5,23 +5,24 @@
     python search.py --serve 8080                    serve a search page for the current index
 
 A page matches if it contains every word and every quoted phrase. BM25 ranks the pages.
+The program and the nodes need two more libraries: `pip install w3lib selectolax`.
 """
 
 import argparse
 import asyncio
-import codecs
 import re
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from html import escape, unescape
+from html import escape
 from math import log
 from pathlib import Path
 from typing import Any, BinaryIO
 from unicodedata import category, normalize
 
 from aiohttp import web
+from selectolax.lexbor import LexborHTMLParser
+from w3lib.encoding import html_to_unicode
 
 from peerdisco import DDFS, Job, Lookup, increment_counter
 from peerdisco.functions import warc_reader
@@ -31,26 +32,6 @@ MANUAL = sorted(Path(__file__).resolve().parents[1].glob("docs/*.md"))
 COLUMNS = ["word", "url", "title", "score", "positions"]
 MARKS = "".join(mark for mark in map(chr, range(0xFE00)) if category(mark).startswith("M"))
 WORD = re.compile(rf"\w[\w{MARKS}]*")  # \w alone would split Hindi words at their vowel signs.
-MARKUP = re.compile(
-    r"""<!(?=--) .*? (?:-->|\Z)
-    | <(script|style) (?=[\s>]) (?![^<>]*/>) .*? (?:</\1[^>]*>?|\Z)
-    | <title (?:\s[^<>]*)? > (?P<title>[^<]*)
-    | <[a-z/!?] (?: =\s*"[^"]*"? | =\s*'[^']*'? | [^>] )*+ >?""",
-    re.DOTALL | re.IGNORECASE | re.VERBOSE,
-)
-"""Unclosed markup extends to the page's end. `html.parser` can take quadratic time for it."""
-CHARSETS = {
-    **dict.fromkeys(("ascii", "iso8859-1"), "cp1252"),
-    **dict.fromkeys(("windows-874", "dos-874", "tis-620", "iso8859-11"), "cp874"),
-    **dict.fromkeys(("shift_jis", "windows-31j"), "cp932"),
-    **dict.fromkeys(("gb2312", "gbk"), "gb18030"),
-    **dict.fromkeys(("euc_kr", "windows-949"), "cp949"),
-    **dict.fromkeys(("idna", "punycode"), "utf-8"),  # These are slow, and meant for host names.
-    "iso8859-9": "cp1254",
-    "iso-8859-8-i": "iso8859-8",
-    "big5": "big5hkscs",
-}
-"""The labels that mean another encoding on the web than in Python."""
 Pairs = Iterator[tuple[str, Any]]
 
 
@@ -58,40 +39,14 @@ class Page:
     """The title and the visible text of an HTML or plain-text record."""
 
     def __init__(self, record: dict[str, Any]) -> None:
-        kind = record["content_type"].lower()
-        text, titles = decode(record["payload"], kind), []
-
-        def remove_markup(match: re.Match[str]) -> str:
-            if match["title"]:
-                titles.append(unescape(match["title"]))
-            return f" {match['title'] or ''} "
-
-        if "html" in kind:
-            text = re.sub(r"&#\d{20,}", " ", text)  # `unescape` raises for a huge number.
-            text = unescape(MARKUP.sub(remove_markup, text))
-        self.text = text
-        self.title = " ".join("".join(titles[:1]).split())[:200].encode(errors="replace").decode()
-
-
-def decode(content: bytes, content_type: str) -> str:
-    """Decode a page as a browser does: by its byte order mark, its header or its own label."""
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return content.decode("utf-16", "replace")
-    tags = str(re.findall(rb"<(?:meta|\?xml)[^>]*", content[:4096].lower()))
-    tags = tags.replace("utf-16", "utf-8")  # A label that is legible as ASCII is not in UTF-16.
-    labels = re.findall(r"(?:charset|encoding) ?=\W*(?:x-)?([\w-]+)", f"{content_type} {tags}")
-    for label in () if content.startswith(codecs.BOM_UTF8) else labels:
-        with suppress(LookupError, UnicodeError):
-            name = codecs.lookup(CHARSETS.get(label, label)).name
-            if name == "utf-8":
-                break
-            return content.decode(CHARSETS.get(name, name), "replace")
-    text = content.decode("utf-8-sig", "surrogateescape")  # Other bytes are usually Windows-1252.
-    return re.sub("[\udc80-\udcff]+", decode_stray_bytes, text)
-
-
-def decode_stray_bytes(match: re.Match[str]) -> str:
-    return match[0].encode(errors="surrogateescape").decode("cp1252", "replace")
+        _, self.text = html_to_unicode(record["content_type"], record["payload"])
+        self.title = ""
+        if "html" in record["content_type"].lower():
+            tree = LexborHTMLParser(self.text)
+            tree.strip_tags(["script", "style", "iframe"])
+            self.text = tree.text(separator=" ")
+            if title := tree.css_first("title"):
+                self.title = " ".join(title.text().split())[:200]
 
 
 def split_words(text: str) -> list[str]:

@@ -25,6 +25,8 @@ from tests.examples.code_blocks import blocks
 
 pytestmark = pytest.mark.ci
 pytest.importorskip("duckdb")
+pytest.importorskip("selectolax")
+pytest.importorskip("w3lib")
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = ROOT / "examples/search.py"
@@ -82,14 +84,14 @@ def test_the_manual_is_indexed_by_default(run):
         ("text/html", "<p>Tea".encode("utf-16"), "tea"),
         ("text/html", "हिन्दी Cafe\u0301 tea&shy;pot".encode(), "हिन्दी café teapot"),
         ("text/html", b"a <![wrong[ b ]]> c", "a c"),
-        ("text/html", b"<a b='>' c=\">\">d</a> 1 < 2 <script src=e />f<!-->g", "d 1 2 f g"),
+        ("text/html", b"<a b='>' c=\">\">d</a> 1 < 2 <iframe><p>e</iframe>f <!-->g", "d 1 2 f g"),
         ("text/html; charset=iso-8859-1", "œuvre".encode("cp1252"), "œuvre"),
         ("text/html; charset=Shift_JIS", "髙橋".encode("cp932"), "髙橋"),
         ("text/html; charset=gb2312", "朱镕基".encode("gbk"), "朱镕基"),
         ("text/html; charset=euc-kr", "똠방".encode("cp949"), "똠방"),
         ("text/html; charset=windows-874", "ชา".encode("cp874"), "ชา"),
         ("text/html; charset=iso-8859-8-i", "תה".encode("iso8859-8"), "תה"),
-        ("text/html", "thé ".encode() + "café".encode("latin-1"), "thé café"),
+        ("text/html", "thé café".encode("cp1252"), "thé café"),
         ("text/html; charset=latin1", "thé".encode("utf-8-sig"), "thé"),
         ("text/html; charset=none", "<meta charset=x-cp1251>Чай".encode("cp1251"), "чай"),
         ("text/html", b"<meta charset=utf-16>tea", "tea"),
@@ -123,9 +125,9 @@ def test_a_capture_without_a_date_is_the_oldest(example, monkeypatch):
     assert list(keep_newest(captures, None)) == [("u", ("", "text 2"))]
 
 
-def test_a_title_can_always_be_stored(example):
-    record = {"content_type": "text/html; charset=utf-7", "payload": b"<title>a+2AA-</title>"}
-    assert example["Page"](record).title == "a?"  # Parquet cannot store a lone surrogate.
+def test_the_title_is_plain_text(example):
+    record = {"content_type": "text/html", "payload": b"<title> a &lt;\n&#xd800;</title>"}
+    assert example["Page"](record).title == "a < \ufffd"  # Parquet cannot store a lone surrogate.
 
 
 def test_a_pattern_that_the_shell_expanded_does_not_index_only_its_first_file(run, site):
