@@ -17,7 +17,7 @@ from contextlib import suppress
 from copy import copy
 from http.client import HTTPResponse, HTTPSConnection
 from ssl import SSLContext
-from typing import Any, cast
+from typing import cast
 from urllib.parse import unquote, unquote_to_bytes, urlsplit
 from urllib.request import Request
 
@@ -57,16 +57,14 @@ def choose_proxy(url: str, proxies: Mapping[str, str]) -> str:
     return proxy if "://" in proxy else f"http://{proxy}"
 
 
-def encode_login(login: str) -> list[str]:
-    """Return the `Authorization` headers to try for the `user:password` of a URL.
+def encode_login(login: str) -> str:
+    """Return the `Authorization` header for the `user:password` of a URL.
 
-    The first has the URL's own bytes, as curl sends them. Some servers expect Latin-1 instead.
+    The header contains the URL's own bytes, as curl sends them.
     """
     user, _, password = login.partition(":")
-    pairs = [unquote_to_bytes(f"{user}:{password}")]
-    with suppress(UnicodeError):
-        pairs.append(pairs[0].decode().encode("latin-1"))
-    return [f"Basic {base64.b64encode(pair).decode()}" for pair in dict.fromkeys(pairs)]
+    credentials = unquote_to_bytes(f"{user}:{password}")
+    return f"Basic {base64.b64encode(credentials).decode()}"
 
 
 class _Logins(urllib.request.BaseHandler):
@@ -78,7 +76,7 @@ class _Logins(urllib.request.BaseHandler):
     handler_order = 0  # The other handlers use the host's name.
 
     def __init__(self) -> None:
-        self._by_origin: dict[tuple[str, str], list[str]] = {}
+        self._by_origin: dict[tuple[str, str], str] = {}
 
     def http_request(self, request: Request) -> Request:
         parts = urlsplit(request.full_url)
@@ -88,20 +86,10 @@ class _Logins(urllib.request.BaseHandler):
             request.full_url = request.full_url.replace(f"{login}@", "", 1)
             self._by_origin[origin] = encode_login(login)
         if origin in self._by_origin:
-            request.add_unredirected_header("Authorization", self._by_origin[origin][0])
+            request.add_unredirected_header("Authorization", self._by_origin[origin])
         return request
 
     https_request = http_request
-
-    def http_error_401(self, request: Request, response: HTTPResponse, *_: object) -> Any:
-        parts = urlsplit(request.full_url)
-        headers = self._by_origin.get((parts.scheme, parts.netloc.lower()), [])
-        if len(headers) < 2:
-            return None
-        del headers[0]
-        response.close()
-        again = Request(request.full_url, request.data, request.headers)  # noqa: S310
-        return self.parent.open(again, timeout=request.timeout)
 
 
 class _Route(urllib.request.HTTPSHandler):

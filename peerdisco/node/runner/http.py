@@ -35,7 +35,7 @@ from peerdisco_common.retry_after import parse_retry_after
 from peerdisco_common.web import encode_login
 from peerdisco_webui.http.wire import WINDOW_BITS, decompress_stream
 
-WHOLE, PARTIAL, UNAUTHORIZED = 200, 206, 401
+WHOLE, PARTIAL = 200, 206
 RANGE_STATUSES = (PARTIAL, 400, 416, 501)
 """The statuses with which a server sends or refuses a range. After a refusal, the whole document
 may still be available."""
@@ -283,7 +283,7 @@ async def _follow(
     """
     limits = aiohttp.ClientTimeout(total=None, sock_connect=silence_s, sock_read=silence_s)
     target = _parse_url(url)
-    logins: dict[tuple[str, str], list[str]] = {}  # A redirect keeps a login only for its origin.
+    logins: dict[tuple[str, str], str] = {}  # A redirect keeps a login only for its origin.
     accepted = (WHOLE, *RANGE_STATUSES) if "Range" in headers else (WHOLE,)
     # aiohttp's own decompression does not notice a truncated gzip stream.
     async with aiohttp.ClientSession(
@@ -295,7 +295,7 @@ async def _follow(
             if login:
                 logins[origin] = encode_login(login)
                 target = URL(str(target).replace(f"{login}@", "", 1), encoded=True)
-            sent = {"Authorization": logins[origin][0]} if origin in logins else {}
+            sent = {"Authorization": logins[origin]} if origin in logins else {}
             proxy = proxy_for(target)  # aiohttp would use the first URL's proxy for all redirects
             with _translate_errors(target, proxy, silence_s):
                 async with session.get(
@@ -304,9 +304,6 @@ async def _follow(
                     if response.status in accepted:
                         yield response
                         return
-                    if response.status == UNAUTHORIZED and logins.get(origin, [])[1:]:
-                        del logins[origin][0]
-                        continue
                     if response.status not in REDIRECTS or "Location" not in response.headers:
                         raise _make_status_error(response)
             target = target.join(_parse_url(response.headers["Location"]))

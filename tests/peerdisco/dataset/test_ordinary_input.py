@@ -221,9 +221,13 @@ def test_a_bad_record_shows_no_password(peer, site):
     assert record.file.startswith("http://***@127.0.0.1")
 
 
-def test_a_server_may_expect_a_login_in_latin_1(peer, site):
+@pytest.mark.ci
+def test_a_login_is_sent_once_with_the_bytes_of_its_url(peer, site):
     site.pair = site.pair.decode().encode("latin-1")
-    assert read(f"{site.url}/plain/a.csv", peer=peer).count() == 2
+    with pytest.raises(PeerdiscoError, match="401"):
+        read(f"{site.url}/plain/a.csv", peer=peer).count()
+    assert len(site.logins) == 1
+    assert read(f"{site.url.replace('%C3%A4', '%E4')}/plain/a.csv", peer=peer).count() == 2
 
 
 @pytest.mark.ci("a.csv-cluster")
