@@ -46,7 +46,6 @@ from peerdisco.dataset.writes.merging import merge
 from peerdisco.dataset.writes.partition_loads import load_partitions
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.rewriting import is_rewrite, reads_only
-from peerdisco.dataset.writes.small_parts import warn_of_small_parts
 from peerdisco.dataset.writes.table import Table
 from peerdisco.dataset.writes.workbook import check_workbook, save_workbook
 from peerdisco.messages import TableChange
@@ -79,9 +78,7 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
     with classified_write(is_rewrite=is_rewrite(rows, request)):
         if request.target.is_file:
             return _write_file(run, rows, request.target.location, request.format)
-        job = _write_table(run, rows, peer, request, options)
-        warn_of_small_parts(run.cluster, request.target)
-    return job
+        return _write_table(run, rows, peer, request, options)
 
 
 def _write_table(

@@ -1,8 +1,4 @@
-"""How many parts an append adds to a table, and the warning about many small parts."""
-
-import datetime as dt
-import warnings
-from decimal import Decimal
+"""How many parts an append adds to a table."""
 
 import pandas as pd
 import pyarrow as pa
@@ -10,7 +6,6 @@ import pytest
 from pyarrow import parquet
 
 import peerdisco
-from peerdisco.dataset.writes import small_parts
 from tests.peerdisco.end_to_end.conftest import Nodes
 
 ROWS = 5000
@@ -108,49 +103,3 @@ def test_a_small_append_adds_one_file_to_a_folder(table, tmp_path):
 def test_other_writes_keep_their_parts(table, build, options, parts):
     build(peerdisco.from_items(make_rows())).write(table, **{"mode": "append", **options})
     assert count_parts(table) == parts
-
-
-def append_and_list_warnings(table, rows, **options):
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        peerdisco.from_items(rows, tasks=options.pop("tasks", None)).write(
-            table, mode="append", **options
-        )
-    return [str(warning.message) for warning in caught]
-
-
-@pytest.mark.slow
-def test_hundreds_of_small_parts_cause_one_warning_whose_call_compacts_them(table):
-    count = small_parts.PARTS_MAX - 1
-    assert not append_and_list_warnings(table, make_rows(0, count), tasks=count)
-    (warning,) = append_and_list_warnings(table, make_rows(count, 1))
-    assert not append_and_list_warnings(table, make_rows(count + 1, 1))
-    assert count_parts(table) == count + 2
-    eval(warning.partition("run: ")[2])
-    assert count_parts(table) < 10
-    assert list(peerdisco.read(table).collect()) == make_rows(0, count + 2)
-
-
-@pytest.mark.parametrize(
-    "values",
-    [
-        *((1, 2), ("it's a/b", "c"), (None, "c"), (True, False), (Decimal("1.50"), Decimal(2))),
-        (dt.date(2026, 3, 5), dt.date(2026, 3, 6)),
-        (dt.datetime(2026, 3, 5, 1, tzinfo=dt.UTC), dt.datetime(2026, 3, 5, 2, tzinfo=dt.UTC)),
-    ],
-)
-def test_the_warning_names_the_crowded_partition(table, monkeypatch, values):
-    monkeypatch.setattr(small_parts, "PARTS_MAX", 3)
-    monkeypatch.setattr(small_parts, "SAMPLED_PARTS", 3)
-    rows = [{"id": 1, "the key": value} for value in values]
-    for _ in range(2):
-        assert not append_and_list_warnings(table, rows, partition_by="the key")
-    (warning,) = append_and_list_warnings(table, rows[:1], partition_by="the key")
-    eval(warning.partition("run: ")[2])
-    assert (count_parts(table), peerdisco.read(table).count()) == (3, 5)
-
-
-def test_large_parts_cause_no_warning(table, monkeypatch):
-    monkeypatch.setattr(small_parts, "PARTS_MAX", 3)
-    monkeypatch.setattr(small_parts, "SAMPLED_PARTS", 3)
-    assert not append_and_list_warnings(table, pa.table({"n": range(600_000)}), tasks=3)
