@@ -18,7 +18,7 @@ from peerdisco.program.pickling import CLIENT_HINT
 from peerdisco.spec.calls.asynchrony import is_async
 from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco.spec.calls.call_options import CONCURRENCY, checked_limits
-from peerdisco.spec.calls.remembered import CODE, Listing, encode_note, objection
+from peerdisco.spec.calls.remembered import CODE, FILE, VERSION, Listing, encode_note, objection
 from peerdisco.spec.job_options import BadOption, checked
 from peerdisco.spec.running_task import RUNNING
 
@@ -51,22 +51,23 @@ def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object
     """
     if not limits.remember:
         return limits
-    from peerdisco.client.function_notes import describe
     from peerdisco.program.fingerprint import LastingFingerprint, Unkeyable  # few jobs need it
+    from peerdisco.program.named_files import file_hashes
 
     if hasattr(type(function), "peerdisco_code"):
         function = function.peerdisco_code
     try:
         with PICKLING, own_modules_by_value():
             fingerprint = LastingFingerprint((function, files or None))
-            parts = describe(function, files, fingerprint)
     except Unkeyable as error:
         raise BadJob(
             f"{limits.function} cannot be sent to the nodes: {error}. {CLIENT_HINT}; or "
             "build it in a class for peerdisco.per_process"
         ) from None
+    note = {FILE + name: digest for name, digest in file_hashes(fingerprint.paths).items()}
+    note |= {VERSION + name: version for name, version in fingerprint.versions().items()}
     limits = replace(
-        limits, code=fingerprint.digest[:CODE_BYTES].hex(), description=encode_note(parts)
+        limits, code=fingerprint.digest[:CODE_BYTES].hex(), description=encode_note(note)
     )
     if RUNNING.facts is not None:
         limits = replace(limits, parent=RUNNING.facts.jobname)

@@ -54,7 +54,7 @@ class CallLimits(Message, frozen=True, array_like=True):
         implies_max_cores: Whether a map's `max_cores` only follows from its `concurrency`.
         waits: Whether the job waits for earlier jobs with the same `remember`.
         parent: The job whose task has submitted this one, if any.
-        description: The parts of the function, as a note of `spec/calls/remembered.py`.
+        description: The function's files and libraries, as a note of `spec/calls/remembered.py`.
     """
 
     step: int = 0

@@ -31,7 +31,7 @@ EXTENSION = "remembered"
 CODE = "remembered:code"
 """The tag's attribute with the hash of the function that has made its results."""
 FUNCTION_NOTE = "remembered:function"
-"""The attribute that describes the function's parts; see `client/function_notes.py`."""
+"""The attribute with the hashes of the function's files, and the versions of its libraries."""
 VERSIONS_NOTE = "remembered:versions"
 """The attribute with the versions of Python and of the libraries that have made the keys."""
 NOTES = (FUNCTION_NOTE, VERSIONS_NOTE)
@@ -120,10 +120,8 @@ def objection(found: Listing, limits: CallLimits) -> str:
 def _changes(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
     return [
         f"{key.removeprefix(VERSION)} from {old[key]} to {value}"
-        if key.startswith(VERSION)
-        else key
         for key, value in new.items()
-        if old.get(key, value) != value and not key.startswith(FILE)
+        if key.startswith(VERSION) and old.get(key, value) != value
     ]
 
 

@@ -14,17 +14,14 @@ def options(request, cluster):
     return {"remember": request.node.originalname, "peer": cluster}
 
 
-def test_the_refusal_names_what_has_changed(options):
+def test_the_results_of_another_closure_environment_or_code_are_refused(options):
     def asking(prompt):
         return lambda text: prompt + text
 
     list(pd.map(asking("a"), ["x"], **options))
-    with pytest.raises(pd.BadJob, match=r"\(changed: the closure variable 'prompt'\)"):
-        pd.map(asking("b"), ["x"], **options)
-    with pytest.raises(pd.BadJob, match=r"\(changed: env\)"):
-        pd.map(asking("a"), ["x"], env={"A": "1"}, **options)
-    with pytest.raises(pd.BadJob, match=r"\(changed: the code of <lambda>\)"):
-        pd.map(lambda text: text, ["x"], **options)
+    for function, env in ((asking("b"), None), (asking("a"), {"A": "1"}), (lambda x: x, None)):
+        with pytest.raises(pd.BadJob, match="not made by the current version"):
+            pd.map(function, ["x"], env=env, **options)
 
 
 @pytest.mark.quick
