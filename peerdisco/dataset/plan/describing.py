@@ -19,7 +19,6 @@ from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator, hand_over_name
 from peerdisco.dataset.plan.python_steps import Read, Settle
-from peerdisco.dataset.plan.remedies import find_remedy, find_remedy_after
 from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.sql_steps import KEY, Project, describe_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
@@ -108,21 +107,16 @@ class Description:
         """Return the plan as a graph without exchanges, for the tree on the job's page."""
         steps: list[PlanStep] = []
         positions: dict[Operator, int] = {}
-        pending: dict[Operator, str] = {}  # the remedies of exchanges, for the next shown step
         for node in walk(self._plan.root):
             children = list(node.inputs)
             if isinstance(node.step, Join) and node.step.how == "inner":  # The large side leads.
                 children.sort(key=lambda child: isinstance(child.step, SmallSide))
             inputs = tuple(positions[child] for child in children)
             text = shorten(self._step_text(node), STEP_CHARACTERS_MAX)
-            inherited = pending.get(children[0], "") if children else ""
             if text:
                 positions[node] = len(steps)
-                remedy = str(find_remedy(node, self._plan) or inherited)
-                stage = self._homes.get(node, "")
-                steps.append(PlanStep(text, inputs, (node.number,), stage, remedy=remedy))
+                steps.append(PlanStep(text, inputs, (node.number,), self._homes.get(node, "")))
                 continue
-            pending[node] = find_remedy_after(node) or inherited
             # A step without a text only passes rows on, so its count belongs to its input.
             positions[node] = inputs[0]
             shown = steps[inputs[0]]

@@ -80,20 +80,6 @@ class Pruning(Message, frozen=True, array_like=True):
     optional: tuple[str, ...] = ()
 
 
-class Remedy(enum.StrEnum):
-    """What would give a step of a query smaller tasks. `details/advice.py` has the wording."""
-
-    NONE = "none"
-    PARALLEL = "parallel"
-    REPARTITION = "repartition"
-    REPARTITION_SOURCE = "repartition source"
-    LARGER_REPARTITION = "larger repartition"
-    SPLIT_SIZE = "split size"
-    MORE_FILES = "more files"
-    PARTITIONS = "partitions"
-    FEWER_ROWS = "fewer rows"
-
-
 class PlanStep(Message, frozen=True, array_like=True):
     """One step of a query's plan, for display.
 
@@ -103,7 +89,7 @@ class PlanStep(Message, frozen=True, array_like=True):
             `spec/reports/counters.py`.
         stage: The stage that is planned to run the step. Another stage may take it over.
         sql: In the last step, the SQL that the user wrote for the query, if any.
-        remedy: A `Remedy`, or "" if that of the main input applies. Unknown values are ignored.
+        remedy: Unused. The field stays because fields are encoded by position.
     """
 
     text: str

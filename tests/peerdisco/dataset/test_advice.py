@@ -1,4 +1,4 @@
-"""Following each kind of advice shrinks the largest task, and the plan shows times and errors."""
+"""Following the advice shrinks the largest task, and the plan shows times and errors."""
 
 import os
 
@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from pyarrow import parquet
 
 import peerdisco
-from peerdisco import Job, from_items, query, read
+from peerdisco import Job, from_items, read
 from peerdisco.cli.job import show
 from peerdisco.cli.job_insight import plan_of
 from peerdisco.dataset.execution import step_times
@@ -22,7 +22,6 @@ from peerdisco.node.coordination.details.diagnosis import _StageAnalysis
 from tests.peerdisco.end_to_end.conftest import wait_until
 
 ROWS = 1200
-SLOW = "length(sha256(repeat(n::varchar, 20000)))"
 
 
 @pytest.fixture
@@ -63,79 +62,12 @@ def slow(row):
     return row
 
 
-def summed(rows):
-    return rows.agg(total=f"sum({SLOW})")
-
-
-def numbers(pattern):
-    return read(pattern, "text").select(n="value")
-
-
 def ranked(key="key"):
     return read("all.parquet").with_columns(rank=f"rank() over (partition by {key} order by n)")
 
 
 def mapped(rows, **options):
     return rows.map(slow, schema={"n": int, "key": int}, **options)
-
-
-def items():
-    return read("all.parquet").persist()
-
-
-QUERIES = {
-    "`parallel=True` to the step 'map slow'": (
-        "map slow",
-        lambda: mapped(read("all.parquet")).collect(),
-        lambda: mapped(read("all.parquet"), parallel=True).collect(),
-    ),
-    "`repartition(n)` before the step 'map slow'": (
-        "map slow",
-        lambda: mapped(read("all.parquet"), parallel=False).collect(),
-        lambda: mapped(read("all.parquet").repartition(4), parallel=False).collect(),
-    ),
-    "`repartition(n)` on the dataset": (
-        "each task",
-        lambda: summed(items()).collect(),
-        lambda: summed(items().repartition(4)).collect(),
-    ),
-    "larger number to `repartition`": (
-        "each task",
-        lambda: summed(read("all.parquet").repartition(1)).collect(),
-        lambda: summed(read("all.parquet").repartition(4)).collect(),
-    ),
-    "smaller `split_size`": (
-        "read",
-        lambda: query(f"select sum({SLOW}) from 'all.parquet'").collect(),
-        lambda: query(f"select sum({SLOW}) from 'all.parquet'").collect(split_size=2000),
-    ),
-    "into more files": (
-        "read",
-        lambda: summed(numbers("all.txt")).collect(),
-        lambda: summed(numbers("part*.txt")).collect(),
-    ),
-    "as `partitions`": ("rank", lambda: ranked().collect(), lambda: ranked().collect(partitions=8)),
-    "needs all rows in one task": (
-        "median",
-        lambda: read("all.parquet").agg(m="median(n)").collect(),
-        lambda: read("all.parquet").filter("key = 1").agg(m="median(n)").collect(),
-    ),
-    "`single_task=False`": (
-        "read",
-        lambda: summed(read("part*.parquet")).collect(single_task=True),
-        lambda: summed(read("part*.parquet")).collect(single_task=False),
-    ),
-}
-
-
-@pytest.mark.ci("smaller `split_size`", "as `partitions`", "needs all rows in one task")
-@pytest.mark.parametrize("advice", QUERIES)
-def test_following_the_advice_for_a_query_shrinks_its_largest_task(examine, advice):
-    step, original, improved = QUERIES[advice]
-    text, before = examine(original().jobs[0], step)
-    assert advice in text
-    assert ("repartition" in text) == ("repartition" in advice)
-    assert examine(improved().jobs[0], step)[1] <= before / 2
 
 
 @pytest.mark.parametrize(

@@ -42,6 +42,7 @@ CPU_SHARE_MAX = 0.1
 
 A task on a machine that is merely busy still receives more than this.
 """
+QUERY_ADVICE = "look for the slowest step in the query's plan"
 
 
 class Finding(NamedTuple):
@@ -207,14 +208,14 @@ class _StageAnalysis:
         if self._statistics.has_items:
             advice = "split the work into more items"
         elif stage.is_of_query:
-            advice = stage.advice
+            advice = QUERY_ADVICE
         elif self._number:
             advice = "give it more `partitions`"
         # Quote the same duration as the report of slot usage. Earlier releases did not record it.
         took_s = stage.elapsed_s or self._wall_s
         text = (
             f"Stage {stage.name} has only {plural(stage.tasks, 'task')} where {stage.room:,} could "
-            f"run at once, and took {duration(took_s)}{': ' if advice else ''}{advice}."
+            f"run at once, and took {duration(took_s)}: {advice}."
         )
         return Finding(Cause.FEW_TASKS, lost_s, text)
 
@@ -232,10 +233,9 @@ class _StageAnalysis:
             return None
         alone_s = self._get_end(last) - max(last.since, *map(self._get_end, others))
         alone_s = min(alone_s, self._work_s(last))
-        advice = f": unless one row or group is slow, {stage.advice}" if stage.advice else ""
         text = (
             f"Task {last.task} of stage {stage.name} ran alone for {duration(max(0.0, alone_s))} "
-            f"where {stage.room:,} could run at once{advice}."
+            f"where {stage.room:,} could run at once: {QUERY_ADVICE}."
         )
         return Finding(Cause.FEW_TASKS, max(0.0, alone_s) * (1 - 1 / stage.room), text)
 

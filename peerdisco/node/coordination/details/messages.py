@@ -151,7 +151,7 @@ class StageStatistics(Message, frozen=True, array_like=True):
         elapsed_s: The time from the start of the first attempt to the end of the last, without the
             pause before finished tasks ran again.
         task_slots: The number of slots that each task occupies.
-        advice: For a query, how the stage's longest task could be made smaller (`advice.py`).
+        advice: Unused. The field stays because fields are encoded by position.
     """
 
     name: str

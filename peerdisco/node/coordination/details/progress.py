@@ -8,12 +8,10 @@ pure.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from itertools import chain
 
 from msgspec.structs import replace
 
 from peerdisco.messages import Capacity
-from peerdisco.node.coordination.details.advice import advise
 from peerdisco.node.coordination.details.messages import JobStatistics, Span, StageStatistics
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, NodeEligibility
 from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
@@ -135,17 +133,12 @@ class LiveProgress:
     ) -> StageStatistics:
         is_query = state.spec is not None and bool(state.spec.stages[0].plan)
         need = state.resources(number)
-        running = (attempt.task for attempt in state.attempts.values() if attempt.stage == number)
-        longest = next(chain(running, stage.slowest), 0) if is_query else 0
-        # The stages may have been replaced while the statistics were collected.
-        has_task = number < len(state.stages) and longest < len(state.stages[number].tasks)
         task_slots = max(need.slots, self._count_threads(state) if not number else 0)
         return replace(
             stage,
             room=self._compute_room(state, number) * max(1, need.slots) // max(1, task_slots),
             is_of_query=is_query,
             task_slots=task_slots,
-            advice=advise(state, number, longest) if is_query and has_task else "",
         )
 
     def _count_threads(self, state: JobState) -> int:

@@ -97,7 +97,7 @@ async def test_too_few_tasks_are_diagnosed():
 @pytest.mark.quick
 async def test_a_long_task_of_a_query_is_pointed_out_unless_its_calls_were_spread():
     query = (
-        replace(STAGES[0], plan=(PlanStep("map f", (), (0,), "map", remedy="parallel"),)),
+        replace(STAGES[0], plan=(PlanStep("map f", (), (0,), "map"),)),
         *STAGES[1:],
     )
 
@@ -105,7 +105,7 @@ async def test_a_long_task_of_a_query_is_pointed_out_unless_its_calls_were_sprea
         return 45 if task == 2 else 1
 
     said = await Run(1, query).stage(each(30)).sentence()
-    assert "only 1 task where 6 could run at once, and took 30 s: pass `parallel=True`" in said
+    assert "only 1 task where 6 could run at once, and took 30 s: look for the slowest step" in said
     said = await Run(6, query).stage(one_long).sentence()
     assert "Task 2 of stage map ran alone for 44 s where 6 could run at once" in said
     assert not await Run(6, query).stage(each(30)).sentence()
