@@ -62,12 +62,6 @@ def list_mentioned_names(trees: Sequence[Tree]) -> frozenset[str]:
     return lowercase_names(names)
 
 
-def list_bare_names(trees: Sequence[Tree]) -> frozenset[str]:
-    """Return the lowercase column names that statements use without naming a table."""
-    paths = (part.get("column_names", ()) for part in walk_syntax(list(trees)))
-    return lowercase_names(path[0] for path in paths if len(path) == 1)
-
-
 def hide_from_stars(select: Tree, find_columns: Callable[[Tree], Sequence[str]]) -> Tree:
     """Exclude some columns from every `*` in a SELECT.
 

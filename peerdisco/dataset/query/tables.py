@@ -6,7 +6,6 @@ Where DuckDB would choose among several schemas, the name is refused as ambiguou
 
 from __future__ import annotations
 
-import enum
 import re
 from collections.abc import Collection
 from contextlib import suppress
@@ -14,17 +13,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
-from peerdisco.client.warnings import warn
-from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.hints import about_text_columns
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Read
-from peerdisco.dataset.plan.reshaping import Drop
 from peerdisco.dataset.query.catalog import Catalog, Location
 from peerdisco.dataset.query.folder_columns import (
     find_added_columns,
     hide_from_stars,
-    list_bare_names,
     list_mentioned_names,
 )
 from peerdisco.dataset.query.grammar import file_format, refuse, table_path, walk_syntax
@@ -49,17 +44,6 @@ from peerdisco_common.local_paths import with_slashes
 _EXTENSIONS = ("csv", "tsv", "txt", "json", "jsonl", "parquet", "xlsx", "gz")
 
 
-class FolderColumns(enum.Enum):
-    """Where a query can see the partition columns of a file pattern.
-
-    The first choice under which the query is valid applies.
-    """
-
-    NOWHERE = enum.auto()  # as before 0.7.0, when a name could only mean something else
-    BY_NAME = enum.auto()
-    IN_INNER_STARS = enum.auto()  # as in `SELECT year FROM (FROM 'sales/*/*')`
-
-
 def bind_script(script: Script, catalog: Catalog) -> tuple[Tables, list[ResultColumn]]:
     """Find the tables of a script and the columns of its result, or raise BadQuery."""
     for name in script.changed:
@@ -68,34 +52,22 @@ def bind_script(script: Script, catalog: Catalog) -> tuple[Tables, list[ResultCo
                 f"the script cannot create or drop {'.'.join(name)!r}, because that is the name of "
                 "a table that was passed: rename one of them"
             )
-    tables = Tables(script, catalog, FolderColumns.BY_NAME)
-    for choice in FolderColumns if tables.folder_columns else ():
-        with suppress(BadQuery):
-            chosen = Tables(script, catalog, choice)
-            columns = chosen.bind()
-            if choice is FolderColumns.NOWHERE:
-                _warn_of_shadowed_columns(tables)
-            return chosen, columns
-    return tables, tables.bind()
-
-
-def _warn_of_shadowed_columns(tables: Tables) -> None:
-    """Warn if a name could mean a partition column, but resolves to something else here.
-
-    DuckDB might read the name as the partition column.
-    """
-    bare_names = list_bare_names([statement.tree for statement in tables.script.statements])
-    for columns in tables.folder_columns.values():
-        for column in (column for column in columns if column.lower() in bare_names):
-            warn(
-                f"{column!r} means an alias or another table's column here, and not the partition "
-                "column of that name. For the partition column, qualify the name, or read the "
-                "files with read_parquet(...)"
-            )
+    tables = Tables(script, catalog)
+    try:
+        return tables, tables.bind()
+    except BadQuery:
+        if tables.folder_columns:
+            with suppress(BadQuery):
+                widened = Tables(script, catalog, widens_inner_stars=True)
+                return widened, widened.bind()
+        raise
 
 
 class Tables:
     """The tables and views that a script's query reads.
+
+    With `widens_inner_stars`, a `*` in a subquery or view includes the partition columns of a file
+    pattern, as `SELECT year FROM (FROM 'sales/*/*')` requires.
 
     Attributes:
         query: The query, in which each call such as `read_csv(...)` has become a table name.
@@ -103,12 +75,14 @@ class Tables:
         folder_columns: For each pattern, the partition columns that `*` leaves out.
     """
 
-    def __init__(self, script: Script, catalog: Catalog, visibility: FolderColumns) -> None:
+    def __init__(
+        self, script: Script, catalog: Catalog, *, widens_inner_stars: bool = False
+    ) -> None:
         self.script = script
         self.views: dict[Name, ViewDefinition] = {}
         self.folder_columns: dict[Name, list[str]] = {}
         self._catalog = catalog
-        self._visibility = visibility
+        self._widens_inner_stars = widens_inner_stars
         self._mentioned = list_mentioned_names([each.tree for each in script.statements])
         self._nodes: dict[Name, Node] = {}
         self._origins: dict[Name, Node] = {}
@@ -198,7 +172,7 @@ class Tables:
             result["select_list"] = list(
                 map(_keep_name, part["select_list"], result["select_list"])
             )
-            hides = self._visibility is FolderColumns.BY_NAME or any(part is s for s in outermost)
+            hides = not self._widens_inner_stars or any(part is s for s in outermost)
             find_columns = partial(self._find_folder_columns, home, common_tables)
             return hide_from_stars(result, find_columns) if hides else result
 
@@ -293,10 +267,7 @@ class Tables:
     def _add_source(self, written: Name, location: str) -> Name:
         node = self._catalog.open_source(location, self._mentioned)
         name = self._add(written, node)
-        columns = find_added_columns(node)
-        if columns and self._visibility is FolderColumns.NOWHERE:
-            self._nodes[name] = build_node(Drop(tuple(columns)), node)
-        elif columns:
+        if columns := find_added_columns(node):
             self.folder_columns[name] = columns
         return name
 

@@ -169,23 +169,19 @@ def test_a_star_leaves_out_the_partition_columns_of_a_pattern(text):
 @pytest.mark.parametrize(
     "text",
     [
-        "select distinct year from 'sales/**/*.parquet', range(6, 7) r(year)",
-        "select n as year from 'sales/**/*.parquet' where year = 6",
+        "select n as year from 'sales/**/*.parquet' where year = 2026 order by year",
+        "select n % 1 as year, count(*) as c from 'sales/**/*.parquet' group by year, n % 1",
+        "select distinct r.year from 'sales/**/*.parquet', range(6, 7) r(year)",
+        "select n from 'sales/**/*.parquet' natural join (select 2026 as year) o where o.year > 0",
     ],
 )
-def test_an_alias_or_other_column_shadows_a_partition_column_with_a_warning(text):
-    with pytest.warns(UserWarning, match="'year' means an alias or another table's column"):
-        assert [{"year": 6}] == result_of(text).to_pylist()
+def test_the_name_of_a_partition_column_resolves_as_in_duckdb(text):
+    check(text)
 
 
-@pytest.mark.quick
-@pytest.mark.filterwarnings("ignore:.*leaves out the columns of folders")
-def test_another_tables_column_adds_no_key_to_a_natural_join():
-    text = """
-        select count(*) as n from 'sales/**/*.parquet'
-        natural join (select 1 as id, 2026 as year) o where o.year = 2026
-    """
-    assert [{"n": 2}] == result_of(text).to_pylist()
+def test_a_partition_column_can_make_a_name_ambiguous():
+    with pytest.raises(BadQuery, match="Ambiguous"):
+        result_of("select year from 'sales/**/*.parquet', range(6, 7) r(year)")
 
 
 @pytest.mark.quick
