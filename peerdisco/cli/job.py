@@ -16,7 +16,7 @@ import msgspec
 from peerdisco.cli.job_insight import (
     insight_keys,
     plan_of,
-    print_remark,
+    print_line,
     show_insight,
     show_run,
     show_stacks,
@@ -255,7 +255,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     if view.error is not None:
         click.echo(str(JobError(view.name, view.error.message, view.error)))
     if reason := why_nothing_resumed(view):
-        print_remark(reason)
+        print_line(reason)
     now = time.time_ns() / 1e9
     if view.resumable_until > now:
         hint = resume_hint(view, now, in_shell=True)
@@ -263,7 +263,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
             if not cluster.resumable_stages(view.name):  # the outputs were dropped
                 return
             if obstacle := find_resume_obstacle(cluster, view):
-                print_remark(f"Its finished tasks cannot be taken over, since {obstacle}.")
+                print_line(f"Its finished tasks cannot be taken over, since {obstacle}.")
                 return
         if hint:
             click.echo(hint)

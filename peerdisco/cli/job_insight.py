@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -12,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from peerdisco_common.plural import plural
-from peerdisco_common.terminal import escape_line, for_stream
+from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import brief_span, size, span
 
 if TYPE_CHECKING:
@@ -57,14 +56,14 @@ def show_steps(plan: Sequence[PlanStepView]) -> None:
     for index, step in reversed(list(enumerate(plan))):
         last = timed_with.get(index, index) if step.is_fused else index
         timed_with.update(dict.fromkeys(step.inputs, last))
-    print_remark("steps, with their times in all finished tasks:")
+    print_line("steps, with their times in all finished tasks:")
     for index, step in enumerate(plan):
         spent = brief_span(step.time_s) if step.time_s else ""
         if step.is_fused:
             spent = f"in step {timed_with[index] + 1}"
         failure = "FAILED: " if step.has_failed else ""
         rows = "" if step.rows is None else f" (rows: {step.rows:,})"
-        print_remark(f"{index + 1:4} {spent:>11}  {failure}{step.text}{rows}")
+        print_line(f"{index + 1:4} {spent:>11}  {failure}{step.text}{rows}")
 
 
 def insight_keys(view: JobView, timeline: JobTimeline) -> dict[str, object]:
@@ -80,12 +79,9 @@ def insight_keys(view: JobView, timeline: JobTimeline) -> dict[str, object]:
     }
 
 
-def print_remark(line: str) -> None:
-    """Print a line to standard output if that is a terminal, and otherwise to standard error.
-
-    This keeps the piped output identical to that of earlier releases, which scripts parse.
-    """
-    click.echo(for_stream(escape_line(line), sys.stdout), err=not sys.stdout.isatty())
+def print_line(line: str) -> None:
+    """Print a line of `job show`, with its control characters escaped."""
+    click.echo(escape_line(line))
 
 
 def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
@@ -108,7 +104,7 @@ def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
     for name, count in view.counters.items():
         output.value(None, f"counter {name}: {count:{',' if output.fancy else ''}}")
     for line in filter(None, _sentences(view, timeline)):
-        print_remark(line)
+        print_line(line)
     headers = (*PHASES, "CPU", "peak memory")
     rows = [
         (stage.name, *map(span, (*timing.phases.values(), timing.cpu_s)), size(timing.peak_bytes))
@@ -122,7 +118,7 @@ def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
         return
     for name, *cells in rows:
         figures = ", ".join(map(" ".join, zip(headers, cells, strict=True)))
-        print_remark(f"time of {name}: {figures}")
+        print_line(f"time of {name}: {figures}")
 
 
 def _sentences(view: JobView, timeline: JobTimeline) -> Iterator[str]:

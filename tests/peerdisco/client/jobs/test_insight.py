@@ -64,8 +64,8 @@ def test_each_pause_is_counted_in_its_phase(cluster, addresses):
     [span] = [one for one in cluster.timeline(job.name).spans if one.stage == "map"]
     assert 0 < maps.cpu_s < sum(span.timing.phases.values()) <= span.finished_at - span.started_at
     shown = command(addresses, "show", job.name)
-    assert "time of map: loading" in shown.stderr
-    assert "time of" not in shown.stdout
+    assert "time of map: loading" in shown.stdout
+    assert not shown.stderr
     assert "Peak memory" in page(addresses, job.name)
 
 
@@ -127,17 +127,17 @@ def test_job_show_has_the_duration_and_names_a_task_that_hangs(cluster, addresse
         return [(time.sleep(600 if line == "3" else 0), 1)]
 
     def is_named():
-        return "map task 3 has been running for" in command(addresses, "show", job.name).stderr
+        return "map task 3 has been running for" in command(addresses, "show", job.name).stdout
 
     job = Job("hung", cluster).run(input=[f"raw://{n}" for n in range(8)], map=work, backups=False)
     wait_until(is_named, "the task stands out")
     shown = command(addresses, "show", job.name)
-    assert "job stack" in shown.stderr
-    assert shown.stderr.startswith("running for ")
-    assert "running for" not in shown.stdout
+    assert "job stack" in shown.stdout
+    assert "\nrunning for " in shown.stdout
+    assert not shown.stderr
     job.kill()
     wait_until(lambda: job.status().state.is_final, "the job has ended")
-    assert command(addresses, "show", job.name).stderr.startswith("took ")
+    assert "\ntook " in command(addresses, "show", job.name).stdout
     assert json.loads(command(addresses, "show", job.name, "--json").stdout)["duration_s"] > 0
 
 

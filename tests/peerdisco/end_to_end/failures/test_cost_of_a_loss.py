@@ -47,7 +47,7 @@ def test_the_cost_is_shown_and_ended_jobs_are_not(tmp_path, peerdisco, connect_t
         gate.touch()
         assert sum(count for _, count in job.result()) == 30
         (loss,) = job.status().losses
-        shown = peerdisco("job", "show", job.name, peer=nodes[0].http).stderr
+        shown = peerdisco("job", "show", job.name, peer=nodes[0].http).stdout
         with urllib.request.urlopen(f"http://{nodes[0].http}/jobs") as response:
             assert response.read().decode().count(">lost node-3</small>") == 1
     assert loss.reruns == loss.tasks > 1
@@ -64,5 +64,5 @@ def fail_on_b(line, params):
 def test_a_job_that_has_skipped_an_input_is_shown_as_incomplete(three, peerdisco, connect_to):
     job = Job("skipping", connect_to(three[0]))
     job.run(input=["raw://a", "raw://b"], map=fail_on_b, max_failed_inputs=0.5, retries=0).wait()
-    shown = peerdisco("job", "show", job.name, peer=three[0].http).stderr
+    shown = peerdisco("job", "show", job.name, peer=three[0].http).stdout
     assert "The results are incomplete: the job skipped the input of 1 failed task," in shown

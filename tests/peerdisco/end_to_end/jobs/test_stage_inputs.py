@@ -291,7 +291,7 @@ def test_the_command_line_shows_decisions(cluster, three, peerdisco):
     job.wait()
     shown = peerdisco("job", "show", job.name, peer=three[0].http)
     assert "stage build:\n  decided: broadcast " in shown.stdout
-    assert "build made 1 record\n" in shown.stderr
+    assert "build made 1 record\n" in shown.stdout
 
 
 @pytest.mark.ci
