@@ -32,7 +32,7 @@ from peerdisco.disco.worker import simple
 from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.stages import as_pipeline, overridden, own_items
-from peerdisco.spec.job_options import FUNCTION_OPTIONS, OPTIONS
+from peerdisco.spec.job_options import FUNCTION_OPTIONS, NATIVE_ATTRIBUTES, OPTIONS
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 
@@ -150,7 +150,9 @@ class Job(client.Job):
         }
         native_names = PARAMETERS - (RESOURCES if overridden(worker) else RESOURCES & worker.keys())
         self._extra = {name: value for name, value in given.items() if name not in native_names}
-        return super().run(**{name: value for name, value in given.items() if name in native_names})
+        native = {name: value for name, value in given.items() if name in native_names}
+        # Attributes with these names belong to the program, so they must not become options.
+        return super().run(**dict.fromkeys(NATIVE_ATTRIBUTES) | native)
 
     def _submit_job(self, arguments: dict[str, Any]) -> Self:
         def extra(name: str) -> Any:

@@ -44,13 +44,6 @@ def test_an_attribute_with_an_unusable_value_is_not_taken_as_an_option(name, val
         assert [("four", 4)] == results(job)
 
 
-def test_attributes_named_like_resources_ask_for_nothing():
-    names = {"labels": ["spam", "ham"], "memory": {}, "cpus": lambda self: 2, "gpus": None}
-    assert [("four", 4)] == results(type("Own", (Lengths,), names)())
-    with pytest.warns(UserWarning, match=r"pass it as run\(gpus="):
-        assert [("four", 4)] == results(type("Own", (Lengths,), {"gpus": 2})())
-
-
 def test_a_module_global_with_an_unusable_value_is_not_taken_as_an_option():
     module = type(pytest)("counting")
     vars(module).update(map=Lengths.map, pipeline="weekly", encoding={"a": 1})

@@ -42,7 +42,7 @@ from peerdisco.program.modules import (
     own_names,
 )
 from peerdisco.spec.inputs.stage_inputs import may_read, read_later
-from peerdisco.spec.job_options import DISCO_PACK, OPTIONS, Source, is_total
+from peerdisco.spec.job_options import DISCO_PACK, NATIVE_ATTRIBUTES, OPTIONS, Source, is_total
 from peerdisco_common.codec import BadMessage
 
 CACHE_S = 7 * 86_400.0
@@ -77,7 +77,8 @@ _READER_OPTIONS = ("reader", "input_stream")
 """The options that the first stage stores for each named input, whichever stage reads the input."""
 
 _SPARE_ATTRIBUTES = frozenset(
-    {name for name, option in OPTIONS.items() if Source.CLASS in option.sources}
+    # A method may use `self.cpus`, which is not part of the key as an option.
+    ({name for name, one in OPTIONS.items() if Source.CLASS in one.sources} - NATIVE_ATTRIBUTES)
     | {"name", "_output", "_has_shown_messages", "_shown_forecasts"}
     | {"_peer", "_inline_job", "_run_arguments", "_completion", "_known_side_results"}
     | {"_extra", "_jobargs", "settings"}  # of a Disco job

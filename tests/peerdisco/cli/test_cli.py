@@ -559,10 +559,9 @@ def test_without_a_cluster_the_exit_code_is_4():
 @pytest.mark.quick
 def test_an_inline_job_prints_sorted_records_and_warns_of_ignored_globals(run, tmp_path):
     program, text = tmp_path / "ignoring.py", tmp_path / "text"
-    program.write_text(f"{PROGRAM}\noutput = 'tag://out'\noutput_format = 5\n")
+    program.write_text(f"{PROGRAM}\noutput = 'tag://out'\n")
     text.write_text("d b a c b\n")
     flags = ("--sort", "total", "-P", "runner", "inline", "--wait")
     result = run("job", "submit", str(program), str(text), *flags)
     assert "a\t1\nb\t2\nc\t1\nd\t1\n" == result.stdout
     assert "the global output is not used as an option: pass it with --output" in result.stderr
-    assert "output_format" not in result.stderr

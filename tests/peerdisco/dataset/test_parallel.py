@@ -225,7 +225,7 @@ def test_vectors_are_stacked_unless_the_option_forbids_it():
     assert list(add_up(rows=2)) == [{"sum": 9}, {"sum": 21}]
 
 
-def test_what_release_0_7_stacked_or_nobody_stacks_causes_no_warning():
+def test_the_rank_of_a_column_follows_its_shapes_and_its_declared_type():
     def find_ranks(rows):
         return set(rows.map_batches(lambda b: [b["v"].ndim], format="numpy").collect(**INLINE))
 

@@ -84,6 +84,15 @@ def test_a_raw_url_is_text_for_every_reader(master):
 
 
 @pytest.mark.ci
+@pytest.mark.ci
+def test_attributes_that_disco_does_not_know_are_no_options(master):
+    class Own(Job):
+        gpus, output_format, split_size = 64, "report", 0.2
+        map = staticmethod(once)
+
+    assert len(list(records(Own(master=master).run(input=["raw://a"])))) == 1
+
+
 def test_a_job_without_functions_returns_its_inputs(master):
     master.ddfs.tag("some", [["raw://c"]])
     job = Job(master=master).run(input=["raw://a", ["raw://b", "raw://B"], "tag://some"])

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.ci
 STAGE_OPTIONS = """map reduce combiner partition sort map_init map_reader reduce_init reduce_reader
 map_input_stream map_output_stream reduce_input_stream reduce_output_stream"""
 FROM_BOTH = f"""{STAGE_OPTIONS} input partitions params pipeline save_results required_files
-required_modules"""
+required_modules output_format output_columns split_size cpus gpus"""
 
 
 def test_run_has_the_parameters_and_defaults_of_the_table():
@@ -70,3 +70,18 @@ def test_only_the_listed_class_and_module_attributes_are_read_as_options(source,
 def test_only_options_that_have_an_effect_need_newer_nodes(given, wire):
     defaults = {name: option.default for name, option in OPTIONS.items()}
     assert wire == wire_version(checked(defaults | given))
+
+
+def test_attributes_choose_the_format_and_the_columns_of_an_output(tmp_path):
+    class Lengths(Job):
+        input = ("raw://four",)
+        output_format = "csv"
+        output_columns = "word,length"
+
+        @staticmethod
+        def map(line, params):
+            yield line, len(line)
+
+    Lengths().run(output=f"file://{tmp_path}/out", runner="inline").wait()
+    (part,) = tmp_path.glob("out/*.csv")
+    assert part.read_text().split() == ["word,length", "four,4"]
