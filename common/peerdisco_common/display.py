@@ -135,10 +135,7 @@ def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
     If `is_terminal` is true, the text uses the same words as the web UI. Otherwise, it is the raw
     state from the API, which scripts parse.
     """
-    if not is_terminal:
-        return job.state.value
-    is_unclear = job.state is JobState.DEAD and job.outcome is None  # earlier releases send none
-    return "failed or killed" if is_unclear else outcome(job)
+    return outcome(job) if is_terminal else job.state.value
 
 
 def with_failures(state: str, job: JobSummary) -> str:

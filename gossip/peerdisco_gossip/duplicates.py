@@ -55,6 +55,6 @@ def may_continue(our_known_s: float, their_known_s: float) -> bool:
 def known_s(start: StartInfo | None) -> float:
     """Return how many seconds the cluster has known a node that duplicates this node's ID.
 
-    `start` is that node's own report. Older releases send none, and `KNOWN_S` is assumed for them.
+    `start` is that node's own report. Without one, `KNOWN_S` is assumed.
     """
     return KNOWN_S if start is None else start.known_s

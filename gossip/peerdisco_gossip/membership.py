@@ -125,6 +125,12 @@ class Membership:
         record = self._core.members.get(node_id)
         return record.snapshot() if record is not None else None
 
+    def metadata_of(self, node: str, key: str) -> bytes | None:
+        """Return one value that a member has published. This is much cheaper than `member`."""
+        record = self._core.members.get(node)
+        entry = record.metadata.get(key) if record is not None else None
+        return entry[1] if entry is not None else None
+
     def address_of(self, node: str) -> Address | None:
         record = self._core.members.get(node)
         return record.address if record is not None else None

@@ -110,17 +110,11 @@ def ls(
 
 
 def _list_lost(prefixes: tuple[str, ...], files: DDFS, output: Printer) -> None:
-    from peerdisco.client.errors import NotFound, Unavailable
+    from peerdisco.client.errors import Unavailable
 
     pages = []
     for prefix in prefixes:
-        try:
-            pages.append(files.cluster.lost_files(prefix=prefix))
-        except NotFound:
-            raise click.ClickException(
-                "--lost needs a node with peerdisco 0.9.0 or later. Upgrade the node, or choose "
-                "another one with --peer"
-            ) from None
+        pages.append(files.cluster.lost_files(prefix=prefix))
         while after := pages[-1].next:
             pages.append(files.cluster.lost_files(prefix=prefix, after=after))
     losses = [loss for page in pages for loss in page.tags]
@@ -522,8 +516,6 @@ def _remarks(event: TagEvent, *, with_summary: bool) -> str:
 
 def _summary(tag: TagView) -> str:
     """Return a one-line summary of a tag after a change, with its number of entries.
-
-    Nodes of earlier releases do not report that number.
 
     Only the version is known if the caller may write the tag but cannot read it at the moment.
     """

@@ -213,7 +213,6 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     """Show the stages, counters, times and error of a job."""
     from peerdisco.client.errors import JobError, Unavailable
     from peerdisco.client.jobs.progress import may_reuse, reuse_tally, why_nothing_resumed
-    from peerdisco.client.jobs.resumed_job import find_resume_obstacle
     from peerdisco_common.display import (
         bad_record_tally,
         item_tally,
@@ -262,7 +261,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
         with suppress(Unavailable):
             if not cluster.resumable_stages(view.name):  # the outputs were dropped
                 return
-            if obstacle := find_resume_obstacle(cluster, view):
+            if obstacle := view.resume_obstacle:
                 print_line(f"Its finished tasks cannot be taken over, since {obstacle}.")
                 return
         if hint:

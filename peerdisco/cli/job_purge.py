@@ -137,13 +137,6 @@ def _select_jobs(selection: JobFilter, cluster: Cluster, *, with_sizes: bool) ->
 def _without_needed(jobs: list[JobSummary], cluster: Cluster) -> list[JobSummary]:
     if not jobs:
         return jobs
-    if jobs[0].outcome is None:
-        click.echo(
-            "warning: this node runs an earlier release, and cannot tell whether other jobs or "
-            "tags need these jobs",
-            err=True,
-        )
-        return jobs
     with progress_line() as show:
         show("checking which jobs are still needed")
         needed = cluster.needed_jobs([job.name for job in jobs])

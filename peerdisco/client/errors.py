@@ -70,7 +70,7 @@ class JobError(PeerdiscoError):
             return heading
         lines = [heading, *self.circumstances(with_input=True)]
         text = self.message + self.error.traceback
-        if "No module named" in text and "packages=" not in text:  # nodes of earlier releases
+        if "No module named" in text and "packages=" not in text:
             lines.append(
                 "  Your own modules are sent with the job if the program that submits it can "
                 "import them; name those that no import statement mentions in "

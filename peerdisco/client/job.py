@@ -23,7 +23,6 @@ from peerdisco.client.errors import (
     PeerdiscoError,
     Refused,
     StillRunning,
-    Unavailable,
 )
 from peerdisco.client.jobs.bad_records import BadRecords, skipping_warnings
 from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follow
@@ -517,12 +516,8 @@ class Job(Future):
         from peerdisco_common.display import resume_hint
 
         now = time.time_ns() / 1e9
-        if job.resumable_until > now and self._run_arguments is None:
-            from peerdisco.client.jobs.resumed_job import find_resume_obstacle
-
-            with suppress(Unavailable):
-                if find_resume_obstacle(self.cluster, job):  # another release may have submitted it
-                    return error
+        if job.resume_obstacle:
+            return error
         error.hint, error.shell_hint = resume_hint(job, now), resume_hint(job, now, in_shell=True)
         if error.hint and self._job_host.ends_with_us:
             error.hint += " The embedded node keeps them only until this program exits."

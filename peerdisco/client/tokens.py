@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import TypeVar
 from urllib.parse import quote, urlsplit
@@ -31,10 +31,6 @@ from peerdisco_common.rest.tokens import NewToken, Revoke, Revoked, TokenPage
 T = TypeVar("T", ClientString, JoinCommand, LoginLink)
 
 PATH = "/api/v1/tokens"
-OLDER_NODE = (
-    "the node runs an earlier release, which cannot list tokens or create read-only, named or "
-    "expiring tokens: upgrade it, or use a node that has been upgraded"
-)
 CLOSED_PORT = (
     "this node accepts only clients on its own machine, so no other address can reach it: restart "
     "the node with --http 0.0.0.0:8989"
@@ -127,13 +123,11 @@ class Tokens:
 
         The list is in the `tokens` attribute of the result.
         """
-        with _known_route():
-            return self._session.call("GET", PATH, TokenPage)
+        return self._session.call("GET", PATH, TokenPage)
 
     def revoke(self, token: str) -> Revoked:
         """Revoke a token. Pass the token's ID, its name, or the token itself."""
-        with _known_route():
-            return self._session.call("POST", f"{PATH}/revoke", Revoked, value=Revoke(token=token))
+        return self._session.call("POST", f"{PATH}/revoke", Revoked, value=Revoke(token=token))
 
     def _is_outside(self, own: Address) -> bool:
         """Return True if the node that has just responded is unreachable at its own address."""
@@ -143,11 +137,7 @@ class Tokens:
 
     def _new(self, path: str, kind: type[T], request: NewToken) -> T:
         headers = {USER_HEADER: quote(owner(), safe="@")}
-        created = self._session.call("POST", path, kind, value=request, headers=headers)
-        # An older node ignored the options and gave full access.
-        if request != NewToken() and not created.id:
-            raise Refused(501, OLDER_NODE)
-        return created
+        return self._session.call("POST", path, kind, value=request, headers=headers)
 
 
 def _parse_addresses(texts: Sequence[str], port: int) -> tuple[Address, ...]:
@@ -163,13 +153,3 @@ def _parse_addresses(texts: Sequence[str], port: int) -> tuple[Address, ...]:
         if "/" in host:
             raise BadPeer(f"invalid address {host!r}: use host:port or [v6]:port")
     return addresses
-
-
-@contextmanager
-def _known_route() -> Iterator[None]:
-    try:
-        yield
-    except Refused as error:
-        if error.status == 405 or str(error) == "page not found":
-            raise Refused(501, OLDER_NODE) from None
-        raise

@@ -15,7 +15,7 @@ def report_finding(key: str, data: bytes) -> None:
     Those tasks read the data with `findings(key)`. The current task continues, but all other output
     of the stage's first round is discarded. Any thread of the task may call this function.
 
-    Raises RuntimeError during the rerun, in stages that read no job inputs, and on old nodes.
+    Raises RuntimeError during the rerun, and in stages that read no job inputs.
     """
     facts = Task.unasked
     if facts is not None and facts.reported is not None:
@@ -28,7 +28,7 @@ def report_finding(key: str, data: bytes) -> None:
     else:
         raise RuntimeError(
             f"cannot read the inputs again ({key}): this works only in a stage that reads the "
-            "job's inputs, on nodes with 0.5.0 or later"
+            "job's inputs"
         )
 
 

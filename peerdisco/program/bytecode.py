@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import pairwise, takewhile
 from types import CodeType, FunctionType, TracebackType
-from typing import Literal
 
 INCIDENTAL = frozenset({"__firstlineno__", "__static_attributes__"})
 """Class attributes, added by Python 3.13, that can differ between equal classes.
@@ -207,44 +206,6 @@ def passes_self_on(method: FunctionType) -> bool:
             if not set(loaded).isdisjoint(self_name):
                 return True
     return False
-
-
-def compares_with_none(code: CodeType, variable: str) -> bool:
-    """Return True if `code`, or a function nested in it, compares `variable` with None.
-
-    A comparison does not count if the variable's next use is a truth test, as in
-    `x is None or not x`.
-    """
-    steps = _instructions(code)
-    uses = [
-        _classify_use(second, third)
-        for load, second, third in zip(steps, steps[1:], [*steps[2:], steps[-1]], strict=False)
-        if ("LOAD_FAST" in load.opname or load.opname == "LOAD_DEREF")
-        and _operands(load)[-1] == variable
-    ]
-    if any(use == "none" and next_use != "truth" for use, next_use in pairwise([*uses, "other"])):
-        return True
-    nested_codes = (constant for constant in code.co_consts if isinstance(constant, CodeType))
-    return any(
-        variable in nested.co_freevars and compares_with_none(nested, variable)
-        for nested in nested_codes
-    )
-
-
-def _classify_use(
-    step: dis.Instruction, following: dis.Instruction
-) -> Literal["none", "truth", "other"]:
-    """Classify a use of a variable as a comparison with None, a truth test, or other.
-
-    The arguments are the two instructions that follow the loading of the variable.
-    """
-    if step.opname.endswith("_NONE"):  # A jump, such as POP_JUMP_IF_NONE.
-        return "none"
-    if step.argrepr == "None" and following.opname in ("IS_OP", "COMPARE_OP"):
-        return "none"
-    test = following.opname if step.opname == "COPY" else step.opname
-    is_truth = test in ("TO_BOOL", "UNARY_NOT") or "_IF_TRUE" in test or "_IF_FALSE" in test
-    return "truth" if is_truth else "other"
 
 
 def loop_variables(call: TracebackType) -> Iterator[str]:

@@ -23,8 +23,7 @@ SECRET_NAME_RULE = "the name of a secret can have up to 128 letters, digits and 
 MASK_ONLY = "PEERDISCO_MASK_"
 """Begins the variable of a secret that is masked in a job's output, but that tasks do not receive.
 
-The jobs of a run name the run's secrets in this way. Nodes of 0.6.0 mask them too, but also set
-these variables.
+The jobs of a run name the run's secrets in this way.
 """
 
 _VARIABLE = re.compile(r"[A-Za-z_]\w{0,127}", re.ASCII)

@@ -40,8 +40,7 @@ def main(arguments: list[str]) -> None:
         SearchPath()  # A process that serves several jobs must notice later installations.
         slower = f"tasks start in new interpreters, which is slower: {arguments[4]}"
         run_tasks(root, functions, frames, output, stacks, *([slower] if arguments[4] else []))
-    # A node of 0.8.0 passes no niceness, and may still be running after its files were upgraded.
-    niceness = int(arguments[1]) if len(arguments) > 1 else 0
+    niceness = int(arguments[1])
     with socket.socket(fileno=int(arguments[0])) as control:
         Parent(root, control, niceness=niceness).run()
     os._exit(0)

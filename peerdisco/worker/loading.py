@@ -8,6 +8,7 @@ persistent process wants that (`persistent.py`). See also `tasks.py`, which call
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -36,6 +37,7 @@ MAP, REDUCE = "map", "reduce"
 Function = Callable[..., Any]
 
 CLASSES = internals.classes()
+_OWN_MODULE = re.compile(r"module (named )?'peerdisco[._']")
 
 
 class Loader(Protocol):
@@ -288,6 +290,11 @@ def _unpickle(what: str, loader: Loader, data: bytes, payload: jobpack.Payload) 
         return loader.load(data, payload.modules)
     except Exception as error:
         reason = f"{type(error).__name__}: {error}"
+        if _OWN_MODULE.search(reason) and isinstance(error, ImportError | AttributeError):
+            raise MissingHere(
+                f"cannot load the job's {what} on this node: {reason}. The job was packed by "
+                "another release of peerdisco. Submit it again with this node's release."
+            ) from error
         raise MissingHere(
             f"cannot load the job's {what} on this node: {reason}. {UNLOADABLE}"
         ) from error

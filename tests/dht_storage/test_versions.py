@@ -11,7 +11,6 @@ from peerdisco_dht import Caller, Conflict, Denied, NoSuchTag, TokenKind
 from peerdisco_dht.capacity.usage import UsageQuery
 from peerdisco_dht.errors import NoSuchVersion
 from peerdisco_dht.versions import pages, rules, versioned_tags
-from peerdisco_sim.run.earlier_release import imitate_unversioned, recognise_unversioned
 from tests.dht_storage.collecting import LEASE_S, TRASH_S, collect, with_calendar
 from tests.dht_storage.conftest import in_cluster
 from tests.dht_storage.quarantine import COLLECTED, QUARANTINE_S
@@ -267,21 +266,3 @@ async def test_dropped_and_internal_versions_are_freed(cluster):
     assert (await readable(tags, "a"), await readable(tags, "c")) == ([2], [3])
     with pytest.raises(NoSuchTag):
         await tags.get_version("b", 1)
-
-
-@pytest.mark.ci
-@in_cluster(3, config=replace(COLLECTED, collection_interval_s=100))
-async def test_a_node_of_an_earlier_release_frees_no_version(cluster):
-    with_calendar(cluster)
-    first = cluster.by_id(cluster.layout.nodes[0].id)
-    kept = await write_blob(cluster, b"kept")
-    await write_blob(cluster, b"current")
-    garbage = (await first.storage.blobs.put_bytes(b"garbage")).id
-    imitate_unversioned(first.storage)
-    for node in cluster.nodes.values():
-        if node is not first:
-            recognise_unversioned(node.storage, first.id.__eq__)
-    assert "tag a keeps earlier versions" in (await first.storage.collector.collect()).failed
-    await asyncio.sleep(QUARANTINE_S * 0.9)
-    assert len(cluster.replicas(kept)) == 3
-    assert not cluster.replicas(garbage), "the other nodes collect in its place"

@@ -36,7 +36,9 @@ RELEASES = {
     "0.10.0": Release("b77a7b1c", 10),
 }
 RELEASE = RELEASES["0.1.0"].commit
-"""The first one: whose clusters, data and programs every later commit must go on with."""
+"""The first release, whose data every later commit must open."""
+*_, LAST = RELEASES
+"""The release whose programs and nodes must work with this code."""
 
 SOURCES = (".", "common", "gossip", "dht_storage", "election", "webui", "simulations")
 

@@ -7,7 +7,6 @@ from concurrent import futures
 import pytest
 
 from peerdisco import BadJob, Job, Stage, result_iterator
-from peerdisco.cli.program import _from_functions
 
 pytestmark = pytest.mark.ci
 
@@ -22,33 +21,6 @@ class Lengths(Job):
 
 def results(job):
     return list(result_iterator(job.run(runner="inline").wait()))
-
-
-@pytest.mark.parametrize(
-    ("name", "value"),
-    [
-        ("pipeline", "weekly"),
-        ("pipeline", [("scale", 2), ("fit", 3)]),
-        ("pipeline", lambda self: "a method"),
-        ("pipeline", property(lambda self: 1 / 0)),
-        ("required_files", ["on-the-nodes-only.cfg"]),
-        ("required_modules", ["pandas==2"]),
-        ("required_modules", 3),
-        ("status_interval", 0.5),
-        ("map_input_stream", "kafka"),
-    ],
-)
-def test_an_attribute_with_an_unusable_value_is_not_taken_as_an_option(name, value):
-    job = type("Own", (Lengths,), {name: value})()
-    with pytest.warns(UserWarning, match=f"{name} is not used as the option"):
-        assert [("four", 4)] == results(job)
-
-
-def test_a_module_global_with_an_unusable_value_is_not_taken_as_an_option():
-    module = type(pytest)("counting")
-    vars(module).update(map=Lengths.map, pipeline="weekly", encoding={"a": 1})
-    with pytest.warns(UserWarning, match="is not used as the option"):
-        assert {"map": Lengths.map} == _from_functions(module, None, None)[1]
 
 
 def test_invalid_values_clearly_meant_as_options_are_still_refused():

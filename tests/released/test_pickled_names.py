@@ -18,7 +18,7 @@ import peerdisco.util
 from peerdisco.program import class_ids
 from peerdisco.program.pickling import dumps
 from peerdisco.worker.loading import PlainLoader
-from tests.released.nodes import ROOT, environment
+from tests.released.nodes import LAST, ROOT, environment
 
 pytestmark = pytest.mark.ci
 
@@ -54,7 +54,6 @@ PLACES = {
     "peerdisco.functions.ready": ["nop_map", "nop_reduce", "sum_combiner", "sum_reduce"],
     "peerdisco.functions.streams": ["gzip_reader", "plain_output_stream", "task_input_stream"],
     "peerdisco.functions.task": ["get", "put", "this_partition"],
-    "peerdisco.jobpack": ["_cached"],
     "peerdisco.program.windows": ["find_attribute", "load_client_path"],
     "peerdisco.util": ["kvgroup"],
 }
@@ -115,9 +114,8 @@ print(json.dumps(missing))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.2.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
-def test_a_release_and_this_code_load_each_others_pickles_of_public_names(source_of, version):
-    release = source_of(version)
+def test_a_release_and_this_code_load_each_others_pickles_of_public_names(source_of):
+    release = source_of(LAST)
 
     def run(source, program, given=None):
         variables = {**os.environ, **environment(source)}
@@ -135,10 +133,10 @@ def test_a_release_and_this_code_load_each_others_pickles_of_public_names(source
 
 @pytest.mark.slow
 def test_a_pack_of_every_kind_pickles_exactly_the_saved_names(nodes, tmp_path):
-    """A schedule stores its pack indefinitely, so a saved name must never be renamed or moved.
+    """Nodes and clients of the last release pickle these names, so they must stay where they are.
 
-    If packs contain a new name, add it to `pack_names.txt`. Never remove a line from that file
-    without keeping the name importable.
+    Schedules store the first two names for good. A new name needs an entry in `jobpack._NEW_NAMES`,
+    so that its packs never reach a node of the last release.
     """
     formats = ("deltalake", "openpyxl", "pyiceberg", "warcio", "xlrd")
     for library in ("duckdb", "pandas", "psycopg", *formats):

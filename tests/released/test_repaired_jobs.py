@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from peerdisco import Columns, Job
-from peerdisco.functions import Params, parquet_reader, sum_combiner, sum_reduce
+from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
 
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("error")]
 
@@ -95,32 +95,6 @@ class Counter:
 
     def __call__(self, line, settings):
         return [(line, settings is None)]
-
-
-@pytest.mark.parametrize(
-    "function",
-    [
-        Counter(),
-        Counter().count,
-        partial(lambda weight, line, limit: [(line, weight if limit is None else 2)], 1),
-        lambda line, params: ((word, params is None) for word in line.split()),
-        lambda line, params: [(line, params is None), (line, (lambda: bool(params))())],
-        lambda line, params: [(line, 1 if params is None else 2)],
-        lambda line, params: [(line, params is not None)],
-    ],
-)
-def test_a_function_that_expects_none_for_params_is_warned(function):
-    with pytest.warns(UserWarning, match="map compares params with None"):
-        run(map=function)
-    run(map=function, params=Params(limit=1))
-    run(map=lambda line, params: [(params, None), (line is None, params or None)])
-
-
-@pytest.mark.quick
-def test_a_function_that_also_expects_empty_params_is_not_warned():
-    run(map=lambda line, params: [(line, 1 if params is not None and params else 2)])
-    run(map=lambda line, params: [(line, params is None or not params)])
-    run(map=lambda line, params, limit=None: [(line, limit is None)])
 
 
 @pytest.mark.quick

@@ -1,4 +1,4 @@
-"""A cluster of an earlier release is upgraded node by node while it works."""
+"""A cluster of the last release is upgraded node by node while it works."""
 
 from __future__ import annotations
 
@@ -14,30 +14,23 @@ from typing import Self
 import pytest
 
 from peerdisco import DDFS, Job, result_iterator
-from peerdisco.client.errors import Refused
 from peerdisco.messages import WIRE
 from peerdisco.node.coordination.state.transitions.job import RESTARTED
-from tests.released.nodes import RELEASES, ROOT, Node, run_three
+from tests.released.nodes import LAST, RELEASES, ROOT, Node, run_three
 
 TEXT = [f"w{number % 7} w{number % 11}" for number in range(16)]
 TRUTH = Counter(word for line in TEXT for word in line.split())
 TASKS = 12
 REST_S = 0.5
 """Between two works of the load, which would else take all processors."""
-FIRST, *LATER = RELEASES
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 @pytest.fixture(scope="module")
-def release(request: pytest.FixtureRequest) -> str:
-    return request.param
-
-
-@pytest.fixture(scope="module")
-def released(release: str, source_of: Callable[[str], Path]) -> Path:
+def released(source_of: Callable[[str], Path]) -> Path:
     """The source of the release."""
-    return source_of(release)
+    return source_of(LAST)
 
 
 @pytest.fixture
@@ -112,7 +105,7 @@ def wait_until_held(job: Job, event: str = "New job") -> None:
 
 
 def file_of(number: int) -> bytes:
-    """Some are large enough for movers, which earlier releases lack."""
+    """Some are large enough for movers."""
     return b"%d " % number * (1000 if number % 4 else 600_000)
 
 
@@ -169,11 +162,8 @@ class Load:
         assert sorted(file_of(n) for n in range(self.done["file"])) == found
 
 
-@pytest.mark.ci("0.10.0")
-@pytest.mark.parametrize("release", [FIRST, LATER[-1]], indirect=True)
-def test_a_cluster_is_upgraded_node_by_node_under_load(
-    cluster: list[Node], release: str, released: Path
-) -> None:
+@pytest.mark.ci
+def test_a_cluster_is_upgraded_node_by_node_under_load(cluster: list[Node], released: Path) -> None:
     """The first one is put back once: whoever has doubts after one node can return."""
     first, *others = cluster
     with Load(cluster) as load:
@@ -181,9 +171,6 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
         for source in (ROOT, released, ROOT):
             first.run(source)
             first.wait_ready(3)
-        if RELEASES[release].wire == 1:
-            with pytest.raises(Refused, match="version 2"):
-                count_words(others[0].http, "choosy", isolated=True)
         assert TRUTH == counts_of(count_words(first.http, "choosy", isolated=True))
         for node in others:
             node.run(ROOT)
@@ -197,11 +184,9 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
     assert not any("Traceback" in node.log.read_text() for node in cluster)
 
 
-@pytest.mark.parametrize(
-    "release", [one for one in LATER if RELEASES[one].wire < WIRE], indirect=True
-)
+@pytest.mark.skipif(RELEASES[LAST].wire == WIRE, reason="the wire version has not changed")
 def test_a_job_has_the_result_of_one_release(
-    cluster: list[Node], release: str, released: Path, tmp_path: Path
+    cluster: list[Node], released: Path, tmp_path: Path
 ) -> None:
     """Whoever coordinates it, and although an older node has its log again in the end."""
     first, *others = cluster
@@ -212,7 +197,7 @@ def test_a_job_has_the_result_of_one_release(
     first.wait_ready(3)
     for coordinator in (first, others[0]):
         amid = count_releases(coordinator.http, "amid", gate)
-        assert {RELEASES[release].wire: TASKS} == releases_of(amid)
+        assert {RELEASES[LAST].wire: TASKS} == releases_of(amid)
     for node in others:
         node.run(ROOT)
         node.wait_ready(3)

@@ -10,6 +10,7 @@ import cbor2
 import pytest
 
 from peerdisco.messages import WIRE
+from peerdisco.spec.wire_versions import OLDEST_WIRE
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import NodeState
 from peerdisco_election.messages import Envelope, Frame, VoteResponse
@@ -131,10 +132,10 @@ class Wires:
 def test_once_a_cluster_is_upgraded_new_jobs_have_the_newest_wire():
     """Jobs from before the upgrade keep their wire version, under any coordinator."""
     work = (WorkloadSpec("upgrade", {"pause_s": 0.5}), WorkloadSpec("small_jobs", {"users": 2}))
-    knobs: dict[str, Value] = {"coordination.wire": 1}
+    knobs: dict[str, Value] = {"coordination.wire": OLDEST_WIRE}
     wires = Wires()
     schedule = Schedule(seed=5, nodes=4, duration_s=16.0, workloads=work, knobs=knobs)
     outcome = execute(schedule, watchers=[wires])
     assert [] == [failure.line() for failure in outcome.failures]
     assert sorted(wires.seen) == wires.seen
-    assert {1, WIRE} == set(wires.seen)
+    assert {OLDEST_WIRE, WIRE} == set(wires.seen)

@@ -3,8 +3,6 @@
 import pytest
 
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.spec.wire_versions import Feature
-from peerdisco_common.rest.errors import Conflict
 from peerdisco_common.rest.messages import Level
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_dht.blobs.identity import chunk_list_of
@@ -23,16 +21,14 @@ from peerdisco_sim.run.trust import status_of
 from peerdisco_sim.world.world import World
 from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
-OLD = {"coordination.wire": Feature.REGISTER_SETS.since - 1}
 DEAD_AFTER_S = 40.0
 KNOBS = {"layout.dead_after_s": DEAD_AFTER_S, "storage.repair_interval_s": 600.0}
 """Scans are as rare as in a real cluster, so that none hides a missed repair."""
 
 
 class Large(Arena):
-    def __init__(self, world, count, zones="", old=()):
+    def __init__(self, world, count, zones=""):
         super().__init__(world, Schedule(knobs=KNOBS, places=tuple(map(Place, zones))))
-        self.settings = dict.fromkeys(old, OLD)
         for number in range(1, count + 1):
             self.add_node(f"n{number}")
         self.until(lambda: len(self.up) == count == len(self.storage.layout.nodes))
@@ -253,15 +249,12 @@ def test_two_failure_tolerance_can_be_toggled_while_jobs_run(world):
 
 
 @pytest.mark.slow
-def test_an_upgrade_ends_with_five_replicas_although_a_node_dies_in_the_move(world):
-    large = Large(world, 8, old=["n8"])
+def test_registers_get_five_replicas_although_a_node_dies_in_the_move(world):
+    large = Large(world, 8)
+    large.request(3)
     blobs = large.fill()
     large.until_it_can_lose(1)
-    assert "upgraded: n8" in " ".join(status_of(large.first)[0].notices)
-    with pytest.raises(Conflict, match="first: n8"):
-        large.request(5)
-    large.settings.clear()
-    large.boot("n8")
+    large.request(5)
     large.until(lambda: large.storage.layout.register_replicas)
     assert large.storage.layout.previous
     large.kill("n1")

@@ -94,12 +94,6 @@ def test_only_expected_rules_count_as_found():
     assert not bug.is_found_by([])
 
 
-def test_a_downgrade_frees_no_kept_version_but_still_collects_garbage():
-    outcome = execute(BUGS["earlier-collector"].schedule(3))
-    assert not outcome.failures
-    assert outcome.marks["blob.removed"]
-
-
 @pytest.mark.quick
 def test_canary_bug_is_detected(monkeypatch):
     monkeypatch.setattr("peerdisco_sim.planted.command.CANARY_SEEDS", 1)

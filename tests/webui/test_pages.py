@@ -26,7 +26,6 @@ from peerdisco_common.rest.jobs import (
 from peerdisco_common.rest.messages import ClusterFacts, MemberState, MemberView, TagPage, TagView
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.assets import Assets
-from peerdisco_webui.job_lists import StageLoader
 from tests.webui.parsed_pages import HOSTILE, Page
 
 
@@ -216,27 +215,6 @@ async def test_jobs_without_a_response_are_listed_anyway(jobs, web, monkeypatch)
         html = await response.text()
     assert "lost" in html
     assert html.count("3 of 4 tasks done") == 2
-
-
-@pytest.mark.quick
-async def test_a_list_of_jobs_keeps_no_results_in_memory(jobs):
-    stages = (StageView(name="map", done=3),)
-    jobs.add("j", JobState.READY, stages=stages, results=(("raw://x",),))
-    page = await jobs.list()
-    progress = StageLoader(jobs)
-    for _ in range(2):
-        (shown,) = await progress.add_stages(page.jobs)
-        assert (JobSummary, stages) == (type(shown), shown.stages)
-
-
-@pytest.mark.ci
-async def test_a_list_shows_the_new_job_of_a_name_that_was_purged():
-    jobs = AsyncMock()
-    progress = StageLoader(jobs)
-    for at, state in ((1.0, JobState.DEAD), (2.0, JobState.READY)):
-        listed = JobSummary(name="j", owner="", state=state, submitted_at=at)
-        jobs.status.return_value = listed
-        assert [listed] == await progress.add_stages([listed])
 
 
 async def test_the_page_of_a_job_says_how_to_read_its_results(jobs, web):

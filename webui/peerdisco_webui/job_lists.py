@@ -1,9 +1,5 @@
 """Loads lists of jobs for the web UI, without stalling when most nodes are down.
 
-Nodes of earlier releases list their jobs without stages. `StageLoader` fetches the stages, which
-the progress bars need: once for a finished job, which never changes, and on every request for a
-running job.
-
 Listing jobs waits for nodes that do not respond, so `NewestJobs` does it in the background for the
 front page. A list that arrives too late for one request is shown by the next request.
 """
@@ -11,16 +7,12 @@ front page. A list that arrives too late for one request is shown by the next re
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, replace
 
-import msgspec
 from aiohttp import web
 
-from peerdisco_common.bounded import BoundedDict
-from peerdisco_common.rest.errors import ApiError
 from peerdisco_common.rest.jobs import JobSummary
 from peerdisco_webui.ports import Jobs
 
@@ -29,52 +21,6 @@ NEWEST_TIMEOUT_S = 0.15
 """How long the front page waits for a new list of jobs before it shows the previous list."""
 OUTDATED_S = 3.0
 """The front page marks its list of jobs as outdated once the list is older than this."""
-
-CACHED_MAX = 1000
-CONCURRENT_MAX = 8
-STAGES_TIMEOUT_S = 1.0
-"""How long a page waits for stages: a job whose nodes are down takes seconds to time out."""
-
-
-class StageLoader:
-    """Fetches the stages of jobs that were listed without them, and caches finished jobs."""
-
-    def __init__(self, jobs: Jobs) -> None:
-        self._jobs = jobs
-        self._ended: BoundedDict[tuple[str, float], JobSummary] = BoundedDict(CACHED_MAX)
-        """Finished jobs by name and submission time, since a purged job's name may be reused."""
-        self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
-
-    async def add_stages(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
-        """Return the jobs in the same order, adding the stages that can be fetched in time."""
-        filled = list(jobs)
-
-        async def fill(index: int, job: JobSummary) -> None:
-            filled[index] = await self._fill(job)
-
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(STAGES_TIMEOUT_S), asyncio.TaskGroup() as group:
-                for index, job in enumerate(jobs):
-                    group.create_task(fill(index, job))
-        return filled
-
-    async def _fill(self, job: JobSummary) -> JobSummary:
-        """Return the job with its stages, or unchanged if they cannot be fetched."""
-        if job.stages:
-            return job
-        ended = self._ended.get((job.name, job.submitted_at))
-        if ended is not None:
-            return ended
-        try:
-            async with self._semaphore:
-                status = await self._jobs.status(job.name)
-        except (ApiError, OSError):
-            return job
-        # A large job's status includes megabytes of results, which no list shows, so drop them.
-        summary = msgspec.convert(status, JobSummary, from_attributes=True)
-        if summary.state.is_final:
-            self._ended[job.name, summary.submitted_at] = summary
-        return summary
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,9 +40,8 @@ class Newest:
 class NewestJobs:
     """Fetches the newest jobs in the background. Concurrent page loads share one request."""
 
-    def __init__(self, jobs: Jobs, stage_loader: StageLoader) -> None:
+    def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
-        self._stage_loader = stage_loader
         self._group: asyncio.TaskGroup | None = None
         self._fetching: asyncio.Task[Exception | None] | None = None
         self._latest = Newest()
@@ -130,7 +75,7 @@ class NewestJobs:
         """
         try:
             page = await self._jobs.list(limit=SHOWN_MAX, with_stages=True, is_periodic=True)
-            jobs = await self._stage_loader.add_stages(page.jobs)
+            jobs = page.jobs
         except Exception as error:  # raised in the waiting page; the next page retries
             return error
         self._latest = Newest(jobs, bool(page.next), page.incomplete)

@@ -32,7 +32,7 @@ LATE_S = 2.0
 """A pin of an ended owner is released after this delay, so that its upload can finish first."""
 RETRY_S = 5.0
 RETRIES_MAX = 120
-"""How often a node that missed a request is asked again. Releases before 0.4.0 miss them all."""
+"""How often a node that missed a request is asked again."""
 
 
 class PinReleaser:

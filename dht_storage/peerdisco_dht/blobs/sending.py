@@ -1,7 +1,6 @@
 """`Sender`: sends one copy of a blob to a peer, from this node's disk or from memory.
 
-A large blob is pulled by the peer's mover. If that fails, or the peer runs an older release without
-movers, the blob is pushed as a stream.
+A large blob is pulled by the peer's mover. If that fails, the blob is pushed as a stream.
 """
 
 from __future__ import annotations
@@ -150,7 +149,7 @@ class Sender:
             ) as pieces:
                 response = b"".join([piece async for piece in pieces])
                 return decode(response.lstrip(PROGRESS), Stored)
-        except ConnectionError as error:  # also the response of an earlier release
+        except ConnectionError as error:
             return Stored(Copy.FAILED, reason=str(error))
         finally:
             if throttle is not None:

@@ -51,7 +51,7 @@ class Begin(Message, frozen=True, array_like=True):
     Attributes:
         generation: The number of the collection.
         knows_versions: True if the collection will keep the blobs that only earlier versions of
-            tags refer to. Releases before 0.6.0 do not keep them.
+            tags refer to. Any other collection is refused.
         now: True if the generation is part of an immediate collection (`waivers.py`).
     """
 
@@ -118,7 +118,7 @@ class Ack(Message, frozen=True, array_like=True):
         refused: The reason for refusing the message, or empty if it was accepted.
         knows_versions: True if the node can find the blobs that earlier versions of tags refer to.
             It is set only in the response to `Begin`.
-        now: True if the node has begun an immediate generation, which earlier releases cannot.
+        now: True if the node has begun an immediate generation.
     """
 
     refused: str = ""

@@ -220,8 +220,7 @@ class Layout(Message, frozen=True, array_like=True):
 def encode_layout(layout: Layout) -> bytes:
     """Encode the list of storage nodes and replication settings, to send it or to store it.
 
-    If metadata has more copies than blobs, an encoding is used that older releases cannot read.
-    Those releases do not know about the extra copies, so they would accept too small a quorum.
+    A layout in which metadata has its own replica sets is wrapped. Both forms are stored on disks.
     """
     return encode(_Wrapped(layout) if layout.has_register_sets else layout)
 
@@ -482,7 +481,6 @@ class LayoutMachine:
         return result
 
     def snapshot(self) -> bytes:
-        # Not wrapped: a node of an earlier release becomes a voter only once it has a newer layout.
         return encode(self.layout)
 
     def restore(self, data: bytes) -> None:

@@ -55,7 +55,7 @@ class RepairProgress(Message, frozen=True, array_like=True):
         blobs_sent: The number of copies sent since repair was last idle.
         bytes_sent: The total size of the copies sent.
         bytes_per_s: The average speed since repair was last idle.
-        since: The epoch of the newest placement that was fully scanned, or -1 from older releases.
+        since: The epoch of the newest placement that was fully scanned.
         fewest: The lowest number of copies of any under-replicated blob here, or 0 if none.
         walk_s: The estimated seconds until the scan ends, or -1 if unknown.
         scarce: The IDs of a few blobs with the fewest copies.

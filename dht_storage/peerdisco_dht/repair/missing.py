@@ -38,7 +38,7 @@ HANDOVER_S = 5.0
 """The time that a node with a copy needs to count the blob's copies, and to report the result."""
 RETRY_S_MAX = 15.0
 SEARCH_RETRIES_MAX = 20
-"""The retries of a request for a search. A node of an earlier release refuses every request."""
+"""The retries of a request for a search."""
 LOST_MAX = 10_000
 """Maximum number of lost copies that are tracked.
 

@@ -15,15 +15,13 @@ from dataclasses import dataclass, field
 
 from peerdisco_common.codec import encode
 from peerdisco_dht.blobs.replica_sets import replicas_of
-from peerdisco_dht.capacity.usage import TAGS_AT_A_TIME, Usage
+from peerdisco_dht.capacity.usage import Usage
 from peerdisco_dht.context import StorageContext
-from peerdisco_dht.errors import StorageError, Unavailable
-from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.tags.head import KeptVersion, TagHead, VersionLog, open_content, segments
-from peerdisco_dht.tags.tags import PREFIX, Tags
+from peerdisco_dht.tags.tags import Tags
 from peerdisco_dht.versions.pages import Pages
 from peerdisco_dht.versions.rules import Expire, Release
 
@@ -102,54 +100,6 @@ class Retention:
             # A new tag that asks for one copy must not take copies from its predecessor.
             found.vital += segments(removed) if wanted == replicas else blobs
         return found
-
-    async def find_downgrade_obstacle(self) -> str:
-        """Explain why nodes older than 0.6.0 must not collect garbage, or return "" if they may.
-
-        Those releases would delete the blobs that only earlier versions of tags still need.
-        """
-        try:
-            name = await self._find_tag_with_versions(
-                deleted=False
-            ) or await self._find_tag_with_versions(deleted=True)
-        except StorageError as error:
-            return f"cannot tell whether tags keep earlier versions: {error}"
-        if not name:
-            return ""
-        return (
-            f"tag {name} keeps earlier versions, which a release before 0.6.0 would free; start "
-            "the garbage collection on an upgraded node"
-        )
-
-    async def _find_tag_with_versions(self, *, deleted: bool) -> str:
-        """Find a tag whose earlier versions use blobs that its current version does not.
-
-        Returns the tag's name, or "" if there is no such tag.
-        """
-        after: str | None = ""
-        while after is not None:
-            page = await self._tags.list(after=after, deleted=deleted)
-            if page.missing:
-                raise Unavailable(
-                    f"the nodes that store partition {page.missing[0]} do not respond"
-                )
-            names = [name for name in page.names if not self._context.is_internal_tag(name)]
-            for start in range(0, len(names), TAGS_AT_A_TIME):
-                answers = await ask_all(names[start : start + TAGS_AT_A_TIME], self._needs_blobs)
-                for name, answer in answers.items():
-                    if isinstance(answer, Exception):
-                        raise Unavailable(str(answer))
-                    if answer:
-                        return name
-            after = page.next
-        return ""
-
-    async def _needs_blobs(self, name: str) -> bool:
-        try:
-            head = open_content(name, await self._router.read(PREFIX + name))
-            return head is not None and bool((await self.kept_blobs(head)).blobs)
-        except StorageError as error:
-            raise ConnectionError(f"tag {name}: {error}") from error
 
     async def _submit(self, register: str, action: Expire | Release) -> TagHead | None:
         await self._router.submit(register, Operation(encode(action)))

@@ -73,7 +73,6 @@ def attach_settings(tag: SavedTag, schedule: ScheduleView) -> SavedTag:
         timezone=schedule.timezone,
         when=schedule.when,
         since=schedule.since,
-        # Defaults are left out, so that a cluster of 0.6.0 can restore its own backup.
         hold=None if schedule.hold else False,
         repeat_failed=schedule.repeat_failed or None,
         repeat_delay=schedule.repeat_delay if schedule.repeat_failed else None,

@@ -132,7 +132,7 @@ class StandIns:
             case internals.FILL_FUNCTION, (_, (_, dict(slots))):
                 _drop(slots, internals.SUBMODULES)
             case internals.FILL_CLASS, (_, (dict(attributes), dict(unused))):
-                overrides = unused.pop(EQUAL_OVERRIDES, ())  # earlier releases do not send them
+                overrides = unused.pop(EQUAL_OVERRIDES, ())
                 _drop(attributes, "__firstlineno__", "__slotnames__", *overrides)
         built = Built(called, arguments)
         if len(arguments) == 2:

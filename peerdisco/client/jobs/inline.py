@@ -375,7 +375,7 @@ def _reconstruct_task(
             raise NotFound(404, f"stage {stage_spec.name} of job {spec.name} has no task {number}")
     if not stage or (task_view is not None and task_view.scanned is not None):
         inputs = list(_first_inputs(cluster, spec))
-        if len(inputs) != view.inputs:  # nodes of earlier releases do not split
+        if len(inputs) != view.inputs:  # Some files were split.
             inputs = list(split_inputs(inputs, spec))
         if task_view is not None and task_view.scanned is not None:
             return next(_scan_tasks(spec, inputs, range(task_view.scanned, len(inputs))))

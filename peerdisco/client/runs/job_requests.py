@@ -44,7 +44,8 @@ from peerdisco_common.urls import blob_id
 PREVIEW_ITEMS_MAX = 8
 PREVIEW_DEPTH_MAX = 3
 FIELDS_MAX = 50
-STAGE_FIELDS_IN_0_9 = 20
+STAGE_FIELDS_ALWAYS_SHOWN = 20
+"""Later fields are described only if they are set, so that adding a field changes no journal."""
 _COMPARED_SEPARATELY = frozenset({"input", "inputs", "pipeline", "sql_inputs", "text_inputs"})
 _NOT_COMPARED = _COMPARED_SEPARATELY | {"is_small", "output_guard", "scratch_files"}
 _SCALARS = (type(None), int, float, str, dt.date, dt.time, dt.timedelta)
@@ -87,7 +88,7 @@ def _describe_stage(stage: StageSpec) -> str:
     shown = (
         f"{field.name}={value!r}"
         for position, (field, value) in enumerate(zip(fields(stage), astuple(stage), strict=True))
-        if position < STAGE_FIELDS_IN_0_9 or value != field.default
+        if position < STAGE_FIELDS_ALWAYS_SHOWN or value != field.default
     )
     return f"StageSpec({', '.join(shown)})"
 

@@ -58,7 +58,7 @@ def launch(command: Sequence[str], *arguments: object) -> None:
     Raises ProgramFailed, or Interrupted if the attempt must stop.
 
     The first of the `arguments` contains the `Settings` as JSON, except in packs of 0.6.0. The
-    others belong to the stage. Nodes of 0.6.0 ignore all of them.
+    others belong to the stage.
     """
     assert RUNNING.facts is not None
     encoded = arguments[0] if isinstance(arguments[0], bytes) else b"{}"

@@ -196,13 +196,6 @@ def _describe_stage(
     return spec, _functions(name, stage)
 
 
-def has_stages(value: object) -> bool:
-    """Return True if a value contains a `Stage`, and so is meant as a pipeline even if invalid."""
-    if isinstance(value, Sequence) and not isinstance(value, str):
-        return any(map(has_stages, value))
-    return isinstance(value, Stage)
-
-
 def _grouping(stage: str, name: Any) -> Grouping:
     try:
         return Grouping(name)

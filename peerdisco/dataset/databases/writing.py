@@ -79,8 +79,7 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
         {**options, "name": jobs.name("-check")},
         change=jobs.label,
     )
-    # Nodes before 0.7.0 send no report.
-    encoded, *_ = *values_of_job(check, REPORT_KEY), b"{}"
+    encoded, *_ = values_of_job(check, REPORT_KEY)
     report = msgspec.json.decode(encoded, type=TableReport)
     jobs.discard(check.name)
     _warn_of_similar_tables(target, report)

@@ -49,7 +49,7 @@ class Layout:
     partition_by: tuple[str, ...]
     target: bytes = b""
     rules: Evolution | None = None
-    """The schema evolution rules. The default is None so that 0.5.0 nodes can load the job."""
+    """The schema evolution rules, or None for the defaults."""
 
     @property
     def evolution(self) -> Evolution:

@@ -15,7 +15,6 @@ from pathlib import Path
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, Refused
-from peerdisco.client.runs.current import Steps, read_recorded
 from peerdisco.dataset.execution.planning import (
     SINGLE_TASK_BYTES,
     SINGLE_TASK_COLUMN_BYTES,
@@ -58,7 +57,7 @@ def is_small_query(query: Node, plan: PhysicalPlan, cluster: Cluster) -> bool:
     scans = (node for node in walk(plan.root) if isinstance(node.step, Read))
     reads = [plan.reads[scan.name] for scan in scans if scan not in limited]
     sizes = (_estimate_read(node, cluster) for node in reads)
-    return _may_measure("measure a query") and sum(sizes) <= QUERY_BYTES_MAX
+    return sum(sizes) <= QUERY_BYTES_MAX
 
 
 def plan_small_append(query: Node, cluster: Cluster, choices: Choices) -> tuple[Node, Choices]:
@@ -67,7 +66,7 @@ def plan_small_append(query: Node, cluster: Cluster, choices: Choices) -> tuple[
     has_chosen_tasks = any(source.has_chosen_tasks for source in sources)
     if has_chosen_tasks or not choices.may_merge_parts or _calls_functions(query):
         return query, choices
-    if not (_may_measure("measure an append") and _is_small_append(query, cluster, choices)):
+    if not _is_small_append(query, cluster, choices):
         return query, choices
     choices = replace(choices, is_small_append=True)
     if not isinstance(query.step, Partition):
@@ -85,11 +84,6 @@ def _is_small_append(query: Node, cluster: Cluster, choices: Choices) -> bool:
         return False
     sizes = (measure_read(node, cluster, APPEND_FILES_MAX) for node in walk(query) if node.source)
     return all(total <= APPEND_BYTES_MAX for total in accumulate(sizes))
-
-
-def _may_measure(action: str) -> bool:
-    """Return False in a run that has begun in an earlier release, and must repeat its steps."""
-    return Steps.current.may_read(action) and read_recorded(action, (), lambda: True)
 
 
 def _calls_functions(query: Node) -> bool:

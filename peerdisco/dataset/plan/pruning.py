@@ -28,6 +28,7 @@ from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.programs import KeyPair, PrunedScan
 from peerdisco.dataset.plan.python_steps import Limit, Read, Union
 from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest, find_input_column
+from peerdisco.dataset.plan.sorting import SortByColumns
 from peerdisco.dataset.plan.sql_steps import (
     Aggregate,
     Arrange,
@@ -36,7 +37,6 @@ from peerdisco.dataset.plan.sql_steps import (
     PartialAggregate,
     Project,
     Sort,
-    SortRange,
     Window,
 )
 from peerdisco.dataset.plan.windows import Numbering
@@ -206,7 +206,7 @@ def _allow_loss(node: Node, side: int, allowed: _Loss) -> _Loss:
             return allowed
         case Aggregate(keys=keys) | PartialAggregate(whole=Aggregate(keys=keys)) if keys:
             return whole
-        case Distinct() | Window() | Numbering() | Sort() | SortRange() | Limit():
+        case Distinct() | Window() | Numbering() | Sort() | SortByColumns() | Limit():
             return whole
     return _Loss.NONE
 

@@ -13,6 +13,7 @@ from peerdisco.dataset.plan.python_steps import Limit, Read, RowFunction, Settle
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sampling import DrawByColumns, Fingerprint
+from peerdisco.dataset.plan.sorting import SortByColumns
 from peerdisco.dataset.plan.sql_steps import (
     Aggregate,
     Arrange,
@@ -22,7 +23,6 @@ from peerdisco.dataset.plan.sql_steps import (
     PartialAggregate,
     Project,
     Sort,
-    SortRange,
     SqlStep,
     Step,
     Window,
@@ -31,7 +31,7 @@ from peerdisco.dataset.plan.sql_steps import (
 _PASSING = (Read, Exchange, Repartition, Union, Tabulate, Settle, Limit)
 _SQL = (
     *(Filter, Project, Arrange, Rename, Drop, Fingerprint, DrawByColumns, Window),
-    *(Sort, SortRange, Group, Partition, Distinct, Aggregate, PartialAggregate),
+    *(Sort, SortByColumns, Group, Partition, Distinct, Aggregate, PartialAggregate),
 )
 
 

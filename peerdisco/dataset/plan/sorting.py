@@ -20,9 +20,10 @@ from peerdisco.dataset.plan.sql_steps import (
     KEY,
     ROW_NUMBER,
     Keys,
+    Partitioning,
     Project,
     Sort,
-    SortRange,
+    SqlStep,
     list_sort_terms,
 )
 from peerdisco.dataset.sql.engine import Engine, quoted
@@ -44,10 +45,17 @@ class ColumnRanges(Ranges):
 
 
 @dataclass(frozen=True)
-class SortByColumns(SortRange):
+class SortByColumns(SqlStep):
     """The last step of a distributed sort, in which each task sorts one range by `order`."""
 
+    whole: Sort
     order: Sequence[Expression]
+
+    def __str__(self) -> str:
+        return str(self.whole)
+
+    def partitioning(self, *_: Partitioning) -> Partitioning:
+        return None
 
     @property
     def expressions(self) -> Sequence[Expression]:
@@ -73,4 +81,4 @@ def divide_sort(sort: Sort) -> tuple[Project, SortByColumns]:
     if all(term.is_column for term in sort.order):
         return Project({}, keeps_others=True), SortByColumns(sort, sort.order)
     key = replace(column(KEY), order=ASCENDING)
-    return sort.key_step(is_numbered=False), SortByColumns(sort, [key])
+    return sort.key_step(), SortByColumns(sort, [key])

@@ -194,8 +194,8 @@ def statistics_from_footers(
         return Statistics()
     footers = [footer for footer, *_ in inspected]
     decoded = Counter[str]()
-    for _, _, *measured in inspected:  # The journals of runs before 0.8.0 lack these sizes.
-        decoded.update(*measured)
+    for _, _, measured in inspected:
+        decoded.update(measured)
     rows_inspected = sum(footer.num_rows for footer in footers)
     sizes: dict[str, int] = {}
     values: dict[str, list[Any]] = {}

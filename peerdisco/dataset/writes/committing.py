@@ -42,7 +42,7 @@ def commit(
 
     Raises WriteConflict if a concurrent write interferes, or any exception from `Run.result`.
     """
-    # Nodes of 0.5.0 would ignore these fields, and would not recognize equivalent folder names.
+    # The version is part of a write's ID; see `spec/table_changes.py`.
     if change.snapshot or change.checked is not None or change.mode == REPLACE_PARTITIONS:
         change = replace(change, wire=Feature.SAFE_WRITES.since)
     target = request.target

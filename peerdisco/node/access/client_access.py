@@ -140,10 +140,6 @@ class ClientAccess:
         if is_loopback(self._config.http_host):
             return f"http://:{grant}@{format_address(address)}"
         authority = fingerprint(authority_certificate(self._secret).public_bytes(Encoding.DER))
-        parsed, _ = self._read(grant)
-        is_strict = parsed is not None and parsed.is_strict
-        if is_strict:  # A node of an early release would accept the token after its revocation.
-            others = [member for member in others if _get_facts(member).revokes]
         spares = list(filter(None, map(_find_open_port, others)))[:SPARE_ADDRESSES_MAX]
         return str(Token(CLIENT_PREFIX, authority, grant, (address, *spares)))
 

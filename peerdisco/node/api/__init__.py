@@ -151,8 +151,7 @@ class Api:
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
         self._add_data(machine, storage, peers, name_of)
-        wires = scheduler.ports.members.wires
-        self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of, wires))
+        self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
         self.jobs = add(JobsApi(coordination.jobs, name_of, submissions.pack, coordination.items))
         self.runs = add(RunsApi(self.jobs, storage, identity.secret.cluster_id))
         self.space = add(SpaceApi(storage.tree, retention, self.tags))

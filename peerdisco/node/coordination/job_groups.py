@@ -166,7 +166,7 @@ class JobGroups:
         job = request.job
         if job in self._ended_jobs:
             return Response(ResponseCode.UNKNOWN)
-        if self._ports.is_ephemeral:  # nodes of earlier releases may still ask an ephemeral node
+        if self._ports.is_ephemeral:
             return Response(ResponseCode.DAMAGED, reason="an ephemeral node is never a voter")
         if request.wire > self._config.wire:
             return Response(
@@ -357,7 +357,7 @@ class JobGroups:
         )
         for node in group.all_voters:
             if node != self._ports.me and group.leader is None:
-                await self._notify(node, calls.form_method(hosted.wire), form)
+                await self._notify(node, calls.JOIN, form)
 
     # Leading.
 
@@ -446,7 +446,6 @@ class JobGroups:
     def _serve_calls(self) -> None:
         rpc = self._ports.rpc
         serve = self._serve_as_coordinator
-        calls.serve(rpc, calls.FORM, lambda _, form: self.form(form))
         calls.serve(rpc, calls.JOIN, lambda _, form: self.form(form))
         calls.serve(rpc, calls.OVER, self._serve_over)
         calls.serve(rpc, calls.LIST, self._serve_list)

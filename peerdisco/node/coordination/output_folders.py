@@ -32,7 +32,7 @@ from peerdisco_common.urls import FILE, JOB_TAG
 logger = logging.getLogger(__name__)
 
 NODES_MAX = 3
-"""The number of nodes to try, because a node may lack a library or run an earlier release."""
+"""The number of nodes to try, because a node may lack a library."""
 WAIT_S = 10.0
 """How long a purge waits for the removal. After that, the removal continues in the background."""
 CALL_S = 2 * WAIT_S

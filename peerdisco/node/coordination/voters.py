@@ -261,7 +261,7 @@ class VoterUpkeep:
             floor=floor,
             wire=wire,
         )
-        method = calls.form_method(wire)
+        method = calls.JOIN
         timeout_s = self._config.call_timeout_s
         try:
             response = await calls.call(self._ports.rpc, node, method, form, timeout_s)

@@ -79,7 +79,7 @@ class ClockCheck:
         try:
             response = await self._peers.call(node, METHOD, b"", timeout=TIMEOUT_S)
             return (asked_at + self._wall_time()) / 2 - decode(response, Reading).wall_time
-        except (OSError, BadMessage):  # Nodes of earlier releases do not respond.
+        except (OSError, BadMessage):
             return None
 
     async def _on_request(self, _: str, __: bytes) -> bytes:

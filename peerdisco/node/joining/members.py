@@ -6,11 +6,11 @@ combine both sources, so that the other components need to know neither.
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable, Iterable
 
 from peerdisco.messages import Capacity
 from peerdisco.node.status.facts import FACTS_KEY, facts_of, has_vanished, is_permanent
+from peerdisco.node.status.outdated import is_outdated
 from peerdisco.node.status.pauses import pause_of
 from peerdisco.node.status.sides import has_split_off
 from peerdisco_common.addresses import Address
@@ -118,14 +118,14 @@ class ClusterMembers:
         members = map(self._membership.member, self.alive())
         return [member.id for member in members if member and pause_of(member)]
 
-    def wires(self) -> dict[str, tuple[int, int]]:
-        """Return the lowest and the highest protocol version that each node has announced.
+    def wires(self) -> dict[str, int]:
+        """Return the highest protocol version that each node has announced.
 
         A node is left out if it has been down for longer than `AWAY_S`, or if it is ephemeral and
         down. Jobs do not wait for such nodes.
         """
         awaited = (member for member in self._list_recent() if not has_vanished(member))
-        return {node: facts_of(facts).wire for node, facts in _collect_facts(awaited).items()}
+        return {node: facts_of(facts).wire[1] for node, facts in _collect_facts(awaited).items()}
 
     def subscribe(self, callback: Callable[[object], None]) -> None:
         """Call `callback` whenever a member joins, becomes suspected, dies or leaves.
@@ -166,10 +166,15 @@ class PermanentMembers:
 
 
 def _select_own_side(nodes: list[str], membership: Membership, layout: Layout) -> list[str]:
-    """Leave out the nodes that are on the other side of a split cluster (see `sides.py`)."""
+    """Leave out the nodes that this node does not work with (see `sides.py`)."""
+    nodes = _omit_outdated(nodes, membership)
     if not layout.lost:
         return nodes
     return [node for node in nodes if not has_split_off(membership.member(node), layout)]
+
+
+def _omit_outdated(nodes: list[str], membership: Membership) -> list[str]:
+    return [node for node in nodes if not is_outdated(membership.metadata_of(node, FACTS_KEY))]
 
 
 def _collect_facts(members: Iterable[Member]) -> dict[str, bytes]:
@@ -182,15 +187,12 @@ def _find_python(member: Member | None) -> str:
     return "" if member is None else facts_of(member.metadata.get(FACTS_KEY)).python
 
 
-def list_successors(
-    membership: Membership, me: str, count: int, is_eligible: Callable[[Member], bool] = bool
-) -> list[str]:
+def list_successors(membership: Membership, me: str, count: int) -> list[str]:
     """Return up to `count` live, permanent nodes that follow this node in the ring of their IDs.
 
     The choice rarely changes, so connections can be reused.
     """
-    alive = membership.permanent()
+    alive = _omit_outdated(membership.permanent(), membership)
     later = [node for node in alive if node > me]
     earlier = [node for node in alive if node < me]
-    members = filter(None, map(membership.member, (*later, *earlier)))
-    return [member.id for member in itertools.islice(filter(is_eligible, members), count)]
+    return [*later, *earlier][:count]

@@ -30,7 +30,7 @@ must therefore be shorter."""
 
 
 class NotServed(ConnectionError):
-    """Raised when a peer does not know the called method, because it runs an earlier release."""
+    """Raised when a peer does not know the called method."""
 
 
 class WentSilent(TimeoutError, ConnectionError):

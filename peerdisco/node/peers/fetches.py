@@ -210,10 +210,7 @@ class Fetches(Connections[_FetchConnection]):
     async def fetch(
         self, peer: str, method: str, body: bytes, timeout: float
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Send a request, and yield its response's pieces; see `Peers.fetch`.
-
-        Entering the block raises NotServed only if the peer does not offer this connection.
-        """
+        """Send a request, and yield its response's pieces; see `Peers.fetch`."""
         connection = self.get(peer)
         self._number = number = self._number + 1
         fetch = connection.fetches[number] = _Fetch()

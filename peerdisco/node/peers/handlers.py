@@ -31,6 +31,8 @@ class Handlers:
         """While this event is not set, all requests wait, except for calls of `early_method`."""
         self.is_open.set()
         self.early_method = ""
+        self.is_refused: Callable[[str, str], bool] = lambda _sender, _method: False
+        """Returns True if a sender must not use a method, which is "" except in a call."""
 
     def serve(self, method: str, handler: CallHandler) -> None:
         assert method not in self.calls, f"{method} already has a handler"

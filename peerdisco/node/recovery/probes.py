@@ -18,7 +18,7 @@ from peerdisco.machine import Disk
 from peerdisco.node.joining.identity import KEY_PATH
 from peerdisco.node.joining.members import list_successors
 from peerdisco.node.peers import Peers
-from peerdisco.node.status.faults import KEY, Findings, answers_probes
+from peerdisco.node.status.faults import KEY, Findings
 from peerdisco.spec.disk_space import NO_SPACE
 from peerdisco_common.background import background
 from peerdisco_common.codec import encode
@@ -100,7 +100,7 @@ class Probes:
     async def _probe_peers(self) -> None:
         has_just_failed = bool(self._unreached and self._unreached[-1])
         count = PEERS_MAX if has_just_failed else 1
-        peers = list_successors(self._membership, self._peers.me, count, answers_probes)
+        peers = list_successors(self._membership, self._peers.me, count)
         errors = await asyncio.gather(*map(self._probe_peer, peers))
         outcomes = zip(peers, errors, strict=True)
         self._unreached.append({peer: error for peer, error in outcomes if error is not None})

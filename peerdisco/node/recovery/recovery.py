@@ -120,11 +120,8 @@ class ClusterRecovery:
                 "these nodes do not respond either, and may have newer data: "
                 f"{self._join_names(silent)}. Start them, or name them as lost too"
             )
-        if outdated := [node for node in nodes if responses[node] is None]:
-            raise Conflict(
-                "these nodes are still starting, or must first be upgraded to 0.8.0 or later: "
-                f"{self._join_names(outdated)}"
-            )
+        if starting := [node for node in nodes if responses[node] is None]:
+            raise Conflict(f"these nodes are still starting: {self._join_names(starting)}")
 
     def _build_plan(
         self, lost: Sequence[str], reports: Mapping[str, Report], damage: Damage

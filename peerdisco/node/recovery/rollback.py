@@ -306,7 +306,7 @@ class RollbackGuard:
 
 
 async def _receive(call: Awaitable[bytes]) -> Response | None:
-    """Return a witness's response, or None if it is down or runs an earlier release."""
+    """Return a witness's response, or None if it is down."""
     try:
         return decode(await call, Response)
     except (OSError, BadMessage):

@@ -59,7 +59,7 @@ UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EACCES, errno.ENOTDIR, errno.EISDI
 METHOD = "segments/read"
 CHECK_METHOD = "segments/check"
 PLACE_METHOD = "segments/place"
-"""Returns the `FileRange` of a segment, for a mover. Releases before 0.5.0 lack it."""
+"""Returns the `FileRange` of a segment, for a mover."""
 CHECKING = b"."
 INTACT = b"+"
 

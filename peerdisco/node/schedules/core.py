@@ -221,7 +221,7 @@ def _is_turn_of_backfill(schedule: Schedule, now: Now) -> bool:
 
     Backfills and regular runs alternate, so that neither kind can starve the other.
     """
-    if schedule.is_triggered:  # Clients of 0.6.0 would take the backfill for their triggered run.
+    if schedule.is_triggered:  # Someone may be waiting for the triggered run.
         return False
     follows_backfill = bool(schedule.runs) and schedule.runs[0].is_backfill
     return not follows_backfill or next_time(replace(schedule, backfills=()), now) > now.earliest

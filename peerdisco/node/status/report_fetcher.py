@@ -17,7 +17,7 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from peerdisco.node.peers import NotServed, Peers
+from peerdisco.node.peers import Peers
 from peerdisco.node.status import history, reports
 from peerdisco.node.status.agreement import Comparison
 from peerdisco.node.status.facts import name_of
@@ -49,7 +49,6 @@ STEPS_PER_ROUND_MAX = 3
 """A large cluster is polled less often, but often enough that idle connections stay open."""
 
 SILENT = "it has not responded yet"
-OLDER = "it runs an earlier release, which does not report this"
 
 
 @dataclass(slots=True)
@@ -166,8 +165,6 @@ class ReportFetcher:
     ) -> T | str:
         try:
             return read(await self._peers.call(node, method, body, timeout=CALL_TIMEOUT_S))
-        except NotServed:
-            return OLDER
         except (BadMessage, msgspec.DecodeError):
             return "its response cannot be decoded"
         except OSError:

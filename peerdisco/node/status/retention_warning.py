@@ -18,7 +18,7 @@ from peerdisco_dht.capacity.usage import BLOBS_MAX
 from peerdisco_gossip import Member, Membership
 
 KEY = "hoard"
-"""The key in the gossip metadata, which nodes of earlier releases read too."""
+"""The key in the gossip metadata."""
 DISK_FRACTION_MIN = 0.1
 """Finished jobs cause a warning once they fill this fraction of all disks."""
 PAUSE_FACTOR = 1000

@@ -16,6 +16,8 @@ from __future__ import annotations
 import functools
 from collections.abc import Iterable
 
+from peerdisco.node.status.facts import FACTS_KEY
+from peerdisco.node.status.outdated import is_outdated
 from peerdisco_common.codec import BadMessage, Message, decode
 from peerdisco_dht import Layout
 from peerdisco_gossip import Member
@@ -51,6 +53,11 @@ def has_split_off(member: Member | None, layout: Layout) -> bool:
     """Return True if a member is known to be on another side than the nodes with `layout`."""
     value = member.metadata.get(KEY) if member and layout.lost else None
     return value is not None and is_other_side(_decode_side(value), layout)
+
+
+def is_excluded(member: Member, layout: Layout) -> bool:
+    """Return True if a member is on another side, or if its release is too old to work with."""
+    return has_split_off(member, layout) or is_outdated(member.metadata.get(FACTS_KEY))
 
 
 @functools.lru_cache(CACHED_MAX)

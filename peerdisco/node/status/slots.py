@@ -82,7 +82,7 @@ class Slots:
     async def order(self, node: str, slots: int) -> None:
         """Set the number of slots of any node, and wait briefly until gossip confirms the change.
 
-        Raises OSError if that node does not respond, is too old, or cannot save the number.
+        Raises OSError if that node does not respond, or cannot save the number.
         """
         await self._peers.call(node, METHOD, encode(SlotsOrder(slots)), timeout=CALL_TIMEOUT_S)
         await wait_for_gossip(lambda: self._read_announced(node) == slots)

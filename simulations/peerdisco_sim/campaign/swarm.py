@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from peerdisco.spec.wire_versions import OLDEST_WIRE
 from peerdisco_sim.run.faults import FAULTS, NODE_FAULTS
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
 from peerdisco_sim.run.settings import draw_settings
@@ -80,8 +81,6 @@ SCHEDULER_HIT_EVERY_S = 6.0
 """The mean seconds between the extra clock jumps, partitions and power cuts of `schedules` runs."""
 SHARING_SHARE = 0.06
 """The probability that `sharing` replaces the first workload, if no earlier substitute did."""
-DOWNGRADED_SHARE = 0.5
-"""The fraction of `versions` runs in which a node is downgraded to release 0.5.0."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
@@ -245,7 +244,7 @@ def generate(
     """
     schedule = _draw_base_schedule(seed, workloads, duration_s, nodes)
     is_restored = nodes is None and stream(seed, "swarm", "restored").random() < RESTORE_SHARE
-    # Some workloads stop nodes by themselves, or run earlier releases.
+    # Some workloads stop nodes by themselves, or expect that no version of a tag is lost.
     if is_restored and not {"upgrade", "versions"} & {spec.kind for spec in schedule.workloads}:
         return with_restored_disk(schedule)
     if nodes is None and stream(seed, "swarm", "faulty").random() < FAULTY_NODE_SHARE:
@@ -368,9 +367,10 @@ def _draw_base_schedule(
     if any(spec.kind == "turnover" for spec in work):
         # Workloads other than `versions` expect that untagged blobs are kept for a day.
         knobs = {**knobs, **SHORT_LEASES}
-        work = (WorkloadSpec("turnover"), *_draw_versions_workload(seed, workloads))
+        versions = [WorkloadSpec("versions")] if "versions" in workloads else []
+        work = (WorkloadSpec("turnover"), *versions)
     if any(spec.kind == "upgrade" for spec in work):
-        knobs["coordination.wire"] = 1
+        knobs["coordination.wire"] = OLDEST_WIRE
     for kind, share in (("scatter", SCATTER_SHARE), ("total_order", TOTAL_ORDER_SHARE)):
         if stream(seed, "swarm", kind).random() < share and kind in workloads:
             work = tuple(WorkloadSpec(kind) if spec.kind in PLAIN_JOBS else spec for spec in work)
@@ -469,15 +469,6 @@ def with_schedules(schedule: Schedule) -> Schedule:
     return _with_recurring(schedule, "scheduler hits", SCHEDULER_HIT_EVERY_S, fault)
 
 
-def _draw_versions_workload(seed: int, workloads: Mapping[str, object]) -> list[WorkloadSpec]:
-    """Return the workload that tests tag versions, as a list of one element.
-
-    The list is empty if `workloads` does not include `versions`.
-    """
-    downgrades = stream(seed, "swarm", "downgrades").random() < DOWNGRADED_SHARE
-    return [WorkloadSpec("versions", {"downgrades": downgrades})] if "versions" in workloads else []
-
-
 def _with_upgrade(schedule: Schedule) -> Schedule:
     """Change a schedule to test a fast rolling upgrade.
 
@@ -485,7 +476,7 @@ def _with_upgrade(schedule: Schedule) -> Schedule:
     """
     knobs = {name: value for name, value in schedule.knobs.items() if name not in SHORT_LEASES}
     work = (WorkloadSpec("wordcount"), WorkloadSpec("upgrade", {"pause_s": 0.5}))
-    return replace(schedule, knobs={**knobs, "coordination.wire": 1}, workloads=work)
+    return replace(schedule, knobs={**knobs, "coordination.wire": OLDEST_WIRE}, workloads=work)
 
 
 def with_tombstones(schedule: Schedule) -> Schedule:

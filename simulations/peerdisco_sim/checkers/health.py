@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 
 from peerdisco.node.node import Node
 from peerdisco.node.recovery.probes import STOPPED
-from peerdisco.node.status.faults import answers_probes, find_faults
+from peerdisco.node.status.faults import find_faults
 from peerdisco_sim.checkers.membership import HARMLESS
 from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.run.faults import NODE_FAULTS
@@ -92,14 +92,13 @@ class HealthChecker:
                 for node_id, cause in find_faults(node.membership.members()).items()
             }
             self._check_innocent(name, faults, suspect)
-            if outage.start + NOTICE_S < now < outage.end and self._is_probed(node, suspect):
+            if outage.start + NOTICE_S < now < outage.end and self._is_probed(suspect):
                 self._check_reported(name, node, faults, suspect)
 
-    def _is_probed(self, node: Node, machine: str) -> bool:
+    def _is_probed(self, machine: str) -> bool:
         """Return True if enough nodes probe each other to single out this machine."""
         permanent = self._arena.permanent
-        are_all_new = all(map(answers_probes, node.membership.members()))
-        return machine in permanent and len(permanent) >= 3 and are_all_new
+        return machine in permanent and len(permanent) >= 3
 
     def _check_innocent(self, name: str, faults: dict[str, str], suspect: str) -> None:
         for machine, cause in faults.items():

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from peerdisco.messages import WIRE
-from peerdisco_dht.collection.collector import Collector
 from peerdisco_dht.tags.head import TagHead
 from peerdisco_dht.versions.retention import KeptBlobs, Retention
 from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put
@@ -13,10 +10,9 @@ from peerdisco_sim.run.schedule import Schedule
 from peerdisco_sim.workloads.turnover import SHORT_LEASES
 
 
-def _versions(seed: int, *, downgrades: bool = False) -> Schedule:
-    work = {"versions": {"downgrades": downgrades}}
+def _versions(seed: int) -> Schedule:
     knobs = {**SHORT_LEASES, "coordination.wire": WIRE}
-    return focus_schedule(seed, work=work, kinds=NO_FAULTS, knobs=knobs, nodes=3)
+    return focus_schedule(seed, work={"versions": {}}, kinds=NO_FAULTS, knobs=knobs, nodes=3)
 
 
 @bug("B10", schedule=_versions)
@@ -30,16 +26,3 @@ def versions_unmarked() -> None:
         return KeptBlobs([page.blob for page in head.log.pages] if head.log else [])
 
     put(Retention, "kept_blobs", kept_blobs)
-
-
-@bug("B10", schedule=partial(_versions, downgrades=True))
-def earlier_collector() -> None:
-    """Plant a bug that lets a node of release 0.5.0 run the garbage collection.
-
-    That release does not know that tags keep earlier versions.
-    """
-
-    async def object_to_earlier_release(_self: Collector) -> str:
-        return ""
-
-    put(Collector, "object_to_earlier_release", object_to_earlier_release)

@@ -17,7 +17,6 @@ from peerdisco.node.node import Node
 from peerdisco_common.addresses import Address
 from peerdisco_sim.run.client import Client
 from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
-from peerdisco_sim.run.earlier_release import EarlierReleases
 from peerdisco_sim.run.schedule import Place, Schedule, Value
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.failures import Failure
@@ -70,7 +69,7 @@ class Arena:
         self.clients: list[Client] = []
         self._supervisors: list[Callable[[str], None]] = []
         self._clients: dict[str, Client] = {}
-        self._observers: list[Callable[[str, Node], None]] = [EarlierReleases().observe]
+        self._observers: list[Callable[[str, Node], None]] = []
         world.on_failure = self._note_failure
 
     # -- nodes -------------------------------------------------------------------------------

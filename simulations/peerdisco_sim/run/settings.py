@@ -16,6 +16,7 @@ from typing import TypeVar
 
 from peerdisco.machine import SettingLookup
 from peerdisco.messages import WIRE
+from peerdisco.spec.wire_versions import OLDEST_WIRE
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 
@@ -72,7 +73,7 @@ RANGES: Mapping[str, Range] = {
     "storage.collection_interval_s": Range(4.0, 86400.0),
     "storage.trash_s": Range(2.0, 86400.0),
     "storage.mark_timeout_s": Range(3.0, 600.0),
-    "coordination.wire": Range(1, WIRE),
+    "coordination.wire": Range(OLDEST_WIRE, WIRE),
     "coordination.call_timeout_s": Range(0.5, 4.0),
     "coordination.commit_timeout_s": Range(2.0, 8.0),
     "coordination.inputs_wait_s": Range(0.02, 2.0),

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.fault_tolerance import judge
 from peerdisco_common.rest.messages import ClusterFacts, Verdict
 from peerdisco_dht import register_replicas_wanted
@@ -232,7 +231,7 @@ def _planned_tolerance(node: Node) -> int:
     The number of metadata replicas is assumed to have reached its target.
     """
     layout = node.storage.layout
-    wanted = register_replicas_wanted(layout) if supports(node._wire, Feature.REGISTER_SETS) else 0
+    wanted = register_replicas_wanted(layout)
     return replace(layout.placement, register_replicas=wanted).failures_tolerated
 
 

@@ -163,7 +163,6 @@ class _JobClient:
             owner="simulation",
             inputs=tuple((url,) for url in inputs),
             save_results=False,  # the results are compared and not needed again
-            wire=2,
         )
         pack = jobpack.build(spec, plan.functions)
         began = self._arena.world.now

@@ -4,7 +4,7 @@ It is meant for runs in which blob leases last only seconds.
 
 Each tag has one writer, which remembers the entries of every version that it has seen. In the end,
 each version that the history calls readable must have these entries, and their blobs must exist
-(B10). With `downgrades`, a node returns to release 0.5.0 while versions are kept.
+(B10).
 """
 
 from __future__ import annotations
@@ -13,20 +13,17 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 
-from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.rest.messages import Append, BlobView, Replace, Revert, TagHistory, TagView
 from peerdisco_common.urls import blob_id
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.streams import Stream
-from peerdisco_sim.workloads.churn import stop
 from peerdisco_sim.workloads.tags import RETRY_FOR_S
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"tags": 3, "pause_s": 1.5, "downgrades": False}
+DEFAULTS: Mapping[str, Value] = {"tags": 3, "pause_s": 1.5}
 CHANGES = ("append", "append", "replace", "replace", "replace", "delete", "revert")
-DOWNGRADE_AFTER_S = 10.0
 PADDING = "raw://" + "x" * 4000
 """A second URL in each entry, so long that a few versions fill a page of the log."""
 
@@ -42,17 +39,8 @@ class VersionsWork(Work):
     async def work(self) -> None:
         """Change and check all tags."""
         async with asyncio.TaskGroup() as group:
-            if self.params["downgrades"]:
-                group.create_task(self._downgrade())
             for number in range(self.number("tags")):
                 group.create_task(self._use_tag(number))
-
-    async def _downgrade(self) -> None:
-        await asyncio.sleep(DOWNGRADE_AFTER_S)
-        if self.arena.up and not self.stopping:
-            name = self.draws("downgrade").choice(self.arena.up)
-            self.arena.settings[name] = {"coordination.wire": Feature.TAG_VERSIONS.since - 1}
-            stop(self, name)
 
     async def _use_tag(self, number: int) -> None:
         client = self.client()
@@ -127,13 +115,10 @@ class VersionsWork(Work):
     def _must_keep_all(self) -> bool:
         """Return True if every version of a tag must be retained in this run.
 
-        That is the case unless an earlier release, a clock jump or a full disk can make a version
-        expire.
+        That is the case unless a clock jump or a full disk can make a version expire.
         """
-        schedule = self.arena.schedule
-        if any(fault.kind in ("clock_jump", "disk_low", "disk_full") for fault in schedule.faults):
-            return False
-        return not (self.params["downgrades"] or "coordination.wire" in schedule.knobs)
+        faults = self.arena.schedule.faults
+        return not any(fault.kind in ("clock_jump", "disk_low", "disk_full") for fault in faults)
 
 
 async def _list_readable(client: Client, path: str) -> list[int]:

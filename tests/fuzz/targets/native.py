@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 
 from peerdisco import native
 from peerdisco.dataflow import collect, combine, keys, record_stream, runs, snapshot_records
-from peerdisco.spec.wire_versions import Feature
 from tests.fuzz.inputs import Choices, noise
 
 if library := os.environ.get("FUZZ_LIBRARY"):
@@ -178,8 +177,7 @@ def sorting(source):
 def labelling(source):
     column = source.column(source.size())
     partitions = 1 + abs(source.integer()) % (2**63 - 1)
-    wire = 1 + source.below(Feature.EQUAL_KEYS.since)
-    return lambda: keys.labels_of(column, partitions, wire)
+    return lambda: keys.labels_of(column, partitions)
 
 
 def splitting(source):

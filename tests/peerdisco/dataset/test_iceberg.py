@@ -20,7 +20,6 @@ from pyiceberg.manifest import DataFileContent, FileFormat  # noqa: E402
 from pyiceberg.typedef import Record  # noqa: E402
 
 from peerdisco import BadInput, BadJob, BadQuery, from_items, jobpack, query, read  # noqa: E402
-from peerdisco.spec.wire_versions import Feature, supports  # noqa: E402
 from tests.iceberg import commit_file, delete_positions, open_catalog  # noqa: E402
 
 PASSWORD = "keep-this-out-of-jobs"
@@ -300,7 +299,6 @@ def test_splits_change_neither_rows_nor_samples(numbers, nodes):
     assert job.status().stages[0].done > 1
     assert rows_of(sample) == count_rows(divided.to_arrow())
     spec = jobpack.parse(job.cluster.job_pack(job.name)).spec
-    assert supports(spec.wire, Feature.MORE_CONNECTORS)
     assert "pyiceberg" in [library.module for library in spec.libraries]
     sample = read(numbers.scan("id > 30"), peer=nodes[0].address).sample(0.5, seed=1)
     with pytest.warns(UserWarning, match="split_size has no effect"):

@@ -28,7 +28,6 @@ from peerdisco import (
     sql,
 )
 from peerdisco.dataset.lookup.row_groups import RowGroup, RowGroupIndex
-from peerdisco.spec.wire_versions import Feature
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*typical lookup")
 
@@ -309,16 +308,7 @@ def group_sizes():
 
 
 @pytest.mark.ci
-def test_row_group_rows_limits_row_groups_and_needs_current_nodes(cluster, monkeypatch):
-    from peerdisco.jobpack import parse
-
-    wires, submit = [], Cluster.submit
-
-    def record(cluster, pack):
-        wires.append(parse(pack).spec.nodes_wire)
-        return submit(cluster, pack)
-
-    monkeypatch.setattr(Cluster, "submit", record)
+def test_row_group_rows_limits_row_groups(cluster):
     rows = from_items(numbers(25), tasks=1)
     rows.write(TAG, cache=True)
     assert group_sizes() == [25]
@@ -326,7 +316,6 @@ def test_row_group_rows_limits_row_groups_and_needs_current_nodes(cluster, monke
     assert group_sizes() == [10, 10, 5]
     rows.write(TAG, cache=True, row_group_rows=2**70)
     assert group_sizes() == [25]
-    assert wires[0] < wires[1] == Feature.ROW_GROUP_SIZES.since
 
 
 @pytest.mark.ci

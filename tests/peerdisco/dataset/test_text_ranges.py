@@ -13,7 +13,6 @@ import pytest
 
 pytest.importorskip("duckdb")
 
-from msgspec.structs import replace
 
 from peerdisco import BadQuery, Job, JobError, connect, csv_reader, from_items, read
 from peerdisco.client.cluster import Cluster
@@ -319,18 +318,6 @@ def test_an_input_with_many_large_files_stays_whole(cluster, store, monkeypatch)
     urls = [store(name, as_json(make_rows())) for name in ("a.jsonl", "b.jsonl")]
     assert count_readers(read(urls, peer=cluster).collect(**SPLIT)) == 2
     assert "because more than 1 files are large" in read(urls, peer=cluster).explain(**SPLIT)
-
-
-def test_older_nodes_receive_no_range(cluster, store, monkeypatch):
-    from peerdisco import jobpack
-
-    rows = read(store("a.csv", as_csv(make_rows())), peer=cluster)
-    assert jobpack.parse(cluster.job_pack(rows.collect(**SPLIT).jobs[0].name)).spec.wire == 9
-    status = cluster.status()
-    older = replace(status, facts=replace(status.facts, wire=8))
-    monkeypatch.setattr(Cluster, "status", lambda _: older)
-    assert "a node is older" in rows.explain(**SPLIT)
-    assert count_readers(rows.collect(**SPLIT)) == 1
 
 
 @pytest.mark.parametrize(("first", "readers"), [(SPLIT, 4), ({"split_size": 0}, 1)])

@@ -231,9 +231,9 @@ def test_native_and_python_column_sorting_agree(column):
 
 
 @pytest.mark.ci
-@given(COLUMNS, st.integers(1, 5), st.sampled_from([1, 2]))
-def test_native_and_python_partition_labels_agree(column, partitions, wire):
-    in_both(labels_of, column, partitions, wire)
+@given(COLUMNS, st.integers(1, 5))
+def test_native_and_python_partition_labels_agree(column, partitions):
+    in_both(labels_of, column, partitions)
 
 
 @pytest.mark.ci

@@ -250,7 +250,7 @@ async def test_another_python_is_refused_unless_the_job_has_an_environment():
     with pytest.raises(jobpack.PythonMismatch, match='packages="same"'):
         await jobpack.read_spec(jobpack.build(spec, {}))
     spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.9", environment=Environment("3.9", ""))
-    assert 3 == (await jobpack.read_spec(jobpack.build(spec, {}))).wire
+    assert "3.9" == (await jobpack.read_spec(jobpack.build(spec, {}))).python
 
 
 @pytest.mark.quick

@@ -58,13 +58,9 @@ def test_only_the_listed_class_and_module_attributes_are_read_as_options(source,
 @pytest.mark.parametrize(
     ("given", "wire"),
     [
-        ({}, 1),
-        ({"map": len, "sort": True, "save": True, "partitions": 4}, 1),
-        ({"priority": 0, "isolated": False, "required_files": [], "schemes": {}}, 1),
-        ({"retries": 0}, 2),
-        ({"timeout": float("inf")}, 2),
-        ({"map_input_stream": len}, 2),
-        ({"temporary": True}, 2),
+        ({}, 10),
+        ({"map": len, "retries": 0, "temporary": True}, 10),
+        ({"decimal_context": {"prec": 5}}, 11),
     ],
 )
 def test_only_options_that_have_an_effect_need_newer_nodes(given, wire):

@@ -11,7 +11,6 @@ pytest.importorskip("fsspec")
 
 from fsspec.implementations.local import LocalFileSystem
 
-from peerdisco.jobpack import new_spec
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import (
     APPEND,
@@ -130,12 +129,6 @@ def turns(monkeypatch):
         monkeypatch.setattr(Store, name, waiting)
     monkeypatch.setattr("os.fsync", lambda _: None)
     return turns, draws
-
-
-@pytest.mark.ci
-def test_an_append_requires_wire_version_5():
-    options = {"output": "tag://t", "output_change": TableChange(APPEND)}
-    assert 5 <= new_spec("append", (), options).wire
 
 
 def test_concurrent_writes_and_their_backup_attempts_are_serializable(tmp_path, turns):

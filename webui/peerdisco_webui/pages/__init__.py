@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from peerdisco_webui.http.routes import Route
-from peerdisco_webui.job_lists import NewestJobs, StageLoader
+from peerdisco_webui.job_lists import NewestJobs
 from peerdisco_webui.pages.cluster import ClusterPages
 from peerdisco_webui.pages.data import DataPages
 from peerdisco_webui.pages.frame import Frame
@@ -28,8 +28,7 @@ class Pages:
 
     def __init__(self, views: Views, wall_time: Callable[[], float]) -> None:
         frame = self.frame = Frame(views.cluster, wall_time)
-        stage_loader = StageLoader(views.jobs)
-        self.newest = NewestJobs(views.jobs, stage_loader)
+        self.newest = NewestJobs(views.jobs)
         self.readings = Readings()
         reports = StageReports(views.tasks, views.job_details, self.readings)
         self.routes: tuple[Route, ...] = (
@@ -38,7 +37,7 @@ class Pages:
             *MachinePages(frame, views).routes(),
             *SchedulePages(frame, views).routes(),
             *SettingsPages(frame, views).routes(),
-            *JobPages(frame, views, stage_loader, reports).routes(),
+            *JobPages(frame, views, reports).routes(),
             *StagePages(frame, views, reports).routes(),
             *DataPages(frame, views, self.readings).routes(),
             *StoragePages(frame, views, self.readings).routes(),

@@ -22,7 +22,6 @@ from peerdisco_webui.events import EventFilter, level_of
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import query_int
-from peerdisco_webui.job_lists import StageLoader
 from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
 from peerdisco_webui.pages.runs import load_run
 from peerdisco_webui.pages.stages import StageReports
@@ -57,12 +56,9 @@ class _Results(NamedTuple):
 class JobPages:
     """The request handlers for the list of jobs and for the page of each job."""
 
-    def __init__(
-        self, frame: Frame, views: Views, stage_loader: StageLoader, reports: StageReports
-    ) -> None:
+    def __init__(self, frame: Frame, views: Views, reports: StageReports) -> None:
         self._frame = frame
         self._views = views
-        self._stage_loader = stage_loader
         self._reports = reports
         self._statuses: BoundedDict[str, JobView] = BoundedDict(KNOWN_MAX)
         self._previews: BoundedDict[str, tuple[JobView, Preview]] = BoundedDict(KNOWN_MAX)
@@ -97,7 +93,7 @@ class JobPages:
             with_stages=True,
             is_periodic=REFRESH_HEADER in request.headers,
         )
-        jobs = await self._stage_loader.add_stages(page.jobs)
+        jobs = page.jobs
         return Page(
             "jobs.html",
             jobs=jobs,

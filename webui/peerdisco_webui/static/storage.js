@@ -12,6 +12,6 @@ quota?.addEventListener("done", () => quota.reset());
 // With nothing to repair, the page would not change.
 document.getElementById("repair").addEventListener("done", ({ detail: { missed } }) => {
   document.getElementById("repairing").textContent = missed.length
-    ? `Repair has begun, except on ${missed.join(", ")}. Those nodes do not respond, or run an earlier release.`
+    ? `Repair has begun, except on ${missed.join(", ")}. Those nodes do not respond.`
     : "All nodes are looking for missing copies now.";
 });

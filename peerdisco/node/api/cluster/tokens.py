@@ -20,8 +20,6 @@ from peerdisco.node.access.client_access import CLIENT_GRANT_LIFE_S, ClientAcces
 from peerdisco.node.access.token_list import ListFull, TokenEntry, Unconfirmed
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.joining.joining import GRANT_LIFE_S
-from peerdisco.node.joining.layout_group import LIVING
-from peerdisco.node.status.facts import FACTS_KEY, facts_of, name_of
 from peerdisco_common.display import few
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.messages import ClientString, JoinCommand, LoginLink
@@ -108,7 +106,6 @@ class TokensApi:
             ClientString(
                 client=self._issuer.client_string(grant),
                 id=entry.id,
-                notices=self._warn_of_older_nodes(entry),
             )
         )
 
@@ -132,7 +129,6 @@ class TokensApi:
                 command=self._issuer.join_command(grant),
                 options=self._issuer.join_options(),
                 id=entry.id,
-                notices=self._warn_of_older_nodes(entry),
             )
         )
 
@@ -190,7 +186,7 @@ class TokensApi:
         """List the tokens that have not been revoked, without their secret values."""
         entries = await self._token_list.entries()
         views = tuple(_describe_token(entry) for entry in entries if not entry.revoked)
-        return TokenPage(tokens=views, notices=self._warn_of_older_nodes())
+        return TokenPage(tokens=views)
 
     async def revoke(self, reference: str) -> Revoked:
         """Revoke a token, given its ID, its name or its full text. Repeating this is harmless."""
@@ -201,11 +197,7 @@ class TokensApi:
         except ListFull as error:
             raise Conflict(str(error)) from None
         logger.info("token_revoked id=%s kind=%s name=%r", entry.id, entry.kind, entry.name)
-        notices = (
-            ()
-            if entry.read_only
-            else (*_warn_of_remaining_access(entry, entries), *self._warn_of_older_nodes())
-        )
+        notices = () if entry.read_only else tuple(_warn_of_remaining_access(entry, entries))
         with translate_storage_errors("the schedules of the revoked token"):
             if paused := await self._pause_schedules(entry.id):
                 notices = (*notices, f"The schedules that it added are now paused: {few(paused)}.")
@@ -257,28 +249,6 @@ class TokensApi:
                 "or give the token itself"
             )
         return (valid or found)[-1]
-
-    def _warn_of_older_nodes(self, new: TokenEntry | None = None) -> tuple[str, ...]:
-        """Warn if some nodes run a release that is too old to reject revoked tokens.
-
-        Returns a tuple that contains the warning, or () if there are no such nodes.
-
-        If `new` is given, there is a warning only if that token requires a recent revocation check
-        (see `token_list.py`).
-        """
-        names = []
-        for member in self._members():
-            if member.state in LIVING:
-                facts = facts_of(member.metadata.get(FACTS_KEY))
-                if facts.version and not facts.revokes:
-                    names.append(name_of(member))
-        if not names or (new and not new.strict):
-            return ()
-        warning = (
-            "Until they are upgraded, these nodes of an earlier release refuse read-only tokens, "
-            f"and accept all others even if they are revoked: {few(names)}."
-        )
-        return (warning,)
 
 
 async def _read_options(request: web.Request) -> NewToken:

@@ -189,7 +189,7 @@ class TasksApi:
 
     def _describe_stage(self, statistics: JobStatistics, number: int) -> StageTimes:
         stage = statistics.stages[number]
-        # Older nodes fill only `statistics.slow`.
+        # Old archived jobs have only `statistics.slow`.
         slow = stage.slow or [task for task in statistics.slow if task.stage == number]
         return StageTimes(
             name=stage.name,

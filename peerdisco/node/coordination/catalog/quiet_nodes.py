@@ -20,7 +20,7 @@ from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import NOTHING
 
 QUIET = JobSummaries(changes=())
-"""The report of a quiet node. Nodes of earlier releases never send it."""
+"""The report of a quiet node."""
 NODES_MIN = 16
 """In a cluster with fewer nodes than this, every node is asked each time."""
 WAIT_S = 30.0

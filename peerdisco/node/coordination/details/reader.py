@@ -83,7 +83,7 @@ class DetailReader:
         try:
             stack = await calls.call(self._ports.rpc, node, calls.STACK, request, STACK_TIMEOUT_S)
         except (OSError, BadMessage):
-            return "The task's node does not respond, or has a release before 0.4.0."
+            return "The task's node does not respond."
         return stack.text
 
     async def errors(self, job: str) -> tuple[ErrorGroup, ...] | None:

@@ -154,7 +154,7 @@ class Coordinator:
         self._waiting_heartbeats: dict[str, _WaitingHeartbeat] = {}
         self._commit_waiters: list[asyncio.Future[None]] = []
         # The parts that do the rest of the work.
-        self._lister = InputLister(group.job, ports, config, group.wire, self._locate)
+        self._lister = InputLister(group.job, ports, config, self._locate)
         self._finalizer = Finalizer(group, ports, job_records, config, self._changed.ring)
         self._view = ClientView(group, ports.me, self._finalizer, config.wire)
         self._summer = StageSummer(ports, config, self._turn_requested.set)

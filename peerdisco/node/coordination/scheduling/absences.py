@@ -4,10 +4,9 @@ This matters when no other node can recompute the results, as when the last node
 release is being upgraded. Restarting the job would invalidate the URLs of its results, although
 that node will return with the files.
 
-A coordinator of release 0.2.0 records the loss of a node immediately, even the loss of its own node
-as it shuts down. A later coordinator therefore restores the tasks that were *left behind*. It uses
-only events that every release understands: it records a new attempt that succeeds with the earlier
-outputs.
+A job's log may already record the loss of such a node, for example if all nodes were stopped for an
+upgrade. The coordinator therefore restores the tasks that were *left behind*: it records a new
+attempt that succeeds with the earlier outputs.
 
 This module is pure.
 """

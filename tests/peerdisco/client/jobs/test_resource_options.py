@@ -107,15 +107,6 @@ def test_committing_an_output_takes_no_gpu():
 
 
 @pytest.mark.quick
-def test_resource_options_raise_the_wire_version_only_when_needed():
-    assert 1 == spec_of(gpus=0, labels=[]).wire
-    assert 2 == spec_of(Stage(process=process), memory="1G").wire
-    for one in ({"cpus": 1}, {"gpus": 1}, {"labels": "ssd"}):
-        assert 3 == spec_of(**one).wire
-    assert 3 == spec_of(Stage(process=process, memory="1G")).wire
-
-
-@pytest.mark.quick
 def test_copies_of_a_stage_keep_its_resources():
     stage = Stage(process=process, cpus=2, gpus=1)
     for copied in (copy.copy(stage), pickle.loads(pickle.dumps(stage)), dataclasses.replace(stage)):
@@ -141,7 +132,6 @@ def test_subclasses_of_stage_keep_their_attributes_of_these_names():
     train = Train("train", None, process, None, None, (), (), False, False, 5, ("spam",))
     assert (("spam", "ham"), 5, ("spam",)) == (classify.labels, train.rounds, train.labels)
     assert [Resources(), Resources()] == asked(classify, train)
-    assert 2 == spec_of(classify, train).wire
 
 
 @pytest.mark.quick

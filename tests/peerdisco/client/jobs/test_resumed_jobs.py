@@ -26,7 +26,6 @@ from peerdisco.jobpack import parse
 from peerdisco.messages import WIRE
 from peerdisco.node.coordination.finished_work import FinishedWork
 from peerdisco.node.output_cache.names import cache_tag, resume_tag
-from peerdisco.spec.wire_versions import Feature
 
 LINES = ["a b", "b c", "c d a", "d e", "e a f", "f g"]
 INPUTS = [f"raw://{line}" for line in LINES]
@@ -265,8 +264,8 @@ def test_an_incompatible_resume_is_refused_before_any_upload(run, puts, tmp_path
     monkeypatch.setattr("peerdisco.jobpack.PYTHON", "3.99")
     with pytest.raises(BadJob, match=r"and this job has Python 3\.99"):
         run(resume=plain, input=[file])
-    monkeypatch.setattr(Feature.CURRENT_OUTPUTS, "since", WIRE + 1)
-    with pytest.raises(BadJob, match=f"it ran with wire version {WIRE}"):
+    monkeypatch.setattr("peerdisco.client.jobs.resumed_job.OLDEST_WIRE", WIRE + 1)
+    with pytest.raises(BadJob, match="it ran on a release before"):
         run(resume=plain, input=[file])
     assert not puts.asked
 

@@ -14,7 +14,6 @@ from itertools import chain, pairwise
 import pytest
 
 from peerdisco import BadJob, Columns, Command, Job, JobError, result_iterator
-from peerdisco.client.jobs.calls import required_wire_version
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.functions import Task, parquet_reader, put, sum_combiner, sum_reduce
 from peerdisco.worker import local
@@ -181,14 +180,6 @@ def test_a_map_that_needs_every_entry_is_warned_of_and_works(tmp_path, capsys, r
 def test_options_incompatible_with_total_sort_are_refused(options, message):
     with pytest.raises(BadJob, match=message):
         run([[]], **options)
-
-
-@pytest.mark.ci
-def test_older_nodes_do_not_get_the_job():
-    assert (1, 3) == (
-        required_wire_version({"sort": True}),
-        required_wire_version({"sort": "total"}),
-    )
 
 
 # Tables

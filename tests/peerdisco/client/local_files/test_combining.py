@@ -26,7 +26,6 @@ from peerdisco.messages import Slice, SliceTable
 from peerdisco.node.coordination.inputs import resolving
 from peerdisco.node.coordination.leader import coordinator
 from peerdisco.node.runner import job_blobs
-from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.urls import blob_id
 
 pytestmark = pytest.mark.ci
@@ -95,7 +94,6 @@ def test_each_file_keeps_its_name_and_contents(cluster, files, sent):
     spec = spec_of(cluster, rows.jobs[0])
     assert spec.slices.urls == tuple(entry[0] for entry in cluster.tag(spec.temporary_tag).urls)
     assert {blob.url for blob in sent} == set(spec.slices.urls)
-    assert spec.nodes_wire == Feature.COMBINED_BLOBS.since > spec.wire
 
 
 def test_a_long_list_of_inputs_keeps_the_names_of_its_files(cluster, files, monkeypatch):

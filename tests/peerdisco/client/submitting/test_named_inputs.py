@@ -11,7 +11,6 @@ from click.testing import CliRunner
 from peerdisco import BadInput, BadJob, Job, Stage, csv_reader
 from peerdisco.cli.start import peerdisco
 from peerdisco.functions import file_reader, json_reader, sum_reduce, this_input_name
-from peerdisco.jobpack import parse
 
 ORDERS = [{"user": f"u{n % 7}", "note": f'two\nlines, "{n}"'} for n in range(60)]
 USERS = [{"user": f"u{n}", "city": f"c{n % 3}"} for n in range(7)]
@@ -112,7 +111,6 @@ def test_tags_and_results_keep_their_names_also_when_run_again(cluster, ddfs, in
     assert expected == totals(Job(cluster.rerun(job.name), cluster))
     assert {"a"} == set(dict(job.debug("map:0")))
     assert {"b"} == set(dict(Job(job.name, cluster).debug("map:1", trusted=True)))
-    assert 3 == parse(cluster.job_pack(job.name)).spec.wire
 
 
 PROGRAM = """

@@ -16,7 +16,6 @@ from peerdisco.functions import (
     this_input_name,
     this_partition,
 )
-from peerdisco.jobpack import parse
 from peerdisco.worker import local
 
 pa = pytest.importorskip("pyarrow")
@@ -239,18 +238,6 @@ def test_output_that_would_lose_rows_or_separate_equal_keys_is_refused(write, me
     ]
     with pytest.raises(BadRecord, match=message):
         inline(input=["raw://a", "raw://b"], pipeline=stages)
-
-
-def test_only_pipelines_with_tables_need_newer_nodes(cluster):
-    for wire, write in {
-        2: lambda out, *_: out.output(0).add("Columns of text", 1),
-        3: lambda out, *_: out.partitioned_output(2).add(1, 2),
-    }.items():
-        job = Job("wire", cluster).run(
-            input=["raw://a"], pipeline=[("split", Stage(process=write))]
-        )
-        job.wait()
-        assert wire == parse(cluster.job_pack(job.name)).spec.wire
 
 
 def test_a_pipeline_tells_its_program_of_a_mistyped_parquet_column(cluster, tmp_path, capsys):

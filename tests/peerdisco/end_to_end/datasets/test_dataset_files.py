@@ -14,7 +14,6 @@ from pyarrow import parquet
 
 from peerdisco import DDFS, BadInput, BadJob, from_items, jobpack, read
 from peerdisco.client.cluster import Cluster
-from peerdisco.spec.wire_versions import Feature, supports
 
 ROWS = [{"n": number} for number in range(300)]
 
@@ -79,7 +78,7 @@ def test_json_lines_are_cut_but_an_array_is_not(cluster, tmp_path, monkeypatch):
         read("tag://files:cut", peer=cluster)
 
 
-def test_new_options_and_formats_are_cached_apart_and_need_new_nodes(cluster, tmp_path):
+def test_new_options_and_formats_are_cached_apart(cluster, tmp_path):
     book = pytest.importorskip("openpyxl").Workbook()
     for number, sheet in enumerate([book.active, book.create_sheet()]):
         sheet.append(["n"])
@@ -89,18 +88,17 @@ def test_new_options_and_formats_are_cached_apart_and_need_new_nodes(cluster, tm
     (text := tmp_path / "a.csv").write_text('n\n"1,000"\n')
     with pa.ipc.new_file(stream := tmp_path / "a.arrow", pa.schema({"n": "int8"})) as writer:
         writer.write_table(pa.table({"n": pa.array([7], "int8")}))
-    for source, options, value, needs_new_nodes in (
-        ("tag://files:book", {"sheet": 0}, 0, True),
-        ("tag://files:book", {"sheet": 1}, 1, True),
-        (stream, {}, 7, True),
-        (text, {"thousands": ","}, 1000, False),
-        (text, {"thousands": "."}, 1, False),
-        (text, {"null_values": "1,000"}, None, True),
+    for source, options, value in (
+        ("tag://files:book", {"sheet": 0}, 0),
+        ("tag://files:book", {"sheet": 1}, 1),
+        (stream, {}, 7),
+        (text, {"thousands": ","}, 1000),
+        (text, {"thousands": "."}, 1),
+        (text, {"null_values": "1,000"}, None),
     ):
         result = read(source, peer=cluster, **options).collect(cache=True)
         assert [{"n": value}] == list(result)
         spec = jobpack.parse(cluster.job_pack(result.jobs[0].name)).spec
-        assert needs_new_nodes == supports(spec.wire, Feature.MORE_FORMATS)
         assert ("sheet" in options) == any(one.module == "openpyxl" for one in spec.libraries)
 
 
@@ -142,15 +140,6 @@ def test_a_pruned_join_is_cached_under_the_keys_of_its_calendar(cluster, tmp_pat
     assert total("tag://files:days", 1, 2) == (22 + 38, 2, 2)
     totals = [total(tmp_path / "groups.parquet", *chosen) for chosen in ((), (1,), (2,))]
     assert totals == [(None, 1, 0), (22, 1, 0), (38, 1, 0)]
-
-
-def test_only_a_partial_variance_needs_the_nodes_that_can_merge_it(cluster):
-    numbers = from_items(pa.table({"n": [1, 3]}), peer=cluster).group_by()
-    for function, value, needs_new_nodes in (("avg", 2, False), ("var_pop", 1, True)):
-        result = numbers.agg(x=f"{function}(n)").collect()
-        spec = jobpack.parse(cluster.job_pack(result.jobs[0].name)).spec
-        assert [{"x": value}] == list(result)
-        assert needs_new_nodes == supports(spec.wire, Feature.PARTIAL_VARIANCES)
 
 
 def test_the_stages_after_a_column_of_file_names_are_cached(cluster, tmp_path):

@@ -13,7 +13,6 @@ pytest.importorskip("warcio")
 
 from peerdisco import DDFS, Job, JobError, jobpack, read, result_iterator
 from peerdisco.functions import warc_reader
-from peerdisco.spec.wire_versions import Feature, supports
 
 pytestmark = pytest.mark.needs_extra("wget")
 
@@ -60,9 +59,8 @@ def pages(tmp_path):
     ]
 
 
-def assert_needs_new_nodes_and_libraries(cluster, job):
+def assert_needs_libraries(cluster, job):
     spec = jobpack.parse(cluster.job_pack(job.name)).spec
-    assert supports(spec.wire, Feature.WEB_ARCHIVES)
     assert {"brotli", "warcio"} <= {library.module for library in spec.libraries}
 
 
@@ -71,7 +69,7 @@ def test_a_dataset_reads_the_crawl(cluster, pages, tmp_path):
     responses = read(f"{tmp_path}/*.warc*", peer=cluster).filter("type = 'response'")
     result = responses.select("url", "status", "content_type", "payload").collect()
     assert sorted(result.rows()) == sorted(pages * 2)
-    assert_needs_new_nodes_and_libraries(cluster, result.jobs[0])
+    assert_needs_libraries(cluster, result.jobs[0])
 
 
 def test_a_classic_job_reads_the_crawl_from_files_and_tags(cluster, pages, tmp_path):
@@ -85,7 +83,7 @@ def test_a_classic_job_reads_the_crawl_from_files_and_tags(cluster, pages, tmp_p
         input=[*files, "tag://archives:crawl"], map_reader=warc_reader, map=keep_responses
     )
     assert sorted((url, *rest) for url, rest in result_iterator(job.wait())) == sorted(pages * 4)
-    assert_needs_new_nodes_and_libraries(cluster, job)
+    assert_needs_libraries(cluster, job)
 
 
 def test_a_truncated_file_is_left_out_whole_if_the_job_allows_it(cluster, pages, tmp_path):

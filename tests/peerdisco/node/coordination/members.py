@@ -63,7 +63,7 @@ class Members:
 
     def wires(self):
         known = self.alive() if self.world.are_strangers else self.known()
-        return {node: (1, self.world.wire(node)) for node in known}
+        return {node: self.world.wire(node) for node in known}
 
     def subscribe(self, callback):
         self.callbacks.append(callback)

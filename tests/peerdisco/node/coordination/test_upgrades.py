@@ -11,6 +11,7 @@ from peerdisco.messages import WIRE
 from peerdisco.node.coordination.replica import JobReplica, command
 from peerdisco.node.coordination.state.log_events import JobPhase, NodeLost
 from peerdisco.node.coordination.state.transitions.job import ALL_PAUSED, RESTARTED
+from peerdisco.spec.wire_versions import OLDEST_WIRE
 
 TASKS = 6
 INPUTS = ["raw://word"] * TASKS
@@ -65,7 +66,7 @@ async def run_until(world, pack, task, **options):
     return world.gates[task]
 
 
-@pytest.mark.parametrize("wire", range(1, WIRE))
+@pytest.mark.parametrize("wire", range(OLDEST_WIRE, WIRE))
 @pytest.mark.parametrize("names", [NODES, NODES[:1]])
 @pytest.mark.parametrize("task", ["map:5", "reduce:1"])
 async def test_a_job_starts_again_when_its_release_is_gone(world, pack, wire, names, task):
@@ -78,7 +79,7 @@ async def test_a_job_starts_again_when_its_release_is_gone(world, pack, wire, na
     assert 1 == messages(status).count(RESTARTED)
 
 
-@pytest.mark.parametrize("wire", range(1, WIRE))
+@pytest.mark.parametrize("wire", range(OLDEST_WIRE, WIRE))
 async def test_a_job_finishes_on_its_original_release_while_one_such_node_remains(
     world, pack, wire
 ):
@@ -90,30 +91,10 @@ async def test_a_job_finishes_on_its_original_release_while_one_such_node_remain
     assert {f"word of {wire}": TASKS} == await world.counts(status)
 
 
-@pytest.mark.quick
-async def test_a_coordinator_of_an_older_release_is_asked_for_no_tasks(world, pack):
-    """It would give them to any node."""
-    await start(world, 1, ["n0"])
-    await world.start("n1")
-    asked, serve = [], world.nodes["n0"].peers.handlers["job/exchange"]
-
-    async def noted(peer, body):
-        asked.append((peer, cbor2.loads(body)[3]))
-        return await serve(peer, body)
-
-    world.nodes["n0"].peers.handlers["job/exchange"] = noted
-    gate = await run_until(world, pack, "map:5")
-    as_released = cbor2.dumps(["job@1", "n0", ["n0"], 1.0])
-    await world.nodes["n0"].call("n1", "job/offer", as_released)
-    await asyncio.sleep(1.0)
-    gate.set()
-    assert {0} == {slots for peer, slots in asked if peer == "n1"}
-
-
 @pytest.mark.parametrize("reason", ["down", "paused", "another Python"])
 async def test_a_new_job_does_not_wait_for_the_last_old_node(world, pack, reason):
     await world.start_storage()
-    await start(world, 2, ["n2"])
+    await start(world, OLDEST_WIRE, ["n2"])
     await world.start("n0", "n1")
     if reason == "down":
         await world.crash("n2")
@@ -130,12 +111,16 @@ async def test_a_new_job_does_not_wait_for_the_last_old_node(world, pack, reason
 @pytest.mark.ci
 async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pack):
     """It can decode all that it gets, and as a coordinator would not go on with its own workers."""
-    await start(world, 1)
+    await start(world, OLDEST_WIRE)
     gate = await run_until(world, pack, "map:5")
     await upgrade(world, *NODES)
     await world.until(world.leader)
     leader = world.replica()
-    by_log, by_snapshot, upgraded = JobReplica(wire=1), JobReplica(wire=1), JobReplica()
+    by_log, by_snapshot, upgraded = (
+        JobReplica(wire=OLDEST_WIRE),
+        JobReplica(wire=OLDEST_WIRE),
+        JobReplica(),
+    )
     for index, entry in enumerate(world.log(), 1):
         by_log.apply(index, entry)
     by_snapshot.restore(b"".join(leader.snapshot()))
@@ -151,7 +136,7 @@ async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pac
 
 
 async def upgrade_with_temporary_results(world, pack):
-    await start(world, 2)
+    await start(world, OLDEST_WIRE)
     await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, temporary=True))
     await world.ended("n0", "job@1")
     await upgrade(world, *NODES)
@@ -186,7 +171,7 @@ async def stop_the_last_old_node(world, pack, *, gives_itself_up):
     """It has temporary results; their URL and its files."""
     world.config = replace(world.config, holder_missing_s=20 * world.config.unseen_grace_s)
     await world.start_storage()
-    await start(world, 2, ["n2"])
+    await start(world, OLDEST_WIRE, ["n2"])
     await world.start("n0", "n1")
     await world.nodes["n2"].jobs.submit(pack(inputs=INPUTS, temporary=True))
     (url,), *_ = (await world.ended("n0", "job@1")).results

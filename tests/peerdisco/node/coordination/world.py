@@ -482,10 +482,6 @@ class LossyPeers(Peers):
         self._world, self._rng = node.world, node.machine.stream("losses")
         self.handlers = self._handlers.calls
 
-    def serve(self, method, handler):
-        if method != "job/join" or self._world.wire(self.me) > 1:  # the first release has none
-            super().serve(method, handler)
-
     async def call(self, peer, method, body, *, timeout):
         self._world.calls.append((self.me, peer, method))
         loss = self._loss(peer, method, body)

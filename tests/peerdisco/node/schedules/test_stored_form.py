@@ -1,45 +1,42 @@
-"""The stored form loses nothing, and shows older releases the right position."""
+"""A schedule that 0.10.0 has stored with hidden fields is read whole."""
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from peerdisco.node.schedules.core import Now, succeeded_until
-from peerdisco.node.schedules.state import Definition, Hold, Interval, Run, Schedule
-from peerdisco.node.schedules.stored_form import from_stored_form, to_stored_form
+from peerdisco.node.schedules.state import Definition, Hidden, Hold, Interval, Run, Schedule
+from peerdisco.node.schedules.stored_form import PAUSE, from_stored_form
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.rest.schedules import Cause, RunState
 
 pytestmark = pytest.mark.ci
 
 DEFINITION = Definition("", "", "", "", "", "UTC", "")
-RUNS = st.builds(
-    Run,
-    name=st.just("load@1"),
-    cause=st.just(Cause.CRON),
-    since=st.floats(1, 5),
-    time=st.floats(6, 9),
-    state=st.sampled_from(RunState),
-    is_backfill=st.booleans(),
-    is_accepted=st.booleans(),
-)
 
 
-@settings(max_examples=200)
-@given(
-    runs=st.lists(RUNS, min_size=1, max_size=5).map(tuple),
-    active=st.sampled_from([None, DEFINITION]),
-    hold=st.sampled_from([None, Hold("load@1", 1, 6, False, ())]),
-    backfills=st.sampled_from([(), (Interval(1, 2),)]),
-    paused=st.sampled_from(["", "by a user"]),
-)
-def test_the_older_fields_alone_are_safe(**fields):
-    schedule = Schedule(DEFINITION, 0, **fields)
-    stored = decode(encode(to_stored_form(schedule)), Schedule)
-    assert from_stored_form(stored) == schedule
-    assert stored.active == schedule.active or not stored.backfills
-    old_runs = tuple(replace(run, is_backfill=False, is_accepted=False) for run in stored.runs)
-    old = Schedule(DEFINITION, 0, runs=old_runs)
-    assert succeeded_until(old, Now(9, 9)) == succeeded_until(schedule, Now(9, 9))
-    assert stored.paused or (schedule.hold is None and stored.active == schedule.active)
+DONE = Run("load@1", Cause.CRON, since=1, time=2, state=RunState.DONE)
+FAILED = replace(DONE, name="load@2", state=RunState.FAILED, is_accepted=True)
+BACKFILL = replace(DONE, name="load@3", is_backfill=True)
+
+
+def read(stored):
+    return from_stored_form(decode(encode(stored), Schedule))
+
+
+def test_a_held_schedule_is_not_paused():
+    held = Schedule(DEFINITION, 0, runs=(DONE,), hold=Hold("load@1", 1, 2, False, ()))
+    assert read(replace(held, paused=PAUSE, hidden=Hidden(has_added_pause=True))) == held
+
+
+def test_an_active_backfill_and_an_accepted_run_return_to_their_places():
+    waiting = (Interval(1, 2),)
+    hidden = Hidden(
+        backfills=((0, BACKFILL),),
+        accepted=((1, RunState.FAILED),),
+        active=DEFINITION,
+        has_added_pause=True,
+        waiting=waiting,
+    )
+    shown = replace(FAILED, state=RunState.DONE), DONE
+    stored = Schedule(DEFINITION, 0, runs=shown, paused=PAUSE, hidden=hidden)
+    runs = BACKFILL, FAILED, DONE
+    assert read(stored) == Schedule(DEFINITION, 0, runs=runs, active=DEFINITION, backfills=waiting)

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.node.peers import NotServed
 from peerdisco.node.status import agreement, feed
 from peerdisco.node.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad
 from peerdisco.node.status.history import (
@@ -17,7 +16,7 @@ from peerdisco.node.status.history import (
     UsageSample,
 )
 from peerdisco.node.status.pauses import PAUSE_KEY, Pause
-from peerdisco.node.status.report_fetcher import OLDER, ReportFetcher
+from peerdisco.node.status.report_fetcher import SILENT, ReportFetcher
 from peerdisco.node.status.reports import MembershipView
 from peerdisco.node.status.usage import Usage
 from peerdisco_common.background import background
@@ -105,11 +104,11 @@ async def test_samples_are_fetched_once_and_only_on_request(cluster):
 async def test_missing_nodes_are_named_and_added_when_they_respond(cluster):
     for name in "abc":
         cluster.start(name)
-    cluster.errors = {"b": TimeoutError(), "c": NotServed()}
+    cluster.errors = {"b": TimeoutError(), "c": ConnectionError()}
     await asyncio.sleep(65)
     history = await cluster.report_fetcher.history("", 1)
     assert (history.missing, {point.nodes for point in history.points}) == (("b", "c"), {1})
-    assert await cluster.report_fetcher.activity("c", 1) == OLDER
+    assert await cluster.report_fetcher.activity("c", 1) == SILENT
     del cluster.errors["b"]
     await asyncio.sleep(STEP_S)
     history = await cluster.report_fetcher.history("", 1)

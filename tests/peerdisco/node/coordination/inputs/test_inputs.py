@@ -11,7 +11,6 @@ from peerdisco.node.coordination.inputs import resolving as subject
 from peerdisco.node.coordination.inputs.resolving import (
     Unresolvable,
     check_limits,
-    in_one_entry,
     locator,
     places,
     resolve,
@@ -66,15 +65,6 @@ async def test_the_origin_of_a_pushed_file_is_its_name():
     found = list(await resolve([Input(("tag://a",))], Tags(a=entries).get))
     assert [item.origin for item in found] == ["июнь.csv", "lines 7 to 9 of big.log", "tag://a"]
     assert [item.urls for item in found] == [(f"blob:{blob}",)] * 2 + [("raw://x",)]
-
-
-@pytest.mark.quick
-async def test_origins_are_dropped_if_the_input_list_is_too_large(monkeypatch):
-    blob = "b3-" + "a" * 64
-    entries = [[f"blob:{blob}", file_url(blob, "x" * 200, 1.0)]] * 3
-    monkeypatch.setattr(subject, "INPUTS_BYTES_MAX", 3 * len(f"blob:{blob}"))
-    found = list(await resolve([Input(("tag://a",))], Tags(a=entries).get))
-    assert in_one_entry(found) == [Input((f"blob:{blob}",))] * 3
 
 
 async def test_a_tag_that_is_named_twice_is_read_once():

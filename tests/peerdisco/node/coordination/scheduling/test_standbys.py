@@ -13,7 +13,6 @@ from peerdisco.node.coordination.state.log_events import StandbyAdopted, Standby
 from peerdisco.node.coordination.state.transitions import revising
 from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
-from peerdisco.spec.wire_versions import Feature
 from tests.peerdisco.node.coordination.world import JOB
 
 NODES = ("n0", "n1", "n2")
@@ -199,11 +198,9 @@ FORBIDDING = {
 
 
 @pytest.mark.ci("paid calls")
-@pytest.mark.parametrize("case", [*FORBIDDING, "earlier release"])
+@pytest.mark.parametrize("case", FORBIDDING)
 async def test_some_tasks_are_never_repeated_for_a_suspicion(world, pack, case):
-    if case == "earlier release":
-        world.wires = dict.fromkeys(NODES, Feature.STANDBYS.since - 1)
-    await start(world, pack, **FORBIDDING.get(case, {}))
+    await start(world, pack, **FORBIDDING[case])
     await suspect(world, "n2")
     assert len(INPUTS) == len(list_maps(world))
 

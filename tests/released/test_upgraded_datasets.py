@@ -1,4 +1,4 @@
-"""A program with an earlier release gets the same rows of its datasets from an upgraded node."""
+"""Queries, failed jobs and runs of the last release continue on an upgraded node."""
 
 import os
 import subprocess
@@ -7,8 +7,7 @@ import time
 
 import pytest
 
-from peerdisco import Job
-from tests.released.nodes import ROOT, Node, environment
+from tests.released.nodes import LAST, ROOT, Node, environment
 
 pytest.importorskip("duckdb")
 
@@ -30,8 +29,6 @@ lines = read("b.jsonl", peer=peer)
 print(table.join(lines, "n").sort("n desc").collect(**options).to_arrow().to_pylist())
 lines.map(dict).write("tag://earlier")
 print(read("tag://earlier", peer=peer).group_by().agg(n="sum(n)").take(1), table.count())
-"""
-SINCE_0_5_0 = """
 days = table.select("n", "name", "day")
 for mode in ("replace", "append", "replace_partitions", "append"):
     days.write("tag://days", partition_by="day", mode=mode, **options)
@@ -41,15 +38,13 @@ ranked = stored.with_columns(rank="row_number() over (partition by n order by na
 print([part.sort("n", "rank").take(9) for part in ranked.split(0.5, 0.5, seed=1)])
 print(read("b.jsonl", schema={"n": int}, peer=peer).sample(0.9, seed=1).limit(1).take(1))
 """
-PROGRAMS = {"0.4.0": PROGRAM, "0.5.0": PROGRAM + SINCE_0_5_0}
 
 
-@pytest.mark.ci("0.4.0")
+@pytest.mark.ci
 @pytest.mark.slow
-@pytest.mark.parametrize("version", PROGRAMS)
-def test_datasets_of_a_release_run_on_an_upgraded_node(source_of, tmp_path, version):
-    released = source_of(version)
-    (program := tmp_path / "program.py").write_text(PROGRAMS[version])
+def test_datasets_of_a_release_run_on_an_upgraded_node(source_of, tmp_path):
+    released = source_of(LAST)
+    (program := tmp_path / "program.py").write_text(PROGRAM)
     node = Node(tmp_path, "node", ("--slots", "2"))
 
     def run(source):
@@ -68,7 +63,6 @@ def test_datasets_of_a_release_run_on_an_upgraded_node(source_of, tmp_path, vers
 
 RESUMED = """
 import sys
-import pyarrow as pa
 from peerdisco import from_items
 
 peer, resume, kind = sys.argv[1:]
@@ -78,8 +72,6 @@ def check(row):
     return row
 
 rows = from_items([{"n": n} for n in range(3)], tasks=3, peer=peer)
-if kind == "replanned":  # 0.5.0 broadcasts the large input, and later releases filter it.
-    rows = rows.join(from_items(pa.table({"n": range(2_000_000)}), peer=peer), "n", how="semi")
 if kind == "later":  # The job fails after its first stage has finished.
     rows = rows.map(dict, schema={"n": int}).group_by("n").agg(c="count(*)").select("n")
 if kind == "sorted":
@@ -94,17 +86,10 @@ except AssertionError as error:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("version", "kind", "reused"),
-    [
-        *(("0.5.0", "unchanged", 2), ("0.5.0", "replanned", 0)),
-        *(("0.8.0", "later", 3), ("0.8.0", "sorted", 3)),
-    ],
-)
-def test_a_failed_query_is_resumed_after_an_upgrade(
-    source_of, tmp_path, capfd, version, kind, reused
-):
-    released = source_of(version)
+@pytest.mark.ci("later")
+@pytest.mark.parametrize(("kind", "reused"), [("unchanged", 2), ("later", 3), ("sorted", 3)])
+def test_a_failed_query_is_resumed_after_an_upgrade(source_of, tmp_path, capfd, kind, reused):
+    released = source_of(LAST)
     (program := tmp_path / "program.py").write_text(RESUMED)
     node = Node(tmp_path, "node", ("--slots", "1"))
 
@@ -118,7 +103,7 @@ def test_a_failed_query_is_resumed_after_an_upgrade(
     try:
         failed = run(released, "").strip()
         assert f"3 {reused}\n" == run(ROOT, failed)
-        assert ("planned by an earlier release" in capfd.readouterr().err) == (not reused)
+        assert "earlier release" not in capfd.readouterr().err
     finally:
         node.stop()
 
@@ -149,7 +134,7 @@ def test_sorts_work_on_an_older_node_and_in_a_run_that_an_upgrade_restarts(sourc
         return subprocess.check_output(command, env=variables, cwd=tmp_path, text=True)
 
     try:
-        node.run(source_of("0.8.0"))
+        node.run(source_of(LAST))
         node.wait_ready()
         assert call("program.py", "program.py") == "[1, 2, 3]\n[3, 2, 1]\n"
         run = call("-m", "peerdisco", "run", "--detach", "program.py", "--", upgraded).strip()
@@ -178,7 +163,7 @@ for total in ("sum(n)", "max(n)"):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_an_older_node_and_its_restarted_run_receive_no_statement(source_of, tmp_path):
+def test_statements_work_on_an_older_node_and_in_a_restarted_run(source_of, tmp_path):
     pa, parquet = map(pytest.importorskip, ("pyarrow", "pyarrow.parquet"))
     parquet.write_table(pa.table({"n": [1, 2]}), table := tmp_path / "t.parquet")
     (tmp_path / "program.py").write_text(PARQUET_RUN)
@@ -190,11 +175,11 @@ def test_an_older_node_and_its_restarted_run_receive_no_statement(source_of, tmp
         command = [sys.executable, *arguments]
         return subprocess.check_output(command, env=variables, cwd=tmp_path, text=True)
 
-    by_stages = "(3,) False\n(2,) False\n"
+    expected = "(3,) True\n(2,) True\n"
     try:
-        node.run(source_of("0.9.0"))
+        node.run(source_of(LAST))
         node.wait_ready()
-        assert call("program.py", "program.py", table.as_uri()) == by_stages
+        assert call("program.py", "program.py", table.as_uri()) == expected
         detach = "-m", "peerdisco", "run", "--detach", "program.py", "--"
         run = call(*detach, upgraded, table.as_uri()).strip()
         while not upgraded.with_suffix(".queried").exists():
@@ -202,34 +187,9 @@ def test_an_older_node_and_its_restarted_run_receive_no_statement(source_of, tmp
         node.run(ROOT)
         node.wait_ready()
         upgraded.touch()
-        assert call("-m", "peerdisco", "run", "--attach", run).endswith(by_stages)
-        assert call("program.py", "program.py", table.as_uri()) == "(3,) True\n(2,) True\n"
+        assert call("-m", "peerdisco", "run", "--attach", run).endswith(expected)
     finally:
         node.stop()
-
-
-LOCAL_FILES = """
-import sys
-from pathlib import Path
-from peerdisco import read
-
-Path("a.csv").write_text("n,m\\n" + "".join(f"{n},{n * n}\\n" for n in range(30_000)))
-for form in ("csv", "csv", "files"):
-    print(read("a.csv", form, peer=sys.argv[1]).count())
-"""
-
-
-@pytest.mark.slow
-def test_local_files_reach_a_node_that_cannot_pin_blobs_for_a_client(source_of, tmp_path):
-    node = Node(tmp_path, "node", ("--slots", "2"))
-    try:
-        node.run(source_of("0.7.0"))
-        node.wait_ready()
-        command = [sys.executable, "-c", LOCAL_FILES, node.http]
-        counts = subprocess.check_output(command, cwd=tmp_path, text=True)
-    finally:
-        node.stop()
-    assert counts.split() == ["30000", "30000", "1"]
 
 
 APPENDING_RUN = """
@@ -262,7 +222,7 @@ def test_a_run_that_an_upgrade_restarts_keeps_the_plans_of_its_appends(source_of
         return subprocess.check_output(command, env=variables, cwd=tmp_path, text=True)
 
     try:
-        node.run(source_of("0.9.0"))
+        node.run(source_of(LAST))
         node.wait_ready()
         run = call("--detach", "program.py", "--", upgraded, (tmp_path / "out").as_uri()).strip()
         while not upgraded.with_suffix(".appended").exists():
@@ -273,39 +233,3 @@ def test_a_run_that_an_upgrade_restarts_keeps_the_plans_of_its_appends(source_of
         assert call("--attach", run).endswith("25 10\n")
     finally:
         node.stop()
-
-
-RESUMED_APPEND = """
-import sys
-from peerdisco import BadQuery, from_items
-
-peer, resume, keys = sys.argv[1], sys.argv[2] or None, sys.argv[3:] or None
-rows = from_items([{"n": n, "day": n % 2} for n in range(8)], peer=peer)
-rows = rows.filter("if(n < 7, true, error('on purpose'))")
-try:
-    rows.write("tag://log", mode="append", partition_by=keys, max_cores=1, resume=resume)
-except BadQuery as error:
-    print(error.__cause__.job)
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("keys", "tasks"), [((), 8), (("day",), 1)])
-def test_a_resumed_append_keeps_its_tasks_after_an_upgrade(source_of, tmp_path, capfd, keys, tasks):
-    (program := tmp_path / "program.py").write_text(RESUMED_APPEND)
-    node = Node(tmp_path, "node", ("--slots", "1"))
-
-    def run(source, resume):
-        node.run(source)
-        node.wait_ready()
-        command = [sys.executable, program, node.http, resume, *keys]
-        variables = os.environ | environment(source)
-        return subprocess.check_output(command, env=variables, cwd=tmp_path, text=True).strip()
-
-    try:
-        resumed = run(ROOT, run(source_of("0.9.0"), ""))
-        stage = Job(resumed, peer=node.http).status().stages[0]
-    finally:
-        node.stop()
-    assert (stage.done, stage.reused) == (tasks - 1, tasks - 1)
-    assert "earlier release" not in capfd.readouterr().err

@@ -1,0 +1,103 @@
+"""Nodes and clients of 0.9.0 are refused, and a stopped cluster of 0.9.0 can be upgraded."""
+
+import os
+import subprocess
+import sys
+import time
+
+import pytest
+
+from peerdisco import DDFS, BadJob, Job, connect
+from peerdisco.demo.nodes import join_token_of
+from tests.released.nodes import ROOT, Node, environment, run_three
+
+pytestmark = [pytest.mark.ci, pytest.mark.slow, pytest.mark.timeout(300)]
+
+WAY_FORWARD = "Upgrade every node to 0.10.0 first, or stop all nodes and upgrade them together"
+SUBMIT = """
+import os, sys, time
+from peerdisco import Job
+
+def count(line, gate):
+    while line == "held" and not os.path.exists(gate):
+        time.sleep(0.05)
+    yield "lines", 1
+
+inputs = ["raw://free"] * 5 + ["raw://held"]
+failing = Job("failed", sys.argv[1]).run(input=inputs, map=lambda line, _: [(line.index("f"), 1)])
+failing.exception()
+print(failing.name, Job("held", sys.argv[1]).run(input=inputs, map=count, params=sys.argv[2]).name)
+"""
+
+
+@pytest.fixture
+def outdated(source_of):
+    return source_of("0.9.0")
+
+
+@pytest.fixture
+def three(tmp_path):
+    nodes = [Node(tmp_path, f"node-{number}", ("--slots", "2")) for number in (1, 2, 3)]
+    yield nodes
+    for node in nodes:
+        node.stop()
+
+
+def submit(source, node, gate):
+    command = [sys.executable, "-c", SUBMIT, node.http, gate]
+    variables = os.environ | environment(source)
+    return subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+def test_a_rolling_upgrade_is_refused_and_a_joint_upgrade_loses_nothing(outdated, three, tmp_path):
+    first, second, _ = three
+    run_three(three, outdated)
+    DDFS(first.http).tag("kept", [["raw://a"]])
+    failed, held = submit(outdated, second, gate := tmp_path / "gate").stdout.split()
+
+    first.run(ROOT)
+    wait_until(lambda: WAY_FORWARD in first.log.read_text())
+    assert first.process.wait(30) == 78
+    DDFS(second.http).tag("kept", [["raw://b"]])
+
+    for node in three:
+        node.stop()
+    for node in three:
+        node.run(ROOT)
+    for node in three:
+        node.wait_ready(3)
+    gate.touch()
+    assert list(Job(held, first.http).result(timeout=90)) == [("lines", 1)] * 6
+    assert DDFS(first.http).urls("kept") == [["raw://a"], ["raw://b"]]
+    with pytest.raises(BadJob, match=r"a release before 0\.10\.0\. Run it without resume"):
+        Job("again", first.http).run(input=["raw://free"], map=lambda *_: (), resume=failed)
+    assert not any("Traceback" in node.log.read_text() for node in three)
+
+
+def test_an_outdated_node_and_client_are_refused_until_they_are_upgraded(outdated, three, tmp_path):
+    first, _, last = three
+    run_three(three, ROOT)
+    cluster = connect(first.http)
+    refused = submit(outdated, first, tmp_path)
+    assert "Upgrade peerdisco to 0.10.0 or later on the machine that submits" in refused.stderr
+    assert not cluster.jobs().jobs
+
+    last.run(outdated, join_token_of(first))
+    wait_until(lambda: "until they are upgraded: node-3." in str(cluster.status().facts.notices))
+    assert cluster.status().alive == 2
+    job = Job("beside", cluster).run(input=["raw://a"] * 8, map=lambda line, _: [(line, 1)])
+    assert list(job.result(timeout=90)) == [("a", 1)] * 8
+    DDFS(cluster).tag("beside", [["raw://a"]])
+
+    last.run(ROOT)
+    last.wait_ready(3)
+    wait_until(lambda: cluster.status().alive == 3)
+    assert "upgraded" not in str(cluster.status().facts.notices)
+    assert DDFS(last.http).urls("beside") == [["raw://a"]]
