@@ -246,18 +246,14 @@ async def test_versions_keep_increasing_after_an_earlier_release_strips_layout_f
 
 @pytest.mark.quick
 @in_cluster(config=replace(CONFIG, tombstone_s=100.0))
-async def test_tombstone_removal_waits_for_running_time_and_upgraded_nodes(cluster):
+async def test_tombstone_removal_waits_for_running_time(cluster):
     await bury(cluster, "dead")
-    is_upgraded = False
     runs = [
-        asyncio.create_task(
-            node.storage.tombstone_collector.run(committer(cluster), lambda: is_upgraded)
-        )
+        asyncio.create_task(node.storage.tombstone_collector.run(committer(cluster)))
         for node in cluster.nodes.values()
     ]
-    await asyncio.sleep(500)
+    await asyncio.sleep(95)
     assert 0 == cluster.layout.forgetting.epoch
-    is_upgraded = True
     await cluster.eventually(lambda: cluster.layout.forgetting.epoch, per_s=1)
     cluster.wall_time = lambda: 1.5e9 + YEAR_S
     await asyncio.sleep(95)

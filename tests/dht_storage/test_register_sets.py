@@ -5,9 +5,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.layout.layout import (
-    FinishHandover,
     Layout,
     RemoveNodes,
     RequestRegisterReplicas,
@@ -34,11 +32,8 @@ def layout_of(zones, **fields):
     return Layout(1, tuple(StorageNode(f"{z}{n}", z) for n, z in enumerate(zones)), **fields)
 
 
-def planned(layout, *, dead="", unknown="", now=100.0, more=(), **options):
-    members = [
-        MemberView(node, node.id not in dead, 0.0, is_upgraded=node.id not in unknown)
-        for node in (*layout.nodes, *more)
-    ]
+def planned(layout, *, dead="", now=100.0, more=(), **options):
+    members = [MemberView(node, node.id not in dead, 0.0) for node in (*layout.nodes, *more)]
     return plan(layout, members, now, PlannerConfig(), **options)
 
 
@@ -63,27 +58,16 @@ def test_register_replicas_depend_on_size_zones_and_request(nodes, present, requ
 
 
 @pytest.mark.quick
-def test_nothing_is_resized_while_a_node_is_down_or_its_release_unknown():
+def test_nothing_is_resized_while_a_node_is_down():
     assert SetRegisterReplicas(5) == planned(layout_of(7))
-    assert planned(layout_of(7), unknown="3") is None
-    assert planned(layout_of(7), is_mixed=True) is None
+    assert planned(layout_of(7), dead="3") is None
     assert planned(layout_of(5, register_replicas=5), dead="12") is None
 
 
 @pytest.mark.quick
-def test_a_node_of_an_earlier_release_joins_only_after_registers_have_moved_back():
-    layout = layout_of(7, register_replicas=5, requested=5)
-    old = {"more": [StorageNode("9")], "unknown": "9", "is_mixed": True}
-    moving = change(layout, planned(layout, **old)).layout
-    for one in (layout, moving):
-        assert one == decode_layout(encode_layout(one))
-        with pytest.raises(BadMessage):
-            decode(encode_layout(one), Layout)
-    assert planned(moving, **old) is None
-    back = change(moving, FinishHandover(moving.since)).layout
-    assert back == decode(encode_layout(back), Layout)
-    assert (StorageNode("9"),) == planned(back, **old).nodes
-    assert SetRegisterReplicas(5) == planned(back)
+def test_both_stored_forms_of_a_layout_are_read():
+    for layout in (layout_of(7), layout_of(7, register_replicas=5, requested=5)):
+        assert layout == decode_layout(encode_layout(layout))
 
 
 @pytest.mark.quick

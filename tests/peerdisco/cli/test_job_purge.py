@@ -28,7 +28,6 @@ from peerdisco.node.status.facts import CLOCK_KEY, NodeClock
 from peerdisco.node.status.retention_warning import RetentionWarning
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB_TAG
-from peerdisco_dht import AddNodes, StorageNode
 from peerdisco_webui import make_app
 from tests.whole_node import WholeNode, two_nodes
 
@@ -469,10 +468,6 @@ def test_a_purged_name_is_refused_until_it_is_forgotten_and_then_is_a_new_job(mo
             result("first", nodes[1])
         forget()
         assert [[("second", 1)]] * 2 == result("second", nodes[0])
-        layout_group, again = nodes[0].node.layout_group, AddNodes((StorageNode("a" * 32),))
-        monkeypatch.setattr("peerdisco.node.joining.layout_group.lacks_forgetting", lambda _: True)
-        assert not nodes[0].do(layout_group.can_forget)
-        assert "upgrade these nodes" in nodes[0].do(layout_group.change, again)
 
 
 @pytest.mark.quick("False-0")

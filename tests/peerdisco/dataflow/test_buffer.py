@@ -17,9 +17,7 @@ pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("both_loops")]
 
 
 def collect(files, records, *, partitions=0, memory=1 << 30):
-    collector = RunCollector(
-        SegmentWriter(files, "out"), labeller(partitions, None, None, 2), memory
-    )
+    collector = RunCollector(SegmentWriter(files, "out"), labeller(partitions, None, None), memory)
     for start in range(0, len(records), 100):
         collector.add(records[start : start + 100])
     return collector.finish()

@@ -32,7 +32,7 @@ class Liveness:
         self._ever_alive: dict[str, None] = {}
         self.alive: dict[str, None] = {}
         self.check_at = now
-        self.absences = Absences(context.draft, context.batcher, context.config)
+        self.absences = Absences(context.draft, context.config)
 
     def record_dead_nodes(self, alive: Sequence[str], now: float) -> None:
         """Record the loss of dead nodes that run attempts or hold outputs of the job.

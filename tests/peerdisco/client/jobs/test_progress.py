@@ -56,7 +56,7 @@ def test_lines_show_sampling_and_a_stage_that_runs_again(capsys):
 
 
 @pytest.mark.parametrize(
-    ("outcome", "word"), [(Outcome.KILLED, "killed"), (None, "failed or killed")]
+    ("outcome", "word"), [(Outcome.KILLED, "killed"), (Outcome.FAILED, "failed")]
 )
 def test_lines_on_a_terminal_name_the_state_as_the_pages_do(outcome, word, monkeypatch, capsys):
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)

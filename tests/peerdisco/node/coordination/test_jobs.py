@@ -615,7 +615,7 @@ async def test_a_job_may_end_while_a_restarted_node_reads_its_record(world, pack
     world.simulator.network.clog(world.machine(STORAGE_NODE), 0.1)
     await world.start("n0")
     node = world.nodes["n0"]
-    await node.call("n0", "job/form", encode(Form("job@1", ("n0",), campaign=True)))
+    await node.call("n0", "job/join", encode(Form("job@1", ("n0",), campaign=True)))
     await node.call("n0", "job/over", encode(JobRequest("job@1")))
     world.gates.clear()
     await submit(world, "n0", pack("job@2"))

@@ -8,8 +8,8 @@ import cbor2
 import pytest
 
 from peerdisco.messages import WIRE
-from peerdisco.node.coordination.replica import JobReplica, command
-from peerdisco.node.coordination.state.log_events import JobPhase, NodeLost
+from peerdisco.node.coordination.replica import JobReplica
+from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.transitions.job import ALL_PAUSED, RESTARTED
 from peerdisco.spec.wire_versions import OLDEST_WIRE
 
@@ -152,7 +152,7 @@ async def temporary_results(world):
 
 async def test_temporary_results_outlast_an_upgrade(world, pack):
     await upgrade_with_temporary_results(world, pack)
-    assert {"word of 2": TASKS} == await temporary_results(world)
+    assert {f"word of {OLDEST_WIRE}": TASKS} == await temporary_results(world)
 
 
 @pytest.mark.quick
@@ -163,11 +163,11 @@ async def test_temporary_results_that_lose_a_part_after_an_upgrade_are_all_made_
     (earlier,), *_ = (await world.ended("n0", "job@1")).results
     await outputs.outputs("job@1", 1, [lost.task], [lost.output.url])
     assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
-    with pytest.raises(LookupError, match="started again after an upgrade"):
+    with pytest.raises(LookupError, match="have changed"):
         await outputs.locate(earlier)
 
 
-async def stop_the_last_old_node(world, pack, *, gives_itself_up):
+async def stop_the_last_old_node(world, pack):
     """It has temporary results; their URL and its files."""
     world.config = replace(world.config, holder_missing_s=20 * world.config.unseen_grace_s)
     await world.start_storage()
@@ -176,9 +176,6 @@ async def stop_the_last_old_node(world, pack, *, gives_itself_up):
     await world.nodes["n2"].jobs.submit(pack(inputs=INPUTS, temporary=True))
     (url,), *_ = (await world.ended("n0", "job@1")).results
     segments = world.nodes["n2"].execution.segments
-    if gives_itself_up:  # as the last entry of a coordinator of 0.2.0
-        entry = command([NodeLost("n2", 0.0)])
-        await world.nodes["n2"].do(world.members()["n2"].propose(entry, timeout=1.0))
     world.are_strangers = True  # as for nodes that have started since it stopped
     await world.crash("n2")
     await asyncio.sleep(world.config.holder_missing_s * 0.8)
@@ -192,30 +189,24 @@ async def return_upgraded(world, segments):
     await asyncio.sleep(world.config.holder_missing_s)
 
 
-@pytest.mark.parametrize("gives_itself_up", [False, True])
-async def test_temporary_results_keep_their_urls_if_their_node_is_back_in_time(
-    world, pack, gives_itself_up
-):
-    url, segments = await stop_the_last_old_node(world, pack, gives_itself_up=gives_itself_up)
+async def test_temporary_results_keep_their_urls_if_their_node_is_back_in_time(world, pack):
+    url, segments = await stop_the_last_old_node(world, pack)
     await return_upgraded(world, segments)
     assert await world.nodes["n0"].outputs.locate(url)
-    assert {"word of 2": TASKS} == await temporary_results(world)
+    assert {f"word of {OLDEST_WIRE}": TASKS} == await temporary_results(world)
 
 
 @pytest.mark.quick
 async def test_temporary_results_are_made_anew_if_their_node_returns_without_them(world, pack):
-    url, _ = await stop_the_last_old_node(world, pack, gives_itself_up=True)
+    url, _ = await stop_the_last_old_node(world, pack)
     await return_upgraded(world, {})
     outputs = world.nodes["n0"].outputs
     await outputs.report(url, await outputs.locate(url), is_gone=True)
     assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
 
 
-@pytest.mark.parametrize("gives_itself_up", [False, True])
-async def test_temporary_results_are_made_anew_when_their_node_stays_away(
-    world, pack, gives_itself_up
-):
-    await stop_the_last_old_node(world, pack, gives_itself_up=gives_itself_up)
+async def test_temporary_results_are_made_anew_when_their_node_stays_away(world, pack):
+    await stop_the_last_old_node(world, pack)
     await asyncio.sleep(world.config.holder_missing_s / 2)
     assert RESTARTED in messages(await world.nodes["n0"].jobs.status("job@1"))
     assert {f"word of {WIRE}": TASKS} == await temporary_results(world)

@@ -307,7 +307,7 @@ def test_an_unreachable_node_does_not_prevent_another_from_voting(monkeypatch):
         spread.cluster.start("n5", ((spread.cluster.node(leader).ip, PEER_PORT),), spread.ready)
         world.run_for(5.0)
         for name in (*NAMES, "n5"):
-            facts = NodeFacts(stores=True, zone="far" if name == "n5" else "near")
+            facts = NodeFacts(stores=True, wire=(1, 99), zone="far" if name == "n5" else "near")
             spread.node(name).membership.set_metadata(FACTS_KEY, encode(facts))
         world.run_for(5.0)
         spread.cluster.kill(others[0])

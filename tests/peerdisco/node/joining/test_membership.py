@@ -90,7 +90,9 @@ async def test_a_job_runs_on_nodes_with_its_python_version() -> None:
         ME, 1, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)
     )
     pythons = {A: "3.11", B: "3.13"}
-    facts = {node: encode_own(NodeFacts(python=python)) for node, python in pythons.items()}
+    facts = {
+        node: encode_own(NodeFacts(python=python, wire=(1, 99))) for node, python in pythons.items()
+    }
     rows = [
         Row(node, 1, 0, MemberState.ALIVE, "10.0.0.2", 8990, metadata=(Entry(FACTS_KEY, 1, value),))
         for node, value in facts.items()

@@ -16,7 +16,7 @@ from peerdisco.node.status.history import (
     UsageSample,
 )
 from peerdisco.node.status.pauses import PAUSE_KEY, Pause
-from peerdisco.node.status.report_fetcher import SILENT, ReportFetcher
+from peerdisco.node.status.report_fetcher import ReportFetcher
 from peerdisco.node.status.reports import MembershipView
 from peerdisco.node.status.usage import Usage
 from peerdisco_common.background import background
@@ -108,7 +108,7 @@ async def test_missing_nodes_are_named_and_added_when_they_respond(cluster):
     await asyncio.sleep(65)
     history = await cluster.report_fetcher.history("", 1)
     assert (history.missing, {point.nodes for point in history.points}) == (("b", "c"), {1})
-    assert await cluster.report_fetcher.activity("c", 1) == SILENT
+    assert await cluster.report_fetcher.activity("c", 1) == "it does not respond"
     del cluster.errors["b"]
     await asyncio.sleep(STEP_S)
     history = await cluster.report_fetcher.history("", 1)

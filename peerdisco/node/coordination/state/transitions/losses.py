@@ -53,7 +53,6 @@ def lose_outputs_on_node(state: JobState, node: str, at: float) -> None:
     for stage, stage_state in enumerate(state.stages):
         for number, task in enumerate(stage_state.tasks):
             if task.holder == node and has_segments(task):
-                state.temporary.on_holder_lost((stage, number), task)
                 change_task(state, stage, number, available=False)
     reopen_lost(state, at)
 

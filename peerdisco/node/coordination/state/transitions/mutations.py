@@ -128,7 +128,6 @@ def discard_stages(state: JobState, first: int) -> None:
     for number, attempt in state.attempts.items():
         state.attempts_on.setdefault(attempt.node, {})[number] = None
     state.failed_inputs.discard_stages(state.stages, first)
-    state.temporary.discard_stages(first)
     if first == 0:
         state.segments_on = {}
     for stage in range(first, len(state.stages)):
