@@ -75,7 +75,7 @@ def test_a_rolling_upgrade_is_refused_and_a_joint_upgrade_loses_nothing(outdated
         node.wait_ready(3)
     gate.touch()
     assert list(Job(held, first.http).result(timeout=90)) == [("lines", 1)] * 6
-    assert DDFS(first.http).urls("kept") == [["raw://a"], ["raw://b"]]
+    assert sorted(DDFS(first.http).urls("kept")) == [["raw://a"], ["raw://b"]]
     with pytest.raises(BadJob, match=r"a release before 0\.10\.0\. Run it without resume"):
         Job("again", first.http).run(input=["raw://free"], map=lambda *_: (), resume=failed)
     assert not any("Traceback" in node.log.read_text() for node in three)

@@ -12,6 +12,8 @@ import asyncio
 import functools
 from collections.abc import Callable, Sequence
 
+import msgspec
+
 from peerdisco_dht.keys import partition_of_key
 from peerdisco_dht.layout.layout import Layout, Placement, decode_layout, encode_layout
 from peerdisco_dht.layout.placement import Table
@@ -108,6 +110,9 @@ class LayoutCache:
         ours = set(self.layout.lost)
         if not (ours.issubset(layout.lost) or ours.issuperset(layout.lost)):
             return False
+        # A layout that an early release has stored may lack this field.
+        if layout.forgetting.epoch < self.layout.forgetting.epoch:
+            layout = msgspec.structs.replace(layout, forgetting=self.layout.forgetting)
         self.layout = layout
         self._compute_tables()
         self._adopted.set()

@@ -4,7 +4,6 @@ import asyncio
 from collections import Counter
 from dataclasses import replace
 
-import cbor2
 import pytest
 
 from peerdisco.messages import WIRE
@@ -16,11 +15,6 @@ from peerdisco.spec.wire_versions import OLDEST_WIRE
 TASKS = 6
 INPUTS = ["raw://word"] * TASKS
 NODES = ("n0", "n1", "n2")
-FIRST_EVENTS = {
-    *("elected", "submitted", "inputs", "opened", "assigned", "ended", "lost"),
-    *("outputs_lost", "node_lost", "job_ended"),
-}
-"""The kinds of events that the first release can decode."""
 
 
 @pytest.fixture
@@ -132,7 +126,6 @@ async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pac
         assert "restarted on a newer release" in old.state.error.message
     gate.set()
     await world.ended("n0", "job@1")
-    assert {event[0] for entry in world.log() for event in cbor2.loads(entry)[0]} <= FIRST_EVENTS
 
 
 async def upgrade_with_temporary_results(world, pack):

@@ -59,6 +59,7 @@ async def test_a_briefly_absent_node_still_limits_the_wire_version(world, pack):
 async def test_in_the_midst_of_an_upgrade_a_job_runs_on_the_older_release(world, pack, taker):
     """An old node takes the submission and leads, or a new one does; then another one leads."""
     world.wires = {"n0": OLDEST_WIRE, "n2": OLDEST_WIRE}
+    world.effort = lambda: 0.05
     await world.start_storage()
     await world.start("n0", "n1", "n2", "n3", slots=1)
     world.gates["reduce"] = asyncio.Event()
