@@ -150,9 +150,10 @@ class Job(client.Job):
         }
         native_names = PARAMETERS - (RESOURCES if overridden(worker) else RESOURCES & worker.keys())
         self._extra = {name: value for name, value in given.items() if name not in native_names}
-        native = {name: value for name, value in given.items() if name in native_names}
         # Attributes with these names belong to the program, so they must not become options.
-        return super().run(**dict.fromkeys(NATIVE_ATTRIBUTES) | native)
+        native: dict[str, Any] = dict.fromkeys(NATIVE_ATTRIBUTES)
+        native |= {name: value for name, value in given.items() if name in native_names}
+        return super().run(**native)
 
     def _submit_job(self, arguments: dict[str, Any]) -> Self:
         def extra(name: str) -> Any:
