@@ -145,6 +145,21 @@ BACK_IMPORTS = (
 """The only imports that close a cycle at run time. Released interfaces are circular in both places:
 `Cluster.schedules.add` packs a job, which has a `Cluster`, and a Disco job has its `Disco`."""
 
+CLIENT_LAYERS = """
+decompression errors leaks names simulating steps table_ids target waiting warnings
+backup.reports tagging.tagnames
+
+embedded file_cache local_jobs request_parts reused_answers transport
+
+async_ddfs cluster ddfs filesystem indexes opening parallel resolve results schedules secrets
+storage tagging tokens webhook
+
+call_limits items job jobs local_files packages remembered submitting
+
+backup runs scheduled_programs
+""".split("\n\n")
+"""The modules and folders of the client, from the bottom to the top."""
+
 FUNCTION_LINES_MAX = 70
 
 SET_MAKERS = ("set", "frozenset")
@@ -542,6 +557,25 @@ def test_no_test_file_imports_another():
 def test_no_file_is_in_an_import_cycle(graph):
     """Imports inside functions, for annotations and by `import_module` only hide a cycle."""
     assert [] == _cycle(graph)
+
+
+def _client_layer(name):
+    path = name.removeprefix("peerdisco.client.") + "."
+    for number, layer in enumerate(CLIENT_LAYERS):
+        if any(path.startswith(f"{entry}.") for entry in layer.split()):
+            return number
+    raise AssertionError(f"add {name} to CLIENT_LAYERS")
+
+
+def test_no_module_of_the_client_imports_a_higher_layer(graph):
+    client = [name for name in graph if name.startswith("peerdisco.client.")]
+    offences = [
+        f"{name} imports {imported}"
+        for name in client
+        for imported in graph[name]
+        if imported in client and _client_layer(imported) > _client_layer(name)
+    ]
+    assert [] == offences
 
 
 @pytest.mark.parametrize(("importer", "imported"), BACK_IMPORTS)

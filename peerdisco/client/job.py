@@ -48,8 +48,8 @@ from peerdisco.client.names import input_tag, unique_job_name
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
-from peerdisco.client.runs.current import Parts, Steps, current_run
 from peerdisco.client.simulating import check_write, refuse_if_simulating
+from peerdisco.client.steps.current import Parts, Steps, current_run
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco.spec.writing import written_output
@@ -251,7 +251,7 @@ class Job(Future):
         plan = plan_job(arguments)
 
         def describe() -> Parts:
-            from peerdisco.client.runs.job_requests import describe_job  # only runs load it
+            from peerdisco.client.jobs.job_requests import describe_job  # only runs load it
 
             return describe_job(self.cluster, plan)
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from urllib.parse import quote, unquote, urlsplit
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.runs.current import current_attempt
+from peerdisco.client.steps.current import current_attempt
 from peerdisco.client.tagging.tagnames import READ_TOKEN_VARIABLE, WRITE_TOKEN_VARIABLE
 from peerdisco_common.urls import OBJECT_STORES
 

@@ -10,7 +10,7 @@ import socket
 import time
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.runs.current import current_attempt
+from peerdisco.client.steps.current import current_attempt
 from peerdisco.spec.job_names import job_name
 from peerdisco_common import urls
 

@@ -15,7 +15,7 @@ from typing import Any, Literal
 
 import numpy as np
 
-from peerdisco.client.runs.current import Parts, Steps
+from peerdisco.client.steps.current import Parts, Steps
 from peerdisco.client.submitting.stages import accepts
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.plan.dividing import Parallel
@@ -110,7 +110,7 @@ def check_format(name: str) -> str:
 
 
 def _describe_query(rows: Node) -> Parts:
-    from peerdisco.client.runs.job_requests import describe_values  # only runs load it
+    from peerdisco.client.jobs.job_requests import describe_values  # only runs load it
 
     nodes = walk(rows)
     sources = [node.source.name for node in nodes if node.source and node.source.is_stored]

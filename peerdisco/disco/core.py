@@ -15,7 +15,7 @@ import msgspec
 from peerdisco import __version__, client
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.resolve import connect
-from peerdisco.client.runs.current import Parts, Steps, current_run
+from peerdisco.client.steps.current import Parts, Steps, current_run
 from peerdisco.disco import util
 from peerdisco.disco.comm import get_control, post_control
 from peerdisco.disco.compat import str_to_bytes
@@ -93,7 +93,7 @@ class Disco:
             return self.cluster.rerun(name)
 
         def describe() -> Parts:
-            from peerdisco.client.runs.job_requests import describe_disco_pack  # only runs load it
+            from peerdisco.client.jobs.job_requests import describe_disco_pack  # only runs load it
 
             return describe_disco_pack(jobpack)
 

@@ -23,7 +23,7 @@ from peerdisco.client.items.item_job import ItemJob
 from peerdisco.client.items.snapshots import NamedFunction, Snapshots
 from peerdisco.client.items.watched_calls import WatchedCalls, WatchedFuture
 from peerdisco.client.resolve import Peer, connect
-from peerdisco.client.runs.current import Steps
+from peerdisco.client.steps.current import Steps
 from peerdisco.client.submitting.stages import RESOURCES, check_resources
 from peerdisco.client.waiting import create_future, take_next
 from peerdisco.messages import Capacity, Resources

@@ -43,7 +43,7 @@ from peerdisco.client.names import input_tag, owner, unique_job_name
 from peerdisco.client.opening import read_any
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer
-from peerdisco.client.runs.current import Parts, Steps, current_run, has_interval
+from peerdisco.client.steps.current import Parts, Steps, current_run, has_interval
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.dataflow.errors import CorruptRecords
@@ -196,7 +196,7 @@ class ItemJob:
                 self.has_other_function = bool(self.resumed.taken) and not is_same
 
             def describe() -> Parts:
-                from peerdisco.client.runs.job_requests import describe_map  # only runs load it
+                from peerdisco.client.jobs.job_requests import describe_map  # only runs load it
 
                 values = {**maker.values, "function": function, "limits": limits, "resume": resume}
                 return describe_map(self.job.cluster, values, maker, blocks, iterables)

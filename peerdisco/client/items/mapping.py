@@ -37,7 +37,7 @@ from peerdisco.client.jobs.links import link_to_job
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
-from peerdisco.client.runs.current import Steps, peeking
+from peerdisco.client.steps.current import Steps, peeking
 from peerdisco.client.waiting import wait_for_result
 from peerdisco.items.blocks import ITEMS_MAX
 from peerdisco.spec.calls.asynchrony import is_async

@@ -6,7 +6,7 @@ from concurrent import futures
 from typing import Any
 
 from peerdisco.client.items.dispatcher import INTERRUPTED
-from peerdisco.client.runs.current import Steps
+from peerdisco.client.steps.current import Steps
 
 
 class WatchedCalls:

@@ -28,7 +28,7 @@ from peerdisco.client.jobs.progress import Show
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
-from peerdisco.client.runs.current import peeking, read_recorded
+from peerdisco.client.steps.current import peeking, read_recorded
 from peerdisco.client.transport.forking import at_exit, renew_in_children
 from peerdisco.client.waiting import take_next
 from peerdisco_common.rest.bad_records import BadRecordList

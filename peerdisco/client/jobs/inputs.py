@@ -29,8 +29,8 @@ from peerdisco.client.jobs.shared_files import match_shared, shared_url
 from peerdisco.client.local_files.in_place import may_grow
 from peerdisco.client.local_files.uploader import Blobs, Uploader
 from peerdisco.client.results import Replicas
-from peerdisco.client.runs.current import current_run, read_recorded
-from peerdisco.client.runs.rewrites import note_reads
+from peerdisco.client.steps.current import current_run, read_recorded
+from peerdisco.client.steps.rewrites import note_reads
 from peerdisco.client.storage.chunks import chunk_sizes
 from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
 from peerdisco.client.storage.folders import local_table

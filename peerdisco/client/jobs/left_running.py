@@ -10,7 +10,7 @@ from functools import partial
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.jobs.progress import is_at_prompt
-from peerdisco.client.runs.current import peeking
+from peerdisco.client.steps.current import peeking
 from peerdisco.errors import PeerdiscoError
 
 WATCHED_MAX = 16

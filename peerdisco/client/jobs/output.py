@@ -19,7 +19,7 @@ from urllib.parse import quote, unquote
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, TokenNeeded
-from peerdisco.client.runs.current import current_attempt, peeking, read_recorded
+from peerdisco.client.steps.current import current_attempt, peeking, read_recorded
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.folders import table_files

@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.errors import BadInput, as_bad_input
-from peerdisco.client.runs.current import Steps
 from peerdisco.client.simulating import check_write
+from peerdisco.client.steps.current import Steps
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.sources import sources_of

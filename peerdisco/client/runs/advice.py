@@ -7,7 +7,7 @@ import os
 import traceback
 from types import FrameType
 
-from peerdisco.client.runs.current import Attempt
+from peerdisco.client.steps.current import Attempt
 
 WARNINGS_MAX = 20
 

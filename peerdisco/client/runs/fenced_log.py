@@ -14,7 +14,7 @@ from http import HTTPStatus
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NoCluster, NotFound, Refused, Unavailable
 from peerdisco.client.resolve import connect
-from peerdisco.client.runs.current import Attempt
+from peerdisco.client.steps.current import Attempt
 from peerdisco.client.transport.session import Session
 from peerdisco.spec.reports import run_logs
 from peerdisco_common.urls import BLOB, blob_id

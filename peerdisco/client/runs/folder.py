@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from peerdisco.client.runs.current import INTERVAL_FILE
+from peerdisco.client.steps.current import INTERVAL_FILE
 
 NAMES_SHOWN_MAX = 5
 

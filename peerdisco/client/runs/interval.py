@@ -8,8 +8,8 @@ from datetime import UTC, datetime, tzinfo
 from pathlib import Path
 from typing import NamedTuple
 
-from peerdisco.client.runs.current import current_attempt, note_interval_use
 from peerdisco.client.runs.interval_condition import build_condition
+from peerdisco.client.steps.current import current_attempt, note_interval_use
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.process.main_shim import PACK_VARIABLE

@@ -19,13 +19,13 @@ from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NoCluster, Refused, Unavailable
 from peerdisco.client.resolve import connect
-from peerdisco.client.runs.current import RUN_VARIABLE, Attempt
 from peerdisco.client.runs.fenced_log import FencedLog, Interrupted
 from peerdisco.client.runs.folder import FolderWatch
 from peerdisco.client.runs.kept_files import keep_files
 from peerdisco.client.runs.output import OutputWriter
 from peerdisco.client.runs.process import ProgramProcess
 from peerdisco.client.runs.replay import ADVICE, DIVERGED
+from peerdisco.client.steps.current import RUN_VARIABLE, Attempt
 from peerdisco.spec.reports import run_logs
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.spec.running_task import RUNNING

@@ -13,12 +13,12 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any
 
-from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.runs.journal import Journal
-from peerdisco.client.runs.stopping import mark_stopped_on_sigterm
 from peerdisco.client.runs.supervised import SupervisedJournal
 from peerdisco.client.runs.threads import watch_threads
 from peerdisco.client.simulating import is_supervised
+from peerdisco.client.steps.current import Steps, current_attempt
+from peerdisco.client.steps.stopping import mark_stopped_on_sigterm
 from peerdisco.program import disco_imports
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.process.stacks import serve_stacks

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
-from peerdisco.client.runs.current import Steps
+from peerdisco.client.steps.current import Steps
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -14,10 +14,10 @@ from contextlib import ExitStack, suppress
 
 import msgspec
 
-from peerdisco.client.runs.current import RUN_VARIABLE, Attempt
 from peerdisco.client.runs.fenced_log import Interrupted
 from peerdisco.client.runs.output import FLUSH_S, OutputWriter
-from peerdisco.client.runs.stopping import is_stopped, mark_stopped
+from peerdisco.client.steps.current import RUN_VARIABLE, Attempt
+from peerdisco.client.steps.stopping import is_stopped, mark_stopped
 from peerdisco.spec.reports.run_logs import STOP_GRACE_S
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn
 
-from peerdisco.client.runs.constants import find_constants, to_texts
-from peerdisco.client.runs.current import Attempt, Parts
-from peerdisco.client.runs.job_requests import fingerprint_in_run
+from peerdisco.client.jobs.job_requests import fingerprint_in_run
+from peerdisco.client.steps.constants import find_constants, to_texts
+from peerdisco.client.steps.current import Attempt, Parts
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.errors import PeerdiscoError
 from peerdisco.program.fingerprint import Unkeyable

@@ -19,7 +19,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from peerdisco.client.runs.constants import Texts, find_differences
+from peerdisco.client.steps.constants import Texts, find_differences
 from peerdisco_common.codec import Message
 
 OTHER_THREAD = -1

@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 from peerdisco import jobpack
 from peerdisco.client.resolve import VARIABLE
 from peerdisco.client.runs.advice import find_program_frames
-from peerdisco.client.runs.current import Attempt, Parts
 from peerdisco.client.runs.journal import Journal
 from peerdisco.client.simulating import Event, EventKind, report
+from peerdisco.client.steps.current import Attempt, Parts
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.addresses import format_address
 

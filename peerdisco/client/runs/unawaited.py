@@ -14,7 +14,7 @@ from functools import partial
 
 from peerdisco.client.errors import NotFound
 from peerdisco.client.jobs.future import POLL_S, VERSION_NEVER, Outages
-from peerdisco.client.runs.current import JobCluster, Work, is_peeking, peeking
+from peerdisco.client.steps.current import JobCluster, Work, is_peeking, peeking
 from peerdisco.spec.reports import run_logs
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.jobs import JobState, JobView

@@ -37,8 +37,8 @@ from peerdisco.client.errors import (
     Unavailable,
     WrongCluster,
 )
-from peerdisco.client.runs.current import current_attempt
 from peerdisco.client.simulating import refuse_if_simulating
+from peerdisco.client.steps.current import current_attempt
 from peerdisco.client.target import Target, parse_http
 from peerdisco.client.transport import known_nodes, uploads
 from peerdisco.client.transport.connection import (
@@ -203,7 +203,7 @@ class Session:
             task = RUNNING.facts
             status, data = send(value, {RUN_HEADER: f"//{task.jobname}"} if task else {})
         else:
-            from peerdisco.client.runs.tag_requests import send_for_run  # only runs load it
+            from peerdisco.client.steps.tag_requests import send_for_run  # only runs load it
 
             status, data = send_for_run(attempt, method, path, value, send)
         if response_type is NoneType:

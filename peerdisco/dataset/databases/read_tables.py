@@ -1,4 +1,4 @@
-"""Tracks the database tables that a scheduled run has read; see `client/runs/rewrites.py`.
+"""Tracks the database tables that a scheduled run has read; see `client/steps/rewrites.py`.
 
 PostgreSQL reports the tables that a statement has used, including those behind views. It cannot
 report a missing table, and other drivers report nothing. In these cases, a table counts as read if
@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from peerdisco.client.runs.rewrites import note_reads, was_read
+from peerdisco.client.steps.rewrites import note_reads, was_read
 from peerdisco.dataset.databases.target import TableReport, Target
 
 _USED = "database-table:"

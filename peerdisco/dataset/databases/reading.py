@@ -18,7 +18,7 @@ import pyarrow as pa
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.progress import show_warnings
 from peerdisco.client.jobs.side_results import values_of_job
-from peerdisco.client.runs.current import is_scheduled
+from peerdisco.client.steps.current import is_scheduled
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataset.databases import dbapi

@@ -22,9 +22,9 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.side_results import values_of_job
 from peerdisco.client.resolve import Peer
-from peerdisco.client.runs.current import current_run
-from peerdisco.client.runs.rewrites import classified_write
 from peerdisco.client.simulating import check_allowed, check_write
+from peerdisco.client.steps.current import current_run
+from peerdisco.client.steps.rewrites import classified_write
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.jobs import run_database_job, warn_of_passwords

@@ -19,7 +19,7 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound
 from peerdisco.client.local_jobs import LOCAL_JOBS
-from peerdisco.client.runs.current import peeking
+from peerdisco.client.steps.current import peeking
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.results import Rows

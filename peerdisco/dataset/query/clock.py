@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from peerdisco.client.runs.current import current_attempt
 from peerdisco.client.runs.interval import run_time
+from peerdisco.client.steps.current import current_attempt
 from peerdisco.dataset.plan.query_times import format_day, format_time
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.trees import string_constant, template

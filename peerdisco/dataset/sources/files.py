@@ -19,7 +19,7 @@ from peerdisco.client.jobs.inputs import Input, Location, TableFile, find_inputs
 from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.splitting import open_for_ranges
 from peerdisco.client.opening import open_any
-from peerdisco.client.runs.current import read_recorded
+from peerdisco.client.steps.current import read_recorded
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow, CorruptRecords, NoText, UnreadableKind

@@ -13,7 +13,7 @@ from pathlib import Path
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.shared_files import shared_path, shared_url
-from peerdisco.client.runs.current import read_recorded
+from peerdisco.client.steps.current import read_recorded
 from peerdisco.client.storage.folders import local_table
 from peerdisco.spec.writing.written_output import SUCCESS, TEMPORARY, WRITES
 from peerdisco_common.urls import FILE

@@ -10,7 +10,7 @@ from pyarrow import compute, parquet
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.file_cache import FILE_CACHE
-from peerdisco.client.runs.current import current_run
+from peerdisco.client.steps.current import current_run
 from peerdisco.dataset.sources.files import File, inspect_files, limit_read_ahead
 from peerdisco.dataset.sources.versions import find_version
 

@@ -23,7 +23,7 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.file_cache import FILE_CACHE
 from peerdisco.client.jobs.splitting import SPLIT_BYTES_MIN
-from peerdisco.client.runs.current import current_run
+from peerdisco.client.steps.current import current_run
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.statistics import trusted_statistics
 from peerdisco.dataflow.columns.widths import SHORT_BYTES, estimate_row_bytes

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.runs.current import current_attempt
+from peerdisco.client.steps.current import current_attempt
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.errors import BadQuery
 from peerdisco.spec.table_changes import PartName

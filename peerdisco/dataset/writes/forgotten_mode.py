@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob, JobError
 from peerdisco.client.jobs.output import has_appended_record, parts_in
-from peerdisco.client.runs.current import Steps, read_recorded
+from peerdisco.client.steps.current import Steps, read_recorded
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.writes.reloading import is_filtered_by_interval

@@ -16,15 +16,15 @@ from collections.abc import Iterable
 
 import pyarrow as pa
 
-from peerdisco.client.runs.current import (
+from peerdisco.client.runs.interval import find_bounds
+from peerdisco.client.steps.current import (
     Steps,
     current_attempt,
     current_run,
     is_scheduled,
     uses_interval,
 )
-from peerdisco.client.runs.interval import find_bounds
-from peerdisco.client.runs.rewrites import was_read
+from peerdisco.client.steps.rewrites import was_read
 from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.plan.binding import build_node

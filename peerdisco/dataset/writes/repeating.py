@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.runs.current import current_attempt, is_scheduled, uses_interval
+from peerdisco.client.steps.current import current_attempt, is_scheduled, uses_interval
 from peerdisco.client.table_ids import table_id
 from peerdisco.dataset.execution.running import pin_listings
 from peerdisco.dataset.plan.join_step import Join

@@ -1,13 +1,13 @@
 """Lists the writes that are safe to repeat, although the run has read their target.
 
-`peerdisco/client/runs/rewrites.py` explains why every other such write can hold a schedule.
+`peerdisco/client/steps/rewrites.py` explains why every other such write can hold a schedule.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from peerdisco.client.runs.rewrites import was_read
+from peerdisco.client.steps.rewrites import was_read
 from peerdisco.client.table_ids import is_within, table_id
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Read, Settle, Tabulate, Union

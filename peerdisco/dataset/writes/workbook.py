@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.saving import stage_file
-from peerdisco.client.runs.current import Steps
+from peerdisco.client.steps.current import Steps
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.tables.schemas import visible_schema

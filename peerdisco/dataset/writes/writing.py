@@ -22,9 +22,9 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
-from peerdisco.client.runs.appends import announce_file
-from peerdisco.client.runs.rewrites import classified_write
 from peerdisco.client.simulating import check_write
+from peerdisco.client.steps.appends import announce_file
+from peerdisco.client.steps.rewrites import classified_write
 from peerdisco.client.table_ids import table_id
 from peerdisco.dataflow.columns.folders import decode_note
 from peerdisco.dataset.execution.folders import Layout

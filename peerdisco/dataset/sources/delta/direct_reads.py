@@ -17,7 +17,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input, find_inputs
 from peerdisco.client.jobs.output import is_external
-from peerdisco.client.runs.current import read_recorded
+from peerdisco.client.steps.current import read_recorded
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.sources.delta.log import LOG_FOLDER, has_log
 from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, list_locations

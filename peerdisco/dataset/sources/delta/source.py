@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.output import is_external
-from peerdisco.client.runs.current import read_recorded
+from peerdisco.client.steps.current import read_recorded
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources.anchor import Anchor
 from peerdisco.dataset.sources.declared import Columns, check_declared, declared_schema

@@ -11,7 +11,7 @@ from typing import Any
 import pyarrow as pa
 from pyiceberg.table import BaseScan, Table
 
-from peerdisco.client.runs.current import read_recorded
+from peerdisco.client.steps.current import read_recorded
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources.anchor import Anchor
 from peerdisco.dataset.sources.declared import Columns, check_declared, declared_schema

@@ -211,7 +211,7 @@ class CoordinationConfig:
         summaries_cached_max: Summaries and sizes of archived jobs that a node caches.
         listen_s: Interval of collecting the lines that a job's tasks print.
         wire: The highest node-to-node protocol version that this node uses. Tests lower it to
-            imitate older nodes.
+            imitate the last release.
     """
 
     scheduler: SchedulerConfig = field(default_factory=SchedulerConfig)

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.client.runs.pack_digests import hash_pack
+from peerdisco.client.steps.pack_digests import hash_pack
 from peerdisco.messages import JobSpec, Recipe, Reuse, RunInfo
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 

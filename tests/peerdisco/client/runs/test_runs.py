@@ -12,8 +12,8 @@ from click.testing import CliRunner
 import peerdisco
 from peerdisco.cli.start import peerdisco as command_line
 from peerdisco.client.runs.bundle import Bundle
-from peerdisco.client.runs.current import RUN_VARIABLE, Attempt
 from peerdisco.client.runs.fenced_log import FencedLog, Interrupted
+from peerdisco.client.steps.current import RUN_VARIABLE, Attempt
 from peerdisco.disco.core import Disco
 from tests.peerdisco.end_to_end.conftest import wait_until
 

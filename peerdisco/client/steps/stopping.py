@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from peerdisco.client.runs.current import Attempt
+from peerdisco.client.steps.current import Attempt
 from peerdisco.errors import PeerdiscoError
 
 

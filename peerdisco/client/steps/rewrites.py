@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from peerdisco.client.runs.current import Steps, is_peeking
+from peerdisco.client.steps.current import Steps, is_peeking
 from peerdisco.client.table_ids import is_within, table_id
 
 _is_rewrite: ContextVar[bool | None] = ContextVar("is_rewrite", default=None)

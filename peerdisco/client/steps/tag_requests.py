@@ -10,11 +10,11 @@ from urllib.parse import unquote
 
 import msgspec
 
-from peerdisco.client.runs import appends
-from peerdisco.client.runs.constants import PartsWithConstants
-from peerdisco.client.runs.current import Attempt, Parts, Steps
-from peerdisco.client.runs.rewrites import note_reads
-from peerdisco.client.runs.stopping import refuse_if_stopped
+from peerdisco.client.steps import appends
+from peerdisco.client.steps.constants import PartsWithConstants
+from peerdisco.client.steps.current import Attempt, Parts, Steps
+from peerdisco.client.steps.rewrites import note_reads
+from peerdisco.client.steps.stopping import refuse_if_stopped
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.spec.reports.run_logs import RUN_HEADER
 from peerdisco_common.rest.messages import OPERATION_HEADER, Append, TokenValue

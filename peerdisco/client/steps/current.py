@@ -1,6 +1,6 @@
 """The run that this process belongs to, if any, and the hooks through which it records steps.
 
-Outside a run, the hooks only perform the step. `main.py` installs the journal of a run.
+Outside a run, the hooks only perform the step. `../runs/main.py` installs the journal of a run.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 If a restarted program makes another request, the error uses them to name the value that differs.
 
-Requests are compared by their hashes (`job_requests.py`). Constants only explain, so the list may
-be incomplete.
+Requests are compared by their hashes (`../jobs/job_requests.py`). Constants only explain, so the
+list may be incomplete.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from peerdisco.client.runs.current import Attempt
+from peerdisco.client.steps.current import Attempt
 from peerdisco.program.bytecode import variables
 from peerdisco.spec.reports.masking import Mask
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from peerdisco import jobpack
-from peerdisco.client.runs.current import Attempt, JobCluster, Parts, Steps
-from peerdisco.client.runs.pack_digests import hash_pack
+from peerdisco.client.steps.current import Attempt, JobCluster, Parts, Steps
+from peerdisco.client.steps.pack_digests import hash_pack
 from peerdisco.spec.variables import MASK_ONLY
 
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from peerdisco.client.errors import Refused
-from peerdisco.client.runs.current import Steps, collect_child_markers, current_attempt
-from peerdisco.client.runs.rewrites import is_rewrite
+from peerdisco.client.steps.current import Steps, collect_child_markers, current_attempt
+from peerdisco.client.steps.rewrites import is_rewrite
 from peerdisco.client.table_ids import is_within, table_id
 from peerdisco.messages import JobSpec, TableChange
 from peerdisco.spec.reports import run_logs

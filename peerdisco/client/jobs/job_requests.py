@@ -27,9 +27,9 @@ from peerdisco.client.jobs.inputs import Location, find_inputs
 from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.jobs.recipes import find_spare_attributes
-from peerdisco.client.runs.constants import ITEMS, PartsWithConstants
-from peerdisco.client.runs.current import Parts, current_attempt
-from peerdisco.client.runs.tag_requests import identify_entry, summarize
+from peerdisco.client.steps.constants import ITEMS, PartsWithConstants
+from peerdisco.client.steps.current import Parts, current_attempt
+from peerdisco.client.steps.tag_requests import identify_entry, summarize
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.items.blocks import BlockMaker
 from peerdisco.messages import Block
