@@ -207,8 +207,7 @@ class JobSummary(View, frozen=True, kw_only=True):
             jobs.
         items_done: How many items have a result, errors included.
         items_failed: How many items have an error as their result.
-        outcome: The job's state, distinguishing failed from killed. Nodes of earlier releases send
-            null.
+        outcome: The job's state, distinguishing failed from killed.
         reason: The beginning of the error of a job that has failed.
         bytes: In job listings, the storage that an ended job uses, not counting replicas. This
             covers its results, uploaded inputs, functions and archived status. It is -1 if unknown
@@ -220,8 +219,7 @@ class JobSummary(View, frozen=True, kw_only=True):
         commands_failed: Items of `peerdisco map` that have exited with a code other than 0. They
             have a result, and so are not among `items_failed`.
         bad_records: How many records the job has skipped, as `max_bad_records` allows.
-        losses: What each lost node has cost the job. Nodes before 0.9.0 record no losses, and nodes
-            before 0.10.0 omit them from job listings.
+        losses: What each lost node has cost the job.
     """
 
     name: str
@@ -317,8 +315,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         preparing: While no task runs, the latest progress line of a node that builds the job's
             environment.
         counters: The sums of the counters of all stages; running tasks count too.
-        findings: The schema updates that made a stage run twice, as pairs of a key and data. Nodes
-            before 0.5.0 send null.
+        findings: The schema updates that made a stage run twice, as pairs of a key and data.
         contributions: The named values that tasks have passed to later stages, each as stage, name,
             size and URL. It is set once the job has ended.
         calls: The call statistics of each function that has call limits.
@@ -328,7 +325,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         parent_run: The run whose program has submitted this job, if any.
         appends: Whether the job appends rows to a table, so that a rerun would add them again.
         task_warnings: The warnings that the tasks of an ended job have issued, such as those of
-            readers. Nodes before 0.7.0 send null.
+            readers.
     """
 
     version: int = 0

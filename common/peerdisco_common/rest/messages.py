@@ -94,7 +94,7 @@ class MemberView(View, frozen=True, kw_only=True):
             began before the responding node joined.
         url: The URL of its web UI, without a path; empty when unknown.
         zone: The failure domain of the node; empty if it has none.
-        build: A hash of its code, as `peerdisco version` prints it; empty before 0.4.0.
+        build: A hash of its code, as `peerdisco version` prints it.
         memory_used_bytes: The resident memory of the node and its tasks at its last sample; 0 if
             it is unknown.
         fault: Why the node cannot do its work, such as a disk that refuses writes. It is empty if
@@ -210,8 +210,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         joining_s: The maximum seconds until the `joining` nodes store data, provided that they are
             reachable.
         build: The hash of the responding node's code, as `peerdisco version` prints it.
-        register_replicas: The number of replicas of each tag and job record. Earlier releases send
-            0.
+        register_replicas: The number of replicas of each tag and job record.
         double_copies: The first few tags that asked for two copies, which survive one loss only.
         scarce_blobs: A few of the blobs that have too few copies at the moment.
         lost_blobs: A few blobs that no responding node has, each as `BLOB in TAG`.
@@ -219,8 +218,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         failed_schedules: The number of active schedules whose latest finished run has failed.
         overdue_schedules: The number of active schedules that are late or blocked.
         lost_zones: The zones in which all storage nodes are down, with the names of those nodes.
-        wire: The highest node-to-node protocol version that all living nodes support. Releases
-            before 0.6.0 send 0.
+        wire: The highest node-to-node protocol version that all living nodes support.
         max_failed_inputs: The responding node's default for the job option of that name.
         held_schedules: The number of schedules that wait for a person's decision.
         undelivered_notifications: How many webhook messages could not be delivered so far, or were
@@ -370,7 +368,7 @@ class ClientString(View, frozen=True, kw_only=True):
     `http://:<token>@host:port`.
 
     Attributes:
-        id: The token's id; empty if there is no token, or from nodes of earlier releases.
+        id: The token's id; empty if there is no token.
         notices: Warnings for the token's creator.
     """
 

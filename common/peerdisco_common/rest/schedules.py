@@ -33,7 +33,7 @@ Time = Annotated[float, msgspec.Meta(ge=0, le=TIME_MAX)]
 class Cause(enum.StrEnum):
     """Why a schedule has started its program.
 
-    Clients of release 0.6.0 cannot decode any value other than these.
+    Released clients cannot decode any value other than these.
     """
 
     CRON = "cron"
@@ -88,7 +88,7 @@ class NewSchedule(
 ):
     """The body of a request that adds a schedule. See `Schedules.add` for the other fields.
 
-    Defaults are not sent, because nodes of 0.6.0 refuse the fields that they do not know.
+    Defaults are not sent, because nodes refuse the fields that they do not know.
 
     Attributes:
         pack: The ID of the blob that contains the serialized job, which executes the program.
@@ -147,7 +147,7 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
             next regular interval starts.
         is_accepted: Whether the failed run's interval counts as done, because a person has
             accepted it, or because only the program's files were lost.
-        version: The version of the scheduled program. Nodes of peerdisco 0.6.0 record 0.
+        version: The version of the scheduled program. It is 0 if it was not recorded.
         duration: The seconds from the run's submission to its end, or 0 if they are unknown.
         loads: The number of completed writes that have replaced the rows of the interval.
     """

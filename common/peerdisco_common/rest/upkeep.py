@@ -94,7 +94,7 @@ class CollectionView(View, frozen=True, kw_only=True):
         began_at: When the latest collection began, not counting dry runs. It is 0 if there was
             none.
         now: Whether the collection was started with the action `now`, and so has two generations.
-        kept: Why the remaining copies were not deleted. Nodes before 0.8.0 report no reasons.
+        kept: Why the remaining copies were not deleted.
         restorable: The ten tags that keep the most blobs only so that they can be restored.
     """
 
