@@ -157,8 +157,8 @@ storage tagging tokens webhook
 call_limits items job jobs local_files packages remembered submitting
 
 backup runs scheduled_programs
-""".split("\n\n")
-"""The modules and folders of the client, from the bottom to the top."""
+"""
+"""The modules and folders of the client, from the bottom. A paragraph is a layer."""
 
 FUNCTION_LINES_MAX = 70
 
@@ -561,7 +561,7 @@ def test_no_file_is_in_an_import_cycle(graph):
 
 def _client_layer(name):
     path = name.removeprefix("peerdisco.client.") + "."
-    for number, layer in enumerate(CLIENT_LAYERS):
+    for number, layer in enumerate(CLIENT_LAYERS.split("\n\n")):
         if any(path.startswith(f"{entry}.") for entry in layer.split()):
             return number
     raise AssertionError(f"add {name} to CLIENT_LAYERS")
