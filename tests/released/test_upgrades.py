@@ -13,7 +13,7 @@ from typing import Self
 
 import pytest
 
-from peerdisco import DDFS, Job, result_iterator
+from peerdisco import DDFS, Job, connect, result_iterator
 from peerdisco.messages import WIRE
 from peerdisco.node.coordination.state.transitions.job import RESTARTED
 from tests.released.nodes import LAST, RELEASES, ROOT, Node, run_three
@@ -207,3 +207,17 @@ def test_a_job_has_the_result_of_one_release(
     gate.touch()
     assert {WIRE: TASKS} == releases_of(across)
     assert not any("Traceback" in node.log.read_text() for node in cluster)
+
+
+def test_a_new_node_that_returns_to_the_last_release_admits_no_other_user(
+    released: Path, tmp_path: Path
+) -> None:
+    node = Node(tmp_path, "node", ())
+    try:
+        for source in (ROOT, released):
+            node.run(source)
+            node.wait_ready()
+        notices = connect(node.http).status().facts.notices
+    finally:
+        node.stop()
+    assert "Every user of these machines" not in str(notices)
