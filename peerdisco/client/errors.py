@@ -69,13 +69,6 @@ class JobError(PeerdiscoError):
         if self.error is None:
             return heading
         lines = [heading, *self.circumstances(with_input=True)]
-        text = self.message + self.error.traceback
-        if "No module named" in text and "packages=" not in text:
-            lines.append(
-                "  Your own modules are sent with the job if the program that submits it can "
-                "import them; name those that no import statement mentions in "
-                "required_modules. Installed packages must be installed on every node."
-            )
         if self.error.traceback:
             lines += ["", self.error.traceback.rstrip()]
         return "\n".join(lines)

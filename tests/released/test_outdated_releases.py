@@ -8,10 +8,11 @@ import time
 import pytest
 
 from peerdisco import DDFS, BadJob, Job, connect
+from peerdisco.client.errors import Refused
 from peerdisco.demo.nodes import join_token_of
 from tests.released.nodes import ROOT, Node, environment, run_three
 
-pytestmark = [pytest.mark.ci, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 WAY_FORWARD = "Upgrade every node to 0.10.0 first, or stop all nodes and upgrade them together"
 SUBMIT = """
@@ -27,6 +28,12 @@ inputs = ["raw://free"] * 5 + ["raw://held"]
 failing = Job("failed", sys.argv[1]).run(input=inputs, map=lambda line, _: [(line.index("f"), 1)])
 failing.exception()
 print(failing.name, Job("held", sys.argv[1]).run(input=inputs, map=count, params=sys.argv[2]).name)
+"""
+ENDLESS_QUERY = """
+import sys, time
+from peerdisco import from_items
+
+from_items([{"n": 1}], peer=sys.argv[1]).map(lambda row: time.sleep(600)).collect()
 """
 
 
@@ -56,6 +63,7 @@ def wait_until(condition):
         time.sleep(0.1)
 
 
+@pytest.mark.ci
 def test_a_rolling_upgrade_is_refused_and_a_joint_upgrade_loses_nothing(outdated, three, tmp_path):
     first, second, _ = three
     run_three(three, outdated)
@@ -81,6 +89,7 @@ def test_a_rolling_upgrade_is_refused_and_a_joint_upgrade_loses_nothing(outdated
     assert not any("Traceback" in node.log.read_text() for node in three)
 
 
+@pytest.mark.ci
 def test_an_outdated_node_and_client_are_refused_until_they_are_upgraded(outdated, three, tmp_path):
     first, _, last = three
     run_three(three, ROOT)
@@ -101,3 +110,33 @@ def test_an_outdated_node_and_client_are_refused_until_they_are_upgraded(outdate
     wait_until(lambda: cluster.status().alive == 3)
     assert "upgraded" not in str(cluster.status().facts.notices)
     assert DDFS(last.http).urls("beside") == [["raw://a"]]
+
+
+def test_a_new_node_leaves_an_outdated_cluster_as_it_was(outdated, three, tmp_path):
+    old, new, _ = three
+    old.run(outdated)
+    old.wait_ready()
+    new.run(ROOT, join_token_of(old))
+    wait_until(lambda: WAY_FORWARD in new.log.read_text())
+    wait_until(lambda: "state=LEFT" in old.log.read_text())
+    assert submit(outdated, old, tmp_path).returncode == 0
+    with pytest.raises(Refused, match="upgrade it"):
+        Job("new", old.http).run(input=["raw://a"], map=lambda *_: ())
+    new.run(outdated, join_token_of(old))
+    new.wait_ready(2)
+
+
+def test_a_job_that_names_a_removed_module_says_why_it_fails(source_of, three):
+    pytest.importorskip("duckdb")
+    node, *_ = three
+    node.run(source_of("0.4.0"))
+    node.wait_ready()
+    command = [sys.executable, "-c", ENDLESS_QUERY, node.http]
+    with subprocess.Popen(command, env=os.environ | environment(source_of("0.4.0"))) as client:
+        wait_until(lambda: connect(node.http).jobs().jobs)
+        client.kill()
+    node.run(ROOT)
+    node.wait_ready()
+    (job,) = connect(node.http).jobs().jobs
+    error = Job(job.name, node.http).exception(timeout=90)
+    assert "packed by another release of peerdisco. Submit it again" in str(error)

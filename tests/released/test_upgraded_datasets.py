@@ -86,7 +86,7 @@ except AssertionError as error:
 
 
 @pytest.mark.slow
-@pytest.mark.ci("later")
+@pytest.mark.ci("later-3")
 @pytest.mark.parametrize(("kind", "reused"), [("unchanged", 2), ("later", 3), ("sorted", 3)])
 def test_a_failed_query_is_resumed_after_an_upgrade(source_of, tmp_path, capfd, kind, reused):
     released = source_of(LAST)
@@ -231,5 +231,39 @@ def test_a_run_that_an_upgrade_restarts_keeps_the_plans_of_its_appends(source_of
         node.wait_ready()
         upgraded.touch()
         assert call("--attach", run).endswith("25 10\n")
+    finally:
+        node.stop()
+
+
+CSV_RUN = """
+import os, sys, time
+from peerdisco import read
+
+open("a.csv", "w").write("k,n\\na,1\\nb,2\\n")
+read("a.csv").sort("k").collect()
+open(sys.argv[1] + ".queried", "w").close()
+time.sleep(600)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_a_run_whose_query_is_planned_differently_blames_the_upgrade(source_of, tmp_path):
+    (tmp_path / "program.py").write_text(CSV_RUN)
+    node = Node(tmp_path, "node", ("--slots", "2"))
+
+    def call(*arguments):
+        command = [sys.executable, "-m", "peerdisco", "run", "--peer", node.http, *arguments]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    try:
+        node.run(source_of("0.10.0"))
+        node.wait_ready()
+        run = call("--detach", "program.py", "--", tmp_path / "has").stdout.strip()
+        while not (tmp_path / "has.queried").exists():
+            time.sleep(0.1)
+        node.run(ROOT)
+        node.wait_ready()
+        assert "began on another release of peerdisco" in call("--attach", run).stderr
     finally:
         node.stop()

@@ -20,6 +20,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from peerdisco.client.steps.constants import Texts, find_differences
+from peerdisco.messages import WIRE
 from peerdisco_common.codec import Message
 
 OTHER_THREAD = -1
@@ -28,6 +29,10 @@ ADVICE = (
     "A run must make the same requests in every attempt. Use peerdisco.run_time() instead of the "
     "current time, and peerdisco.once(function) for IDs, downloads and other values that change. "
     "The order of a thread's requests must not depend on timing."
+)
+UPGRADED = (
+    "the run began on another release of peerdisco, which made other requests for this program, so "
+    "it cannot continue. Check what its first attempt has written, and run the program again."
 )
 
 
@@ -55,6 +60,7 @@ class Step(Message, frozen=True, array_like=True):
         outcome: The pickled result and exception, or None if a change has only been announced.
         pack: The job pack of a submission that has been announced.
         constants: The values within the request, which are stored only with its announcement.
+        wire: The wire version of the release that has recorded the step, or 0 before 0.11.0.
     """
 
     number: int
@@ -64,6 +70,7 @@ class Step(Message, frozen=True, array_like=True):
     outcome: bytes | None = None
     pack: bytes = b""
     constants: Texts = ()
+    wire: int = 0
 
 
 class Replay:
@@ -74,6 +81,7 @@ class Replay:
         for record in records:
             constants = steps.get(record.number, record).constants
             steps[record.number] = replace(record, constants=constants)
+        self.is_from_other_release = any(step.wire != WIRE for step in steps.values())
         self._steps: defaultdict[Request, deque[Step]] = defaultdict(deque)
         self._changes: dict[int, Step] = {}
         for step in sorted(steps.values(), key=lambda step: step.number):

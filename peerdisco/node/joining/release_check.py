@@ -4,24 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
 
 from peerdisco.errors import ConfigurationError
 from peerdisco.node.status.facts import FACTS_KEY
 from peerdisco.node.status.outdated import explain_stop, is_outdated, warn_of_outdated
-from peerdisco_dht import Layout
+from peerdisco_dht import Storage
 from peerdisco_gossip import MemberChanged, Membership
 
 logger = logging.getLogger(__name__)
 
 
 class ReleaseCheck:
-    """Watches gossip for outdated members."""
+    """Watches gossip for outdated members.
 
-    def __init__(self, me: str, membership: Membership, layout: Callable[[], Layout]) -> None:
+    Attributes:
+        is_turned_away: Whether the check has stopped a new node, which the cluster should forget.
+    """
+
+    def __init__(self, me: str, membership: Membership, storage: Storage) -> None:
         self._me = me
         self._membership = membership
-        self._layout = layout
+        self._storage = storage
+        self.is_turned_away = False
         self._has_news = asyncio.Event()
         membership.subscribe(self._on_member)
 
@@ -31,12 +35,14 @@ class ReleaseCheck:
 
     async def run(self) -> None:
         """Log the outdated members. Raises ConfigurationError if there are too many of them."""
+        await self._storage.wait_started()
         logged: tuple[str, ...] = ()
         while True:
             await self._has_news.wait()
             self._has_news.clear()
             members = self._membership.members()
-            if reason := explain_stop(self._me, members, self._layout()):
+            if reason := explain_stop(self._me, members, self._storage.layout):
+                self.is_turned_away = not self._storage.layout.epoch
                 raise ConfigurationError(reason)
             notices = warn_of_outdated(members)
             if notices and notices != logged:
