@@ -60,7 +60,7 @@ class UnwritableDirectory(ConfigurationError):
 class DamagedDirectory(MustRejoin):
     """A database in the node's data directory is missing or corrupt."""
 
-    exit_code = 1  # Earlier releases exit with this code if a database is corrupt.
+    exit_code = 1
 
 
 class StoreFailed(PeerdiscoError):

@@ -33,8 +33,7 @@ class Pickled(NamedTuple):
 
     It includes the classes that are needed to load the result, and the counters of the call.
 
-    `files` has the hashes of the files that the arguments named. They are stored among the classes,
-    where 0.5.0 ignores them.
+    `files` has the hashes of the files that the arguments named. They are stored among the classes.
     """
 
     data: bytes

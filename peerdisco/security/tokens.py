@@ -5,7 +5,7 @@ A join token is `pd1.<authority fingerprint>.<grant>@host[:port][,host...]`; a c
 key of the cluster, so any node can check it and the secret itself never appears on a command line.
 The fingerprint lets the holder check the cluster before sending anything.
 
-A strict grant begins its nonce with a mark, so that earlier releases accept it like any other.
+A strict grant begins its nonce with a mark.
 """
 
 from __future__ import annotations

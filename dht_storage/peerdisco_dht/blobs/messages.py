@@ -65,7 +65,7 @@ class BlobRow(Message, frozen=True, array_like=True):
         trashed: When the copy was marked for deletion, or None if it is not marked.
         replicas: The requested number of copies, or 0 for the cluster's default.
         is_waived: True if the blob belonged to a permanently deleted tag or a purged job, and was
-            not stored or pinned since (`collection/waivers.py`). Earlier releases drop this field.
+            not stored or pinned since (`collection/waivers.py`).
         is_missing: True if the copy is NOWHERE because its file has vanished from the disk.
     """
 

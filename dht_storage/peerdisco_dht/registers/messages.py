@@ -121,7 +121,7 @@ class Session(Message, frozen=True, array_like=True):
         floor: Operations with a sequence number up to this value are too old to be recorded.
         sequences: The sequence numbers of the recent successful operations, in ascending order.
         versions: The key's version after each of those operations.
-        refusals: The refused operations, oldest first. Older releases ignore this field.
+        refusals: The refused operations, oldest first.
         used: The wall time, in seconds, at which the client sent its last operation.
     """
 
@@ -140,8 +140,7 @@ class RegisterValue(Message, frozen=True, array_like=True):
         version: A number that increases with every change that users can see.
         data: The content, or None if the key was deleted or never created.
         sessions: The recent operations of each client, with the least recently used session first.
-        hidden: The content of a soft-deleted key, which users no longer see. Older releases drop
-            this field with their next change.
+        hidden: The content of a soft-deleted key, which users no longer see.
     """
 
     version: int = 0
@@ -159,8 +158,7 @@ class Operation(Message, frozen=True, array_like=True):
             an idempotent action. Only such actions may return an output.
         sequence: The operation's number within the session.
         at: The sender's wall time in seconds, which keeps the session from expiring, or 0.
-        epoch: The version of the sender's storage layout at the first attempt. Older releases send
-            0.
+        epoch: The version of the sender's storage layout at the first attempt, or 0.
     """
 
     action: bytes

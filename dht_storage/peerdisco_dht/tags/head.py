@@ -344,8 +344,7 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
         behind: The number of older items that follow the replaced ones. Appends do not change it.
         run: The entries to replace.
         segment: The reference to the blob that now contains the entries.
-        merged: References to small blobs to replace instead of `run`. Older releases refuse such a
-            request.
+        merged: References to small blobs to replace instead of `run`.
     """
 
     behind: int

@@ -105,7 +105,6 @@ class Ranger:
     def compute_boundaries(self, partitions: int) -> pa.Table:
         """Return the keys that divide the data into ranges of approximately equal size."""
         samples = map(deserialize_table, contributions(self._step.name))
-        # The reused samples of a job from an earlier release have no estimates.
         sample = pa.concat_tables([_SAMPLE.empty_table(), *samples], promote_options="default")
         if not len(sample):
             return sample

@@ -53,10 +53,7 @@ Round = tuple[Sequence[Operator], Sequence[Operator]]
 KeyPair = tuple[str, str, str]
 """A key of a join's small side, the equal column of a scan, and the `key_kind` of that column."""
 PrunedScan = tuple[str, Limits, tuple[KeyPair, ...]]
-"""The name of an input, a join whose small side prunes it, and the keys that can skip rows.
-
-These are plain tuples, so that nodes of earlier releases can load a program and ignore them.
-"""
+"""The name of an input, a join whose small side prunes it, and the keys that can skip rows."""
 
 
 @dataclass(frozen=True, eq=False)

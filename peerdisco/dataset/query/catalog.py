@@ -84,7 +84,7 @@ class Catalog:
         """Return the argument that has a dotted name, or None."""
         dotted = ".".join(lowercase(name))
         matches = [value for own, value in self._arguments if own.lower() == dotted]
-        # Before 0.7.0, only datasets were tables, so other arguments cannot collide with them.
+        # A dataset wins against another kind of argument whose name differs only in case.
         matches = [value for value in matches if isinstance(value, Dataset)] or matches
         if len(matches) > 1:
             refuse("table names that differ only in letter case", "rename one of the arguments")

@@ -42,8 +42,7 @@ from peerdisco_webui import Access, OwnUser, Policy, any_client
 
 PURPOSE = "api"
 READ_PURPOSE = "api/read"
-"""The purpose that read-only tokens are signed for. Earlier releases do not know this purpose, so
-they reject such tokens instead of granting full access."""
+"""The purpose that read-only tokens are signed for."""
 ACCESS = {PURPOSE: Access.ADMIN, READ_PURPOSE: Access.READ}
 CLIENT_GRANT_LIFE_S = 30 * 86400.0
 SPARE_ADDRESSES_MAX = 2

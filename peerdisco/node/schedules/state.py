@@ -121,7 +121,7 @@ class Hold(Message, frozen=True, array_like=True):
 
 
 class Hidden(Message, frozen=True, array_like=True):
-    """What the stored form of a schedule hides from older releases; see `stored_form.py`.
+    """The fields that releases up to 0.10.0 have moved aside in a schedule; see `stored_form.py`.
 
     Attributes:
         backfills: The backfills, with their positions in the history.

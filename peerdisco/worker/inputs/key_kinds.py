@@ -27,7 +27,7 @@ class KeyKinds:
 
     Args:
         is_strict: Whether tables with mismatched keys fail the task. Otherwise they cause a
-            warning: earlier releases ran such jobs, and their tables may be unrelated.
+            warning, because the tables may be unrelated.
     """
 
     def __init__(self, warn: Callable[[str], None], *, is_strict: bool) -> None:

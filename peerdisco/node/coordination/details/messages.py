@@ -146,7 +146,7 @@ class StageStatistics(Message, frozen=True, array_like=True):
         heavy_records: The estimated number of records with that key.
         heavy_share: The estimated fraction of records with that key.
         is_of_query: Whether the job is a dataset's query.
-        is_spread: Unused. Version 0.7.0 sends it, so its position stays reserved.
+        is_spread: Unused. Stored jobs have it, so its position stays reserved.
         busy_s: The total duration of all attempts, including those that failed or are running.
         elapsed_s: The time from the start of the first attempt to the end of the last, without the
             pause before finished tasks ran again.

@@ -30,7 +30,7 @@ class OutputsRequest(JobRequest, frozen=True, array_like=True):
     Attributes:
         tasks: The numbers of the tasks, or empty for all tasks.
         lost: The URLs of outputs that the sender could not read.
-        recomputes: True if lost outputs should be recomputed. Earlier releases always do that.
+        recomputes: True if lost outputs should be recomputed.
     """
 
     stage: int
