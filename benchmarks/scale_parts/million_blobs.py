@@ -25,6 +25,7 @@ from peerdisco.host.memory import reduce_gc
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.host.storage.store import SqliteStore
 from peerdisco.machine import NoMovers
+from peerdisco.node.status.usable import UsableMembers
 from peerdisco_common.codec import encode
 from peerdisco_dht import (
     AddNodes,
@@ -127,7 +128,7 @@ class Cluster:
                 self.change(FinishHandover(self.machine.layout.since))
 
 
-class Node:
+class Node(UsableMembers):
     """One storage node, which also implements the `Rpc` and `Members` interfaces in memory."""
 
     def __init__(self, cluster: Cluster, name: str, root: Path) -> None:

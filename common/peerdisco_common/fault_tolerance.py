@@ -49,6 +49,9 @@ def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
         verdict = replace(verdict, detail=f"{advise_after_move(facts)} Otherwise: {verdict.detail}")
     if count := sum(member.ephemeral and member.state is MemberState.ALIVE for member in members):
         what = f"In addition, {plural(count, 'ephemeral node')} may be lost at any time."
+        alive = [member for member in members if member.state is MemberState.ALIVE]
+        if faulty := _select_faulty([member for member in alive if member.ephemeral]):
+            what += f" Faulty among them: {_describe_nodes(faulty)}."
         return replace(verdict, detail=f"{verdict.detail} {what}".lstrip())
     return verdict
 
@@ -165,7 +168,8 @@ def _base_verdict(
         if margin < 0 and suspects and (survives_deaths or usual + len(suspects) >= 0):
             return _in_doubt(count, silent, suspects)
         if not silent:
-            return _report_margin(count, margin, at_limit="no other node may fail")
+            verdict = _report_margin(count, margin, at_limit="no other node may fail")
+            return _with_pending(verdict, facts.lacking)
         return _report_silent_nodes(count, silent, down, margin, facts.lacking)
     if len(stores) + len(facts.joining) < NODES_FOR_SAFETY:
         return _small(count, stores, facts)
@@ -377,15 +381,17 @@ def _report_silent_nodes(
             "If another node fails now, some jobs and tags become unavailable. If a machine is "
             f"permanently lost, remove it: `{_build_recover_command(down)}`."
         )
-        if lacks:
-            detail += f" Also pending: {_describe(lacks)}."
     elif margin < 0:
         detail = "Acknowledged data is still on the disks of these nodes: restart one of them. "
         detail += _advise_recovery(down)
     verdict = _report_margin(
         headline, margin, at_limit="everything works, but no other node may fail"
     )
-    return replace(verdict, detail=detail)
+    return _with_pending(replace(verdict, detail=detail), lacks if margin == 0 else ())
+
+
+def _with_pending(verdict: Verdict, lacks: Sequence[Lack]) -> Verdict:
+    return _adding(verdict, f"Also pending: {_describe(lacks)}.") if lacks else verdict
 
 
 def _report_margin(nodes: str, margin: int, *, at_limit: str) -> Verdict:
@@ -399,9 +405,9 @@ def _report_margin(nodes: str, margin: int, *, at_limit: str) -> Verdict:
 def _with_faults(verdict: Verdict, faulty: Sequence[MemberView]) -> Verdict:
     """Put the advice for faulty nodes first, because a restart does not mend such a node."""
     advice = (
-        f"Repair {few(_list_names(faulty))}. A faulty node can delay jobs and requests while it "
-        "runs. For a disk, read the kernel's log. For TCP, check the firewalls and the MTU at both "
-        "ends."
+        f"Repair {few(_list_names(faulty))}. The other nodes take over the duties of a faulty "
+        "node. For a disk, read the kernel's log. For TCP or UDP, check the firewalls and the MTU "
+        "at both ends."
     )
     return replace(
         verdict,
@@ -451,13 +457,14 @@ def summarize(facts: ClusterFacts, members: Sequence[MemberView]) -> ClusterView
         if member.state is MemberState.ALIVE or not member.ephemeral
     ]
     working = [member for member in members if member.state is MemberState.ALIVE]
+    usable = [member for member in working if not member.fault] or working
     return ClusterView(
         facts=facts,
         verdict=judge(facts, members),
         alive=states.count(MemberState.ALIVE),
         suspect=states.count(MemberState.SUSPECT),
         dead=states.count(MemberState.DEAD),
-        slots=sum(member.slots for member in working),
-        slots_busy=sum(member.slots_busy for member in working),
-        faulty=len(_select_faulty(working)),
+        slots=sum(member.slots for member in usable),
+        slots_busy=sum(member.slots_busy for member in usable),
+        faulty=sum(not member.ephemeral for member in _select_faulty(working)),
     )

@@ -6,7 +6,15 @@ The node passes in the real implementations. The simulator and the tests pass in
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
@@ -92,13 +100,22 @@ class Movers(Protocol):
 
 
 class Members(Protocol):
-    """Reports which nodes appear to be alive.
+    """Reports which nodes appear to be alive, and which of them can do their work.
 
     This is only a hint for choosing which node to contact. It never determines a quorum.
     """
 
     def alive(self) -> list[NodeId]:
         """Return the sorted IDs of all nodes not known to be dead, including this node."""
+
+    def find_faults(self) -> Mapping[NodeId, str]:
+        """Return the faulty nodes, each with the cause. The fault may have stopped such a node."""
+
+    def usable(self, nodes: Iterable[NodeId] | None = None) -> list[NodeId]:
+        """Return the live nodes, or those among `nodes`, without the faulty ones unless all are."""
+
+    def choose_performer(self, nodes: Iterable[NodeId]) -> NodeId:
+        """Return the node that performs a duty, normally the first usable one, or "" if none is."""
 
     def address_of(self, node: NodeId) -> Address | None:
         """Return the address at which `node` receives datagrams, or None if it is unknown."""

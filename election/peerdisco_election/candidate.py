@@ -198,6 +198,10 @@ class Candidate:
         match quorum.tally(core.configuration, self._votes):
             case Vote.WON if self._pre:
                 core.become_candidate(self._cause, now, attempt=self._attempt)
+            case Vote.WON if self._own_vote_persist:
+                # A leader sends nothing until its term is on disk. If the disk hangs, it would keep
+                # its followers with the node's heartbeats, and never commit.
+                pass
             case Vote.WON:
                 core.become_leader(now)
             case Vote.LOST:

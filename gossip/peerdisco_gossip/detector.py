@@ -103,6 +103,8 @@ class Detector:
         self._probes: dict[int, Probe] = {}
         self._relays: dict[int, Relay] = {}
         self._next_probe_at = math.inf
+        self.is_deaf = False
+        """Whether this node's own UDP is known to be blocked, so that its probes prove nothing."""
         self.deadline = math.inf
         self.stats = dict.fromkeys(STATS, 0)
 
@@ -336,6 +338,8 @@ class Detector:
     def _on_probe_failed(self, probe: Probe, now: float) -> None:
         """Suspect the target of a probe that has ended without an Ack."""
         self.stats["probe_failures"] += 1
+        if self.is_deaf:
+            return  # The suspicion would spread over TCP, and make healthy members flap.
         record = self._merger.members.get(probe.target)
         if record is None or not record.is_present or record.claim_version != probe.claim_version:
             return  # the target is gone, or has refuted a suspicion meanwhile

@@ -224,6 +224,10 @@ class Membership:
         """Tell the cluster that this node is now reachable at `address`."""
         self._perform(self._core.move(address))
 
+    def set_deaf(self, *, is_deaf: bool) -> None:
+        """Stop or resume suspecting other members, because this node's own UDP is blocked."""
+        self._core.detector.is_deaf = is_deaf
+
     def suspect(self, node_id: str, reason: str) -> None:
         """Report a sign that a member has failed, such as a refused connection.
 

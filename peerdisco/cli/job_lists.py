@@ -73,8 +73,9 @@ def list_jobs(
     """List jobs, newest first.
 
     The size of a finished job covers its results, uploaded inputs and functions, without counting
-    replicas.
+    replicas. The exit code is 1 if jobs may be missing.
     """
+    from peerdisco.client.errors import Unavailable
     from peerdisco_common.display import job_state, listed_name, moment, with_failures
 
     page = find_jobs(cluster, prefix, states=states, owner=owner, name=name, limit=limit)
@@ -105,11 +106,11 @@ def list_jobs(
             for row in (headers, *rows):
                 del row[place]
     output.table(headers, rows, page.jobs)
-    if page.incomplete and not page.lacks_only_details:
-        click.echo("Some nodes do not respond, so jobs may be missing.", err=True)
     if page.next:
         are = "may be" if states or owner else "are"
         click.echo(f"There {are} older jobs; raise --limit, or give a PREFIX.", err=True)
+    if page.incomplete and not page.lacks_only_details:
+        raise Unavailable("some nodes do not respond, so jobs may be missing")
 
 
 def find_jobs(

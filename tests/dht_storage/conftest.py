@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 
 import pytest
 
+from peerdisco.node.status.usable import UsableMembers
 from peerdisco.spec.shuffle.moves import MoversConfig
 from peerdisco_common.codec import encode
 from peerdisco_dht import (
@@ -378,7 +379,15 @@ async def _shielded(node, work):
         raise ConnectionError(f"the handler failed: {error}") from error
 
 
-class Node:
+class FixedMembers(UsableMembers):
+    def __init__(self, *nodes):
+        self.nodes = list(nodes)
+
+    def alive(self):
+        return self.nodes
+
+
+class Node(UsableMembers):
     """One incarnation of a node."""
 
     def __init__(self, cluster, name, disk=None):

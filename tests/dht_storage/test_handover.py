@@ -12,6 +12,7 @@ from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.registers.handover import DONE, Handover
 from peerdisco_dht.registers.messages import PartitionsPage
+from tests.dht_storage.conftest import FixedMembers
 
 pytestmark = pytest.mark.ci
 
@@ -48,7 +49,7 @@ async def handed_over(replicas, alive):
         register_set=lambda _partition: NEW,
         quorum_sets=lambda partition: (NEW, OLD[partition]),
     )
-    members = SimpleNamespace(alive=lambda: ["me", *alive])
+    members = FixedMembers("me", *alive)
     context = SimpleNamespace(
         me="me", layouts=layouts, epochs=replicas, members=members, config=StorageConfig()
     )

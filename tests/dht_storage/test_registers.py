@@ -405,7 +405,7 @@ async def test_a_silent_replica_does_not_delay_the_retry_after_a_refusal(cluster
 @in_cluster(3)
 async def test_of_many_concurrent_creators_of_a_register_none_is_lost(cluster, monkeypatch):
     # Each node believes that it alone lives, and so coordinates by itself, beginning in round 0.
-    monkeypatch.setattr(Proposer, "_are_all_alive", lambda *_: True)
+    monkeypatch.setattr(Proposer, "_are_all_usable", lambda *_: True)
     for node in cluster.nodes.values():
         node.known_dead = [other for other in cluster.ids if other != node.id]
     for turn in range(5):
@@ -479,7 +479,7 @@ async def test_a_node_that_missed_a_change_cannot_write_to_the_old_replicas(clus
 @in_cluster(3)
 async def test_a_replica_that_returns_does_not_undo_acknowledged_writes(cluster, monkeypatch):
     """Alone it accepted its own proposals of round 0; the others made the same tags meanwhile."""
-    monkeypatch.setattr(Proposer, "_are_all_alive", lambda *_: True)
+    monkeypatch.setattr(Proposer, "_are_all_usable", lambda *_: True)
     names = [f"t{number}" for number in range(16)]
 
     async def fail(name):

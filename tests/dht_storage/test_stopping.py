@@ -11,7 +11,7 @@ from peerdisco_dht.context import Background
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.plain import PlainKind
 from peerdisco_dht.registers.proposer import Proposer
-from tests.dht_storage.conftest import in_cluster
+from tests.dht_storage.conftest import FixedMembers, in_cluster
 
 pytestmark = pytest.mark.ci
 
@@ -113,7 +113,7 @@ def _proposer(background):
     context = SimpleNamespace(
         me="a",
         layouts=_Keeper(),
-        members=SimpleNamespace(alive=lambda: ["a"]),
+        members=FixedMembers("a"),
         background=background,
         make_unique_name=lambda: "session",
         rng=random.Random(1),

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
+from peerdisco.node.status.usable import UsableMembers
 from peerdisco.spec.shuffle.moves import MoversConfig
 from peerdisco_dht import Layout, Storage, StorageConfig, StorageContext, StorageError, StorageNode
 from peerdisco_dht.blobs.blob_store import SPOOL
@@ -125,7 +126,7 @@ async def _stream(pieces):
         yield piece
 
 
-class _Members:
+class _Members(UsableMembers):
     def __init__(self, storages):
         self._storages = storages
 

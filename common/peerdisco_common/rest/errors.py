@@ -9,7 +9,7 @@ a plain 500 without details.
 
 from __future__ import annotations
 
-from peerdisco_common.rest.messages import PROTECTED_TAG, Problem
+from peerdisco_common.rest.messages import FAULTY_NODE, PROTECTED_TAG, Problem
 
 
 class ApiError(Exception):
@@ -131,6 +131,12 @@ class Unavailable(ApiError):
 
     status = 503
     title = "Unavailable"
+
+
+class FaultyNode(Unavailable):
+    """This node is faulty, and the other nodes can serve the request. Nothing was changed."""
+
+    kind = FAULTY_NODE
 
 
 class OverQuota(ApiError):

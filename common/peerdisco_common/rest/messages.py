@@ -20,6 +20,8 @@ PROOF_HEADER = "X-Peerdisco-Tag-Token"
 """A token of the tag that a request is about, percent-encoded; it may be empty."""
 RUN_HEADER = "X-Peerdisco-Run"
 """The header that identifies the run which sent a request, as `CLUSTER/ATTEMPT/RUN`."""
+FAILOVER_HEADER = "X-Peerdisco-Failover"
+"""Says that the client can try other nodes, so that a faulty node may refuse the request."""
 USER_HEADER = "X-Peerdisco-User"
 """The caller as `user@host`, percent-encoded: the owner of a new tag, and the author of changes."""
 OPERATION_HEADER = "X-Peerdisco-Operation"
@@ -624,6 +626,8 @@ class Chunked(View, frozen=True, kw_only=True):
 
 PROTECTED_TAG = "peerdisco:protected-tag"
 """The `type` of the problem that is returned when a request lacks a tag's token."""
+FAULTY_NODE = "peerdisco:faulty-node"
+"""The `type` of the problem with which a faulty node sends a client to the other nodes."""
 
 
 class Problem(View, frozen=True, kw_only=True):

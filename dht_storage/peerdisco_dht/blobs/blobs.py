@@ -365,13 +365,15 @@ class Blobs:
     def _list_sources(self, blob: str) -> list[NodeId]:
         """Return the nodes to read a blob from, in order of preference.
 
-        This node comes first, then live replicas, live former replicas, and finally dead replicas.
+        This node comes first, then usable replicas, other live replicas, live former replicas, and
+        finally dead replicas.
         """
         partition = partition_of_blob(blob)
         alive = self._context.members.alive()
         replica_set = self._context.layouts.replica_set(partition)
         candidates = [
             *([self._context.me] if self._blob_store.holds(blob) else []),
+            *self._context.members.usable(replica_set),
             *(node for node in replica_set if node in alive),
             *(node for node in self._context.layouts.earlier_replicas(partition) if node in alive),
             *replica_set,

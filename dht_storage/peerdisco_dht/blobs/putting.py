@@ -43,7 +43,7 @@ from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Limit, Unavailable
 from peerdisco_dht.layout.layout import NodeState
-from peerdisco_dht.ports import Members, NodeId
+from peerdisco_dht.ports import NodeId
 
 logger = logging.getLogger(__name__)
 
@@ -94,13 +94,13 @@ class Putter:
         context: StorageContext,
         blob_store: BlobStore,
         sender: Sender,
-        members: Members,
+        list_writable: Callable[[], list[NodeId]],
         repair: Callable[[str], None],
     ) -> None:
         self._context = context
         self._blob_store = blob_store
         self._sender = sender
-        self._members = members
+        self._list_writable = list_writable
         self._repair = repair
         self._uploads = asyncio.Semaphore(UPLOADS_MAX)
         self._writing = asyncio.Semaphore(context.config.transfers_max)
@@ -235,7 +235,7 @@ class Putter:
             me=self._context.me,
             candidates=self._context.layouts.replica_set(partition_of_blob(blob)),
             nodes=nodes,
-            alive=self._members.alive(),
+            alive=self._list_writable(),
             zone=self._context.layouts.zone,
             replicas=options.replicas or layout.replicas,
             durability=durability,

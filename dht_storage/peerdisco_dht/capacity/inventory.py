@@ -107,13 +107,12 @@ class InventoryCounter:
         context.serve(COUNT, self._serve)
 
     async def inventory(self) -> Inventory:
-        """Collect the inventories of all live nodes."""
+        """Collect the inventories of all usable nodes."""
         layout = [node.id for node in self._context.layouts.layout.nodes]
-        all_nodes = list(dict.fromkeys([*layout, *self._context.members.alive()]))
+        all_nodes = dict.fromkeys([*layout, *self._context.members.alive()])
         timeout_s = self._context.config.mark_timeout_s
-        alive = dict.fromkeys(self._context.members.alive())
         responses = await ask_all(
-            [node for node in all_nodes if node in alive],
+            self._context.members.usable(all_nodes),
             lambda node: self._context.call(node, COUNT, NOTHING, timeout_s=timeout_s),
         )
         holdings = {

@@ -20,7 +20,7 @@ from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.messages import BATCH_MAX, Role, Where
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.errors import StorageFull
-from peerdisco_dht.ports import Address, Disk, Members, NodeId
+from peerdisco_dht.ports import Disk, Members, NodeId
 
 logger = logging.getLogger(__name__)
 
@@ -162,9 +162,6 @@ class WritableMembers:
         if self._disk_space.space.state is SpaceState.OK:
             return alive
         return [node for node in alive if node != self._me]
-
-    def address_of(self, node: NodeId) -> Address | None:
-        return self._members.address_of(node)
 
 
 class Evictor:

@@ -152,6 +152,7 @@ class Usage:
         """Return the size of each blob by ID. Blobs that no live replica has are omitted."""
         sizes: dict[str, int] = {}
         alive = dict.fromkeys(self._context.members.alive())
+        usable = dict.fromkeys(self._context.members.usable())
         for turn in range(self._context.layouts.layout.replicas):
             blobs_by_node: dict[NodeId, list[str]] = {}
             async for blob in in_steps(blobs):
@@ -159,6 +160,7 @@ class Usage:
                     continue
                 replicas = self._context.layouts.replica_set(partition_of_blob(blob))
                 replica_set = [node for node in replicas if node in alive]
+                replica_set.sort(key=lambda node: node not in usable)
                 if turn < len(replica_set):
                     blobs_by_node.setdefault(replica_set[turn], []).append(blob)
             responses = await ask_all(

@@ -140,9 +140,8 @@ class Acceptors:
                 return True
             if not (hurry and quorum.is_reached(responses, sets)):
                 return False
-            alive = self._context.members.alive()
-            acceptors = quorum.list_acceptors(sets)
-            return all(node in responses or node not in alive for node in acceptors)
+            usable = self._context.members.usable(quorum.list_acceptors(sets))
+            return all(node in responses for node in usable)
 
         # A majority usually agrees, and then the other acceptors need not be asked.
         if majority := self._choose_majority(sets):
@@ -159,14 +158,13 @@ class Acceptors:
         return responses
 
     def _choose_majority(self, sets: QuorumSets) -> tuple[NodeId, ...]:
-        """Return the live acceptors that a read should ask first, preferring this node.
+        """Return the usable acceptors that a read should ask first, preferring this node.
 
         The result is empty if the read should ask all acceptors at once.
         """
         if len(sets) > 1 or len(sets[0]) < MAJORITY_FIRST_FROM:
             return ()
-        alive = self._context.members.alive()
-        candidates = [node for node in sets[0] if node in alive]
+        candidates = self._context.members.usable(sets[0])
         candidates.sort(key=lambda node: node != self._context.me)
         return tuple(candidates[: len(sets[0]) // 2 + 1])
 

@@ -1,4 +1,4 @@
-"""`CatchUp`: brings a replica's registers up to date after its node has been away.
+"""`CatchUp`: brings a replica's registers up to date after its node was down or faulty.
 
 Quorums do not need this, because each of them includes a node that has the newest value. But if a
 cluster loses its majority for good, the survivor's copies are all that is left. Without a repair,
@@ -55,7 +55,7 @@ class CatchUp:
         has_warned = False
         while True:
             await asyncio.sleep(backoff.next())
-            down = {*self._context.layouts.list_down_nodes(self._context.members.alive())}
+            down = {*self._context.layouts.list_down_nodes(self._context.members.usable())}
             if loop.time() >= full_pass_at:
                 full_pass_at = loop.time() + FULL_PASS_S
                 due = {*range(PARTITIONS)}

@@ -1,7 +1,7 @@
 """`Handover`: moves registers to their new replica sets after the layout has changed.
 
 During a handover, every operation needs a majority of both the old and the new replica sets. The
-first live node of a partition's new replica set moves the partition:
+first usable node of a partition's new replica set moves the partition:
 
 1. It asks a majority of every old replica set for the names of its registers. These acceptors
    refuse requests from older epochs from then on, so no register can be created unnoticed.
@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from peerdisco_common.codec import BadMessage, Message
 from peerdisco_dht.calls import NOTHING, Method, Nothing
@@ -71,8 +71,8 @@ class Handover:
         self._done: dict[int, None] = {}
         self._began_at = 0.0
         self._partitions_left = 0
-        self._alive_when_done: list[NodeId] | None = None
-        """The live nodes when this node finished. If they change, it may inherit more work."""
+        self._members_when_done: tuple[list[NodeId], list[NodeId]] | None = None
+        """The live and the usable nodes when this node finished. A change may bring more work."""
         self._layout_changed = asyncio.Event()
         context.layouts.subscribe(lambda _: self._layout_changed.set())
         context.epochs.serve(DONE, self._serve_done)
@@ -150,19 +150,21 @@ class Handover:
         if layouts.layout.since != self._since:
             self._since = layouts.layout.since
             self._done = {}
-            self._alive_when_done = None
+            self._members_when_done = None
             self._began_at = asyncio.get_running_loop().time()
         moving = layouts.moving_partitions()
-        live_nodes = self._context.members.alive()
-        if live_nodes == self._alive_when_done:
+        members = self._context.members
+        current_members = members.alive(), members.usable()
+        if current_members == self._members_when_done:
             return bool(moving)
-        alive = dict.fromkeys(live_nodes)
         # Thousands of partitions share a few replica sets, so each set is evaluated only once.
-        is_responsible = functools.cache(lambda nodes: self._is_responsible(nodes, alive))
+        # If two nodes both believe that they are responsible, they only duplicate work.
+        choose_mover = functools.cache(members.choose_performer)
         own = [
             partition
             for partition in moving
-            if partition not in self._done and is_responsible(layouts.register_set(partition))
+            if partition not in self._done
+            if choose_mover(layouts.register_set(partition)) == self._context.me
         ]
         self._partitions_left = len(own)
         for start in range(0, len(own), PARTITIONS_AT_A_TIME):
@@ -171,15 +173,8 @@ class Handover:
                 self._done.update(dict.fromkeys(moved))
                 self._partitions_left -= len(moved)
         if all(partition in self._done for partition in own):
-            self._alive_when_done = live_nodes
+            self._members_when_done = current_members
         return bool(moving)
-
-    def _is_responsible(self, replica_set: tuple[NodeId, ...], alive: Container[NodeId]) -> bool:
-        """Return True if this node is the first live node of `replica_set`.
-
-        Two nodes may both believe this, which only duplicates work.
-        """
-        return self._context.me == next((node for node in replica_set if node in alive), None)
 
     async def _move_partitions(self, partitions: Sequence[int]) -> list[int]:
         """Move all keys of `partitions` to their new nodes, and return the completed partitions."""

@@ -291,12 +291,12 @@ class Proposer:
             len(sets) == 1
             and self._context.me in sets[0]
             and asyncio.get_running_loop().time() >= self._avoid_round_0_until
-            and self._are_all_alive(sets[0])
+            and self._are_all_usable(sets[0])
             and self._rows.is_blank(name)
         )
 
-    def _are_all_alive(self, nodes: Sequence[str]) -> bool:
-        return set(nodes).issubset(self._context.members.alive())
+    def _are_all_usable(self, nodes: Sequence[str]) -> bool:
+        return set(nodes).issubset(self._context.members.usable())
 
     def _make_round_0_promise(self, sets: QuorumSets) -> Promise:
         """Return a Paxos promise for creating a new key, without asking any acceptor.

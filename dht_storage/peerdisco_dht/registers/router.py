@@ -157,12 +157,14 @@ class Router:
         return responses.items
 
     def _list_proposers(self, name: str) -> list[NodeId]:
-        """Return the live replicas of a key, or all of its replicas if none seems alive."""
+        """Return a key's live replicas, the usable ones first, or all if none seems alive."""
         replica_set = self._context.layouts.register_set(partition_of_name(name))
         if not replica_set:
             raise Unavailable("this node has not received the storage layout yet")
-        alive = self._context.members.alive()
-        return [node for node in replica_set if node in alive] or list(replica_set)
+        members = self._context.members
+        alive = members.alive()
+        live = (node for node in replica_set if node in alive)
+        return list(dict.fromkeys((*members.usable(replica_set), *live)) or replica_set)
 
     async def read(self, name: str) -> RegisterValue:
         """Return the current value of a replicated key, with a linearizable read.

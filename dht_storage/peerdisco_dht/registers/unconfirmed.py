@@ -33,7 +33,7 @@ async def read_unconfirmed(context: StorageContext, names: Sequence[str]) -> dic
     respond or are being moved, or if the result grows too large. The caller must read such keys
     individually.
     """
-    alive = dict.fromkeys(context.members.alive())
+    usable = dict.fromkeys(context.members.usable())
     epoch = context.epochs.epoch
     peeks_by_node: dict[NodeId, list[Peek]] = {}
     votes_needed: dict[str, int] = {}
@@ -44,8 +44,8 @@ async def read_unconfirmed(context: StorageContext, names: Sequence[str]) -> dic
         majority = len(replicas) // 2 + 1
         votes_needed[name] = majority
         peek = Peek(name)
-        live_replicas = [node for node in replicas if node in alive]
-        for node in live_replicas[:majority]:
+        usable_replicas = [node for node in replicas if node in usable]
+        for node in usable_replicas[:majority]:
             peeks_by_node.setdefault(node, []).append(peek)
     values: dict[str, bytes] = {}
     received_bytes = 0

@@ -75,7 +75,7 @@ class RepairCore:
         self._view_number = 0
         """Increases whenever `view` changes."""
         self._scan_at: dict[NodeId, float | None] = {}
-        """For each node that is down, when its absence causes a scan, or None once it has."""
+        """For each node that is down or faulty, when that causes a scan, or None once it has."""
 
         # Only `_put` and `_remove` change the next three fields, so the fields always agree.
         self._records: dict[str, Record] = {}
@@ -107,11 +107,15 @@ class RepairCore:
         needs_scan = view.since != self.view.since
         if view.survives_several and len(view.down) > 1 and view.down != self.view.down:
             needs_scan = True
+        if view.me in self.view.faulty and view.me not in view.faulty:
+            needs_scan = True  # A node whose fault has ended scans, like one that has restarted.
         if view != self.view:
             self.view = view
             self._view_number += 1
         # A node that stays down may have been the only one to know that a blob lacks copies.
-        self._scan_at = {node: self._scan_at.get(node, now + ABSENCE_S) for node in view.down}
+        # The same applies to a faulty node, whose fault has already lasted a while.
+        due = dict.fromkeys(view.down, now + ABSENCE_S) | dict.fromkeys(view.faulty, now)
+        self._scan_at = {node: self._scan_at.get(node, scan_at) for node, scan_at in due.items()}
         for node, scan_at in self._scan_at.items():
             if scan_at is not None and scan_at <= now:
                 self._scan_at[node] = None

@@ -13,9 +13,9 @@ A few tasks send the queued transfers, most urgent first (`backlog.py`). They sl
 node is busy, except for a blob with only one copy left. Blobs in the trash are not repaired.
 
 An upload is acknowledged with two copies, and its writer may die before it sends the third. A
-storage node scans when it returns, and the other nodes scan if it stays down. If the writer stores
-no data, or the cluster must survive several failures, each replica also *confirms* its new copy
-with the others a moment later.
+storage node scans when it returns, and the other nodes scan if it stays down or becomes faulty. If
+the writer stores no data, or the cluster must survive several failures, each replica also
+*confirms* its new copy with the others a moment later.
 """
 
 from __future__ import annotations
@@ -191,6 +191,8 @@ class Repair:
         layouts = self._context.layouts
         layout = layouts.layout
         down = layouts.list_down_nodes(self._context.members.alive())
+        unusable = layouts.list_down_nodes(self._context.members.usable())
+        faults = self._context.members.find_faults()
         view = View(
             self._context.me,
             layouts.zone,
@@ -201,6 +203,8 @@ class Repair:
             survives_several=bool(layout.register_replicas) or layouts.failures_tolerated > 1,
             is_partitioned=len(down) > 1 and not layout.placement.survives(down),
             is_leaving=self._excess.is_leaving,
+            faulty=tuple(node for node in unusable if node in faults),
+            usable_count=len(layout.placement.candidates()) - len(unusable),
         )
         if self._core.observe(view, asyncio.get_running_loop().time()):
             self._scan_due.set()
@@ -391,7 +395,7 @@ class Repair:
             case Remedy.NOTIFY_SENDER | Remedy.AWAIT_ARRIVAL:
                 self._has_work.set()  # An idle task may take over.
             case Remedy.GIVE_UP:
-                self._excess.add(blob, row, check.holders[0])
+                self._excess.add(blob, row, check.choose_verifier())
 
     def _list_replicas(self, blob: str, row: BlobRow) -> tuple[NodeId, ...]:
         return self._replica_sets.nodes(blob, row.replicas)
@@ -400,11 +404,10 @@ class Repair:
         return [node for node in self._list_replicas(blob, row) if node != self._context.me]
 
     def _list_stand_ins(self, blob: str, row: BlobRow) -> list[NodeId]:
-        """Return the live nodes that could substitute for one of a blob's replicas, best first."""
+        """Return the usable nodes that could substitute for a blob's replica, best first."""
         replicas = self._list_replicas(blob, row)
-        alive = self._context.members.alive()
         others = self._replica_sets.list_other_nodes(blob)
-        return [node for node in others if node in alive and node not in replicas]
+        return self._context.members.usable(node for node in others if node not in replicas)
 
     # Sending copies.
 

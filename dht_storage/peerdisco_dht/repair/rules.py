@@ -5,7 +5,8 @@ a, b and c, and that d replaces c in the layout. Both a and b find that d lacks 
 selects a, so d receives one copy. For other blobs it selects b, so the survivors share the work.
 Likewise only one holder *counts* x, so the nodes' counts add up to the blobs that lack copies.
 
-A *stand-in* is a node outside the replica set that stores a copy for a full or dead replica.
+A *stand-in* is a node outside the replica set that stores a copy for a full or dead replica. A
+leaving node uses stand-ins for faulty replicas too, because those are never replaced.
 """
 
 from __future__ import annotations
@@ -115,6 +116,10 @@ class View(Struct, frozen=True):
     is_partitioned: bool = False
     """Whether more nodes are down than the layout survives, which suggests a network failure."""
     is_leaving: bool = False
+    faulty: tuple[NodeId, ...] = ()
+    """The storage nodes that a fault makes unusable. Some of them may be `down` too."""
+    usable_count: int = 0
+    """The number of usable storage nodes."""
 
 
 class Check(Struct, frozen=True):
@@ -137,7 +142,15 @@ class Check(Struct, frozen=True):
         return 1 + len(self.holders)
 
     def select(self, outcome: Copy) -> dict[NodeId, Stored]:
-        return {node: stored for node, stored in self.responses.items() if stored.copy is outcome}
+        responses = {**self.responses, **dict.fromkeys(self._list_bypassed(), Stored(Copy.FULL))}
+        return {node: stored for node, stored in responses.items() if stored.copy is outcome}
+
+    def _list_bypassed(self) -> list[NodeId]:
+        """Return the faulty replicas that a leaving node treats as full, if it has stand-ins."""
+        view = self.view
+        if not view.is_leaving or view.usable_count < len(self.replicas):
+            return []
+        return [node for node in view.faulty if node in self.replicas and node not in self.holders]
 
     def list_receivers(self) -> list[NodeId]:
         """Return the replicas that lack the blob, have space, and are not receiving it yet."""
@@ -180,8 +193,9 @@ class Check(Struct, frozen=True):
         if len(holders) >= len(self.replicas):
             return None
         unaware = self._find_unaware_holders()
+        usable = [node for node in holders if node not in self.view.faulty] or holders
         return min(
-            holders,
+            usable,
             key=lambda node: (node not in self.replicas, node in unaware, rank(self.blob, node)),
         )
 
@@ -191,7 +205,12 @@ class Check(Struct, frozen=True):
         senders = [node for node in self.select(Copy.HELD) if node not in unaware]
         if self.view.me in self.replicas:
             senders.append(self.view.me)
-        return min(senders, key=lambda node: rank(self.blob, node), default=self.view.me)
+        usable = [node for node in senders if node not in self.view.faulty] or senders
+        return min(usable, key=lambda node: rank(self.blob, node), default=self.view.me)
+
+    def choose_verifier(self) -> NodeId:
+        """Return the holder that must verify its copy before this node gives up its own."""
+        return min(self.holders, key=lambda node: node in self.view.faulty)
 
     def find_required_count(self) -> int:
         """Return the `replicas` value that the local row should have.
@@ -228,7 +247,7 @@ class Check(Struct, frozen=True):
         # Only a leaving node may rely on stand-ins: they would all rely on each other.
         if is_excess and (not full or view.is_leaving):
             return Remedy.GIVE_UP
-        if full and (take_over or self.choose_sender() == view.me):
+        if full and (take_over or self._list_bypassed() or self.choose_sender() == view.me):
             return Remedy.SEND_TO_STAND_INS
         if is_replica and not self.holders and self.needs_stand_ins():
             return Remedy.SEND_TO_STAND_INS

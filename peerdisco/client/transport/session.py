@@ -6,7 +6,8 @@ string, it also starts with the addresses that earlier programs have saved (`kno
 Every request is idempotent, so it can be repeated on another node: requests are reads, uploads of
 blobs named by their content, or changes with an operation id. A node of another cluster, which may
 have taken over a port, is skipped. A node that has disappeared from the network is abandoned within
-seconds (`liveness.py`).
+seconds (`liveness.py`). A faulty node sends the session to the other nodes, and serves it only if
+none of them does.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from http.client import HTTPResponse
@@ -63,6 +64,8 @@ from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.addresses import Address, format_address, is_loopback
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.rest.messages import (
+    FAILOVER_HEADER,
+    FAULTY_NODE,
     PROTECTED_TAG,
     RUN_HEADER,
     MemberList,
@@ -92,6 +95,10 @@ FEW_NODES_DISCOVERY_INTERVAL_S = 5.0
 """The discovery interval of a remote client that knows few nodes, which may all be replaced."""
 DISCOVERY_TIMEOUT_S = 5.0
 PEERS_MAX = 64
+LISTING_NODES_MAX = 3
+"""How many nodes are asked for a listing until one of them returns a complete one."""
+STAY_S = 60.0
+"""How long a session stays with a faulty node after no other node has served a request."""
 IDLE_CONNECTIONS_MAX = 8
 STATUS_BUSY, STATUS_FULL = 503, 507
 CLUSTER_HEADER = "X-Peerdisco-Cluster"
@@ -101,6 +108,10 @@ TEXT_BYTES_MAX = 1000
 
 class _OtherCluster(ConnectionError):
     """A node of a different cluster responds at this address now."""
+
+
+class _FaultyNode(Refused):
+    """A faulty node has asked this session to use the other nodes."""
 
 
 class _StaleConnection(TimeoutError):
@@ -134,6 +145,7 @@ class Session:
         self._has_warned = False
         self._discovered_at = float("-inf")
         self._live_count = 0
+        self._stays_until = -math.inf
         self._behind: deque[Address] = deque(maxlen=PEERS_MAX)
         """The nodes that were passed over once because of their clocks."""
         self.renew()
@@ -215,6 +227,17 @@ class Session:
                 status, f"cannot decode the response; the node may run a newer version ({error})"
             ) from error
 
+    def fetch_listing(self, fetch: Callable[[], T], is_complete: Callable[[T], bool]) -> T:
+        """Return `fetch()`, and repeat it on a few other nodes while its result is incomplete."""
+        listing = fetch()
+        for address in self.addresses[1:LISTING_NODES_MAX]:
+            if is_complete(listing):
+                break
+            with self._lock:
+                self._addresses = [address, *self._other_addresses(address)]
+            listing = fetch()
+        return listing
+
     def command(
         self,
         method: str,
@@ -259,7 +282,7 @@ class Session:
     def _response(self, request: NodeRequest) -> Iterator[HTTPResponse]:
         """Yield the successful response, and pool its connection again if it was fully read."""
         refuse_if_simulating()
-        connection, response = self._send(request)
+        connection, response = self._send_unless_faulty(request)
         complete = False
         try:
             yield response
@@ -270,6 +293,24 @@ class Session:
             else:
                 connection.close()
 
+    def _send_unless_faulty(self, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
+        """Send a request to a node that is not faulty, or else to any node."""
+        if time.monotonic() >= self._stays_until:
+            try:
+                return self._send(
+                    replace(request, headers={**request.headers, FAILOVER_HEADER: "1"})
+                )
+            except _FaultyNode:
+                self._stays_until = time.monotonic() + STAY_S
+        return self._send(request)
+
+    def _iterate_addresses(self) -> Iterator[Address]:
+        """Yield each known address once, including those that are discovered meanwhile."""
+        tried: set[Address] = set()
+        while untried := [address for address in self.addresses if address not in tried]:
+            tried.update(untried)
+            yield from untried
+
     def _send(self, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
         """Try each node in turn, and repeat with backoff until a node responds or time runs out."""
         deadline = time.monotonic() + request.total_timeout_s
@@ -279,10 +320,8 @@ class Session:
         last_busy: Refused | None = None
         while True:
             failures: dict[Address, Exception] = {}
-            wrong_cluster: WrongCluster | None = None
-            busy: Refused | None = None
-            lasting: Refused | None = None
-            for address in self.addresses:
+            wrong_cluster = busy = lasting = faulty = None
+            for address in self._iterate_addresses():
                 remaining_s = deadline - time.monotonic()
                 if remaining_s <= 0 and (failures or busy):
                     break
@@ -303,12 +342,17 @@ class Session:
                 refusal = explain_expiry(self.target.token, response) or _parse_refusal(response)
                 refusal.url = f"http://{format_address(address)}{request.path}"
                 connection.close()
-                if response.status == STATUS_BUSY:
+                if isinstance(refusal, _FaultyNode):
+                    faulty = refusal
+                    self._discover(address)
+                elif response.status == STATUS_BUSY:
                     busy = last_busy = refusal
                 elif response.status == STATUS_FULL or isinstance(refusal, ClockAhead):
                     lasting = refusal
-                else:
+                elif faulty is None or not _is_login_refused(refusal):
                     raise refusal
+            if faulty is not None and busy is None:
+                raise faulty
             if lasting is not None and busy is None:
                 raise lasting  # All responding nodes have refused, and waiting will not help.
             if wrong_cluster is not None and not failures and busy is None:
@@ -324,7 +368,7 @@ class Session:
             now = time.monotonic()
             if now >= deadline or (now - started > retry_s and _StaleConnection not in kinds):
                 if last_busy is not None:
-                    raise Unavailable(
+                    raise faulty or Unavailable(
                         f"the cluster cannot handle the request at the moment: {last_busy}"
                     )
                 if now >= deadline and any(
@@ -596,13 +640,18 @@ def _close_all(connections: list[Connection]) -> None:
         connections.pop().close()
 
 
+def _is_login_refused(refusal: Refused) -> bool:
+    """Return True if a node does not admit this client, which another node may still do."""
+    return refusal.status == http.HTTPStatus.UNAUTHORIZED and not isinstance(refusal, TokenNeeded)
+
+
 def _parse_refusal(response: HTTPResponse) -> Refused:
     data = response.read(1 << 20)
     kind = NotFound if response.status == 404 else Refused
     try:
         problem = msgspec.json.decode(data, type=Problem)
         message = problem.detail or problem.title
-        kind = TokenNeeded if problem.type == PROTECTED_TAG else kind
+        kind = {PROTECTED_TAG: TokenNeeded, FAULTY_NODE: _FaultyNode}.get(problem.type, kind)
     except msgspec.MsgspecError:
         is_text = response.headers.get("Content-Type", "").startswith("text/plain")
         text = data[:TEXT_BYTES_MAX].decode(errors="replace").strip() if is_text else ""

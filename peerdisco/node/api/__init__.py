@@ -38,6 +38,7 @@ from peerdisco.node.api.disco.jobs import DiscoJobs
 from peerdisco.node.api.disco.nodes import DiscoNodes
 from peerdisco.node.api.disco.tags import DiscoTags
 from peerdisco.node.api.disco.wire import add_proxy_prefix
+from peerdisco.node.api.diversion import add_diversion
 from peerdisco.node.api.exporting import ExportRunner
 from peerdisco.node.api.exports import ExportsApi
 from peerdisco.node.api.jobs.bad_records import BadRecordsApi
@@ -137,6 +138,7 @@ class Api:
             build=machine.build,
             job_defaults=coordination.jobs.get_defaults,
             former_address=former_address,
+            usable=scheduler.ports.members,
         )
 
         self.cluster = add(cluster)
@@ -167,7 +169,8 @@ class Api:
         A program that runs as a job may be restarted in a new attempt. Routes that change data
         reject requests from the older attempts.
         """
-        return tuple(map(self.runs.add_fence, self._routes))
+        fenced = map(self.runs.add_fence, self._routes)
+        return tuple(add_diversion(self.cluster.explain_diversion, route) for route in fenced)
 
     def _add(self, resource: R) -> R:
         self._routes += list_routes(resource)

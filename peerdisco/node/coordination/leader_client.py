@@ -202,7 +202,8 @@ class LeaderClient:
     ) -> bytes | None:
         """Try each possible leader, and return the first successful response's body, or None."""
         alive = self._ports.members.alive()
-        targets = sorted(route.targets(), key=lambda node: node not in alive)
+        usable = self._ports.members.usable()
+        targets = sorted(route.targets(), key=lambda node: (node not in alive, node not in usable))
         hops = 0
         while targets:
             target = targets.pop(0)

@@ -94,7 +94,8 @@ class OutputFolders:
         members = self._ports.members
         me = self._ports.me
         need = resources_of(spec, len(spec.stages) - 2)
-        nodes = filter_suitable(need, members.alive(), members.capacities()) or [me]
+        suitable = filter_suitable(need, members.alive(), members.capacities())
+        nodes = members.usable(suitable) or [me]
         for node in sorted(nodes, key=lambda node: node != me)[:NODES_MAX]:
             with suppress(OSError, BadMessage):
                 response = await calls.call(self._ports.rpc, node, calls.DISCARD, request, CALL_S)

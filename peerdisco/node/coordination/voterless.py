@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 
 from peerdisco.node.coordination import calls
@@ -60,17 +61,20 @@ class VoterlessJobs:
         self._ports.members.subscribe(lambda _change: changed.set())
         while True:
             changed.clear()
-            await each([*self._find_voterless()], self._active.refresh)
+            await each([*self._find_voterless(self._ports.members.usable)], self._active.refresh)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._config.sweep_interval_s):
                     await changed.wait()
 
     def groups(self) -> list[str]:
         """Return the names of the jobs' Raft groups that have lost most of their voters."""
-        return sorted(PREFIX + job for job in self._find_voterless())
+        return sorted(PREFIX + job for job in self._find_voterless(self._ports.members.alive))
 
     def summaries(self) -> JobSummaries:
-        """Return listing rows, built from job records, for jobs that have lost most voters."""
+        """Return listing rows, built from job records, for jobs that have lost most voters.
+
+        A faulty voter counts as lost here, because listings do not ask it.
+        """
         jobs = (
             ListedJob(
                 name=job,
@@ -79,17 +83,17 @@ class VoterlessJobs:
                 submitted=record.submitted,
                 is_voterless=True,
             )
-            for job, record in self._find_voterless().items()
+            for job, record in self._find_voterless(self._ports.members.usable).items()
         )
         return JobSummaries(tuple(jobs), whole=self._active.is_complete)
 
-    def _find_voterless(self) -> dict[str, JobRecord]:
+    def _find_voterless(self, list_nodes: Callable[[], list[str]]) -> dict[str, JobRecord]:
         active = self._active.found
-        alive = dict.fromkeys(self._ports.members.alive() if active else ())
+        present = dict.fromkeys(list_nodes() if active else ())
         return {
             job: record
             for job, record in active.items()
-            if 2 * sum(node in alive for node in record.voters) < len(record.voters)
+            if 2 * sum(node in present for node in record.voters) < len(record.voters)
         }
 
     async def kill(self, job: str, record: JobRecord) -> None:

@@ -10,9 +10,11 @@ from collections.abc import Callable, Iterable
 
 from peerdisco.messages import Capacity
 from peerdisco.node.status.facts import FACTS_KEY, facts_of, has_vanished, is_permanent
+from peerdisco.node.status.faults import is_hung
 from peerdisco.node.status.outdated import is_outdated
 from peerdisco.node.status.pauses import pause_of
 from peerdisco.node.status.sides import has_split_off
+from peerdisco.node.status.usable import Faults, UsableMembers
 from peerdisco_common.addresses import Address
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged, Membership, MemberState
@@ -21,7 +23,7 @@ AWAY_S = 600.0
 """A node that is down for longer than this no longer counts as a member, unless it stores data."""
 
 
-class ClusterMembers:
+class ClusterMembers(UsableMembers):
     """The members of the cluster, as job coordination sees them.
 
     Every node that stores data counts as a member, even if gossip has not heard of that node yet.
@@ -34,7 +36,9 @@ class ClusterMembers:
         membership: Membership,
         layout: Callable[[], Layout],
         name_of: Callable[[str], str] = str,
+        faults: Faults | None = None,
     ) -> None:
+        self.faults = faults
         self._membership = membership
         self._layout = layout
         self.name_of = name_of
@@ -118,6 +122,11 @@ class ClusterMembers:
         members = map(self._membership.member, self.alive())
         return [member.id for member in members if member and pause_of(member)]
 
+    def hung(self) -> list[str]:
+        """Return the IDs of the faulty nodes whose disks hang, so that their tasks cannot end."""
+        members = map(self._membership.member, self.find_faults())
+        return [member.id for member in members if member and is_hung(member)]
+
     def wires(self) -> dict[str, int]:
         """Return the highest protocol version that each node has announced.
 
@@ -147,13 +156,16 @@ class ClusterMembers:
         return _select_own_side(nodes, self._membership, self._layout())
 
 
-class PermanentMembers:
+class PermanentMembers(UsableMembers):
     """Lists the members of the cluster that are not ephemeral, for the storage layer.
 
     Ephemeral nodes are left out, because the blobs that they cache must not count as replicas.
     """
 
-    def __init__(self, membership: Membership, layout: Callable[[], Layout]) -> None:
+    def __init__(
+        self, membership: Membership, layout: Callable[[], Layout], faults: Faults
+    ) -> None:
+        self.faults = faults
         self._membership = membership
         self._layout = layout
 

@@ -1,7 +1,8 @@
-"""Finds the faults that gossip cannot see: a disk that takes no writes, and blocked TCP.
+"""Finds the faults that gossip cannot see: a disk that takes no writes, and a blocked protocol.
 
-Gossip uses UDP and never touches the disk, so an idle node with such a fault would look healthy
-until it is needed. The probes only announce a fault (`status/faults.py`), and stop no node.
+Gossip uses UDP and never touches the disk, so an idle node with a broken disk or blocked TCP would
+look healthy until it is needed. A node with blocked UDP would seem to leave and return for ever.
+The probes only announce a fault (`status/faults.py`), and stop no node.
 
 Faults are counted in rounds instead of seconds, so that a pause of this process is not mistaken for
 a fault.
@@ -10,6 +11,7 @@ a fault.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -17,21 +19,34 @@ from collections.abc import Callable
 from peerdisco.machine import Disk
 from peerdisco.node.joining.identity import KEY_PATH
 from peerdisco.node.joining.members import list_successors
+from peerdisco.node.joining.reachability import Reachability
 from peerdisco.node.peers import Peers
+from peerdisco.node.runner.paths import PROBE, SEGMENTS, SPOOL
+from peerdisco.node.status.facts import name_of
 from peerdisco.node.status.faults import KEY, Findings
-from peerdisco.spec.disk_space import NO_SPACE
-from peerdisco_common.background import background
+from peerdisco.spec.disk_space import NO_SPACE, margin_of
+from peerdisco_common.background import background, both
 from peerdisco_common.codec import encode
+from peerdisco_common.display import few
+from peerdisco_dht.blobs import blob_store
 from peerdisco_gossip import Membership
 
 logger = logging.getLogger(__name__)
 
 METHOD = "probe"
-PROBE_PATH = "metadata/probe"
+METADATA = "metadata"
+FOLDERS = (METADATA, blob_store.BLOBS, blob_store.SPOOL, SPOOL, SEGMENTS)
+"""Each folder may have its own mount, owner or quota."""
+FULL_MARGINS = 2
+"""With fewer free bytes than this many margins, the status reports a lack of space by itself."""
 ROUND_S = 4.0
+EPHEMERAL_PAUSE_S = 20.0
+"""An ephemeral node pauses after a good round, because a cluster may have very many of them."""
 TIMEOUT_S = 3.0
 FAILED_ROUNDS_MIN = 3
 """A fault is announced after this many rounds, which is at most 15 seconds after it began."""
+HUNG_ROUNDS_MIN = 10
+"""A write that takes this many rounds is not merely slow, so running tasks are given up."""
 PEERS_MAX = 4
 """A node probes one peer. After a failure it probes this many, to show which end is at fault."""
 PADDING = bytes(9216)
@@ -40,8 +55,12 @@ STALLED = "its disk does not complete writes"
 STOPPED = "it stopped after an error of its disk"
 
 
+class _NoDatagrams(OSError):
+    """A peer has responded over TCP, but not over UDP."""
+
+
 class Probes:
-    """Probes this node's disk and its TCP connections, and gossips the faults that last.
+    """Probes this node's disk and its connections, and gossips the faults that last.
 
     Args:
         is_alone: Returns True while the cluster has only one storage node. Such a cluster promises
@@ -49,8 +68,17 @@ class Probes:
     """
 
     def __init__(
-        self, disk: Disk, peers: Peers, membership: Membership, is_alone: Callable[[], bool]
+        self,
+        disk: Disk,
+        peers: Peers,
+        reachability: Reachability,
+        membership: Membership,
+        is_alone: Callable[[], bool],
+        *,
+        is_ephemeral: bool,
     ) -> None:
+        self._is_ephemeral = is_ephemeral
+        self._reachability = reachability
         self._is_alone = is_alone
         self._disk = disk
         self._peers = peers
@@ -69,6 +97,7 @@ class Probes:
             while True:
                 while self._is_alone():
                     self._announce(Findings())
+                    self._membership.set_deaf(is_deaf=False)
                     await asyncio.sleep(ROUND_S)
                 # A write to a hanging disk occupies a thread, so no second write is started.
                 if write is None or write.done():
@@ -78,35 +107,67 @@ class Probes:
                 await asyncio.gather(self._probe_peers(), asyncio.sleep(TIMEOUT_S))
                 self._announce(self._collect_findings())
                 await asyncio.sleep(ROUND_S - TIMEOUT_S)
+                if self._is_ephemeral and not (self._rounds_without_write or self._unreached[-1]):
+                    await asyncio.sleep(EPHEMERAL_PAUSE_S)
 
     def announce_failed_store(self) -> None:
         """Tell the other nodes that this node is stopping because of its disk."""
-        self._announce(Findings(disk=STOPPED))
+        self._announce(Findings(own=STOPPED))
 
     async def _probe_disk(self) -> None:
+        folder = METADATA
         try:
-            # A write would create the data directory again if it had just been deleted.
-            if await self._disk.size(KEY_PATH) is not None:
-                await self._disk.save(PROBE_PATH, PADDING)
-                await self._disk.sync(PROBE_PATH)
-                await self._disk.remove(PROBE_PATH)
+            for folder in FOLDERS:
+                # A write would create the data directory again if it had just been deleted.
+                if await self._disk.size(KEY_PATH) is not None:
+                    await self._write_file(folder)
         except OSError as error:
-            if error.errno not in NO_SPACE:  # The status reports a full disk separately.
-                reason = error.strerror or type(error).__name__
-                self._disk_fault = f"its disk refuses writes: {reason}"
+            if error.errno not in NO_SPACE or not await self._is_full():
+                self._disk_fault = _describe_refusal(folder, error)
                 return
         self._rounds_without_write = 0
 
+    async def _write_file(self, folder: str) -> None:
+        path = f"{folder}/{PROBE}/data"
+        await self._disk.save(path, PADDING)
+        if folder == METADATA:
+            await self._disk.sync(path)
+        await self._disk.remove_tree(f"{folder}/{PROBE}")
+
+    async def _is_full(self) -> bool:
+        """Return True if the disk lacks free bytes, and not inodes or a quota."""
+        try:
+            space = await self._disk.space()
+        except OSError:
+            return False
+        return space.free_bytes < FULL_MARGINS * margin_of(space.total_bytes)
+
     async def _probe_peers(self) -> None:
-        has_just_failed = bool(self._unreached and self._unreached[-1])
-        count = PEERS_MAX if has_just_failed else 1
-        peers = list_successors(self._membership, self._peers.me, count)
+        failed = self._unreached[-1] if self._unreached else {}
+        count = PEERS_MAX if failed else 1
+        successors = list_successors(self._membership, self._peers.me, count)
+        # Gossip often calls a peer with blocked UDP dead, so it is not always a successor.
+        unheard = [peer for peer, error in failed.items() if isinstance(error, _NoDatagrams)]
+        peers = list(dict.fromkeys((*unheard, *successors)))[:PEERS_MAX]
         errors = await asyncio.gather(*map(self._probe_peer, peers))
         outcomes = zip(peers, errors, strict=True)
-        self._unreached.append({peer: error for peer, error in outcomes if error is not None})
+        failures = {peer: error for peer, error in outcomes if error is not None}
+        is_deaf = len(peers) > 1 and all(isinstance(error, _NoDatagrams) for error in errors)
+        self._membership.set_deaf(is_deaf=is_deaf)
+        # An ephemeral node blames no peer, or a blocked subnet could outvote the storage nodes.
+        is_excused = self._is_ephemeral and len(failures) < len(peers)
+        self._unreached.append({} if is_excused else failures)
 
     async def _probe_peer(self, peer: str) -> OSError | None:
         """Return the error with which a peer has failed its probe, or None."""
+        addresses = list(filter(None, [self._membership.address_of(peer)]))
+        error, is_heard = await both(
+            lambda: self._probe_tcp(peer),
+            lambda: self._reachability.reach(addresses, timeout=TIMEOUT_S, node=peer),
+        )
+        return error or (None if is_heard else _NoDatagrams("no response over UDP"))
+
+    async def _probe_tcp(self, peer: str) -> OSError | None:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + TIMEOUT_S
         try:
@@ -121,20 +182,34 @@ class Probes:
         return b""
 
     def _collect_findings(self) -> Findings:
-        disk = self._disk_fault if self._rounds_without_write >= FAILED_ROUNDS_MIN else ""
+        own = self._disk_fault if self._rounds_without_write >= FAILED_ROUNDS_MIN else ""
+        if own == STALLED and self._rounds_without_write >= HUNG_ROUNDS_MIN:
+            return Findings(own, is_hung=True)
         if len(self._unreached) < FAILED_ROUNDS_MIN or not all(self._unreached):
-            return Findings(disk)
+            return Findings(own)
         # The further peers were not probed in the first of these rounds.
         *_, previous, last = self._unreached
-        return Findings(disk, tuple(peer for peer in last if peer in previous))
+        failed = [peer for peer in last if peer in previous]
+        unheard = tuple(peer for peer in failed if isinstance(last[peer], _NoDatagrams))
+        unreached = tuple(peer for peer in failed if peer not in unheard)
+        if self._is_ephemeral and failed:
+            names = few([*map(name_of, filter(None, map(self._membership.member, failed)))])
+            return Findings(own or f"it cannot reach {names} over {'TCP' if unreached else 'UDP'}")
+        return Findings(own, unreached, unheard)
 
     def _announce(self, findings: Findings) -> None:
         if findings == self._announced:
             return
-        if findings.disk and findings.disk != self._announced.disk:
-            logger.warning("disk_faulty cause=%r", findings.disk)
-        for peer in findings.unreached:
-            if peer not in self._announced.unreached:
+        if findings.own and findings.own != self._announced.own:
+            logger.warning("node_faulty cause=%r", findings.own)
+        for peer in (*findings.unreached, *findings.unheard):
+            if peer not in (*self._announced.unreached, *self._announced.unheard):
                 logger.warning("peer_unreachable peer=%s error=%r", peer, self._unreached[-1][peer])
         self._announced = findings
         self._membership.set_metadata(KEY, encode(findings))
+
+
+def _describe_refusal(folder: str, error: OSError) -> str:
+    subject = "its disk" if folder == METADATA else f"its folder {folder}"
+    cause = f"{subject} refuses writes: {error.strerror or type(error).__name__}"
+    return f"{cause}; check the inodes with `df -i`" if error.errno == errno.ENOSPC else cause

@@ -22,6 +22,8 @@ from peerdisco_common.urls import SEGMENT
 
 SEGMENTS = "segments"
 SPOOL = "spool"
+PROBE = "%probe"
+"""A short-lived folder that tests whether its parent accepts writes. No job has this folder."""
 NAME_CHARACTERS_MAX = 255
 
 

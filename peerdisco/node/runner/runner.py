@@ -43,6 +43,7 @@ from peerdisco.node.runner.memory import (
     grant_memory,
 )
 from peerdisco.node.runner.paths import (
+    PROBE,
     SEGMENTS,
     SPOOL,
     attempt_directory,
@@ -429,7 +430,9 @@ class Runner:
 
     async def jobs(self) -> list[str]:
         """Return the jobs that may have files on this node, including jobs that have ended."""
-        found = [job_of(name) for name in await self._disk.list(SEGMENTS)]
+        # A write that hung may have finished after its job's spool was deleted.
+        names = [*await self._disk.list(SEGMENTS), *await self._disk.list(SPOOL)]
+        found = [job_of(name) for name in names if name != PROBE]
         self._jobs_with_files.update(dict.fromkeys(found))
         return list(self._jobs_with_files)
 

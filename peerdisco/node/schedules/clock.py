@@ -34,9 +34,8 @@ async def read_clocks(ports: Ports, storage_nodes: Sequence[str]) -> Now:
             offset = decode(response, Reading).wall_time - elapsed()
             offsets.append(own_offset if abs(offset - own_offset) < SAME_WITHIN_S else offset)
 
-    alive = frozenset(ports.members.alive())
     others = [node for node in storage_nodes if node != ports.me]
-    await each([node for node in others if node in alive][:PEERS_MAX], ask)
+    await each(ports.members.usable(others)[:PEERS_MAX], ask)
     if others and len(offsets) == 1:
         raise Unavailable("no other node responds, so the time cannot be confirmed")
     offsets.sort()

@@ -247,7 +247,7 @@ class Listing:
         return [job.name for job in jobs], has_all
 
     async def _collect_reports(self, *, is_periodic: bool = False) -> Sequence[JobSummaries]:
-        """Ask each non-ephemeral node for its jobs. A failed call yields an incomplete report."""
+        """Ask each usable, permanent node for its jobs. A failed call is an incomplete report."""
         rpc = self._ports.rpc
         timeout_s = self._config.call_timeout_s
         summaries = self._quiet.reports() if is_periodic else {}
@@ -258,7 +258,7 @@ class Listing:
             except (OSError, BadMessage) as error:
                 logger.debug("event=list_failed node=%s error=%s", node, error)
 
-        nodes = self._ports.members.permanent()
+        nodes = self._ports.members.usable(self._ports.members.permanent())
         asked = [node for node in nodes if node not in summaries]
         await each(asked, ask)
         if is_periodic and len(nodes) >= NODES_MIN:

@@ -661,6 +661,8 @@ class Coordinator:
             readiness=core.readiness,
             without_ephemeral=members.without_ephemeral,
             suspected=members.suspected(),
+            select_usable=members.select_usable,
+            hung=members.hung(),
         )
         self._eligibility_expires_at = now + self._config.offer_interval_s
 

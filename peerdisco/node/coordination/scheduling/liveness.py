@@ -1,7 +1,8 @@
 """`Liveness`: decides when a job has lost a node. This module is pure.
 
 Gossip detects failures. The coordinator records a `NodeLost` event for each dead node that runs
-attempts or holds outputs of the job, so that those tasks can run elsewhere.
+attempts or holds outputs of the job, so that those tasks can run elsewhere. A faulty node may be
+a false alarm, so it is lost only if it also sends no heartbeats, or if its disk hangs.
 """
 
 from __future__ import annotations
@@ -14,6 +15,9 @@ from peerdisco.node.coordination.scheduling.placement import Capacities
 from peerdisco.node.coordination.state.log_events import NodeLost, StandbyAdopted
 from peerdisco.spec.messages.task_messages import Finished
 from peerdisco.spec.resources import tasks_at_once
+
+FAULTY_EXTRA_S = 10.0
+"""How much longer than `unseen_grace_s` a faulty node may be silent. It may only be overloaded."""
 
 
 class Liveness:
@@ -56,7 +60,7 @@ class Liveness:
         if not context.eligible_nodes and context.draft.complete and self.absences.should_wait(now):
             return
         for node in context.draft.holders():
-            if self.is_dead(node) or (node not in alive_now and self._is_silent(node, now)):
+            if self.is_dead(node) or self._is_given_up(node, now):
                 context.record(NodeLost(node=node, at=context.wall, room=self._compute_room(node)))
 
     def _compute_room(self, node: str) -> int:
@@ -92,6 +96,16 @@ class Liveness:
     def is_dead(self, node: str) -> bool:
         """Return True if this coordinator once saw the node alive, but gossip now does not."""
         return node in self._ever_alive and node not in self.alive
+
+    def _is_given_up(self, node: str, now: float) -> bool:
+        if node not in self.alive:
+            return self._is_silent(node, now)
+        eligibility = self._context.eligibility
+        # A node that runs no attempts need not send heartbeats. Readers report its lost outputs.
+        is_mute = node in self._context.draft.attempts_on and self._is_silent(
+            node, now - FAULTY_EXTRA_S
+        )
+        return node in eligibility.avoided and (is_mute or node in eligibility.hung)
 
     def _is_silent(self, node: str, now: float) -> bool:
         """Return True if the node has sent this coordinator no heartbeat for `unseen_grace_s`."""

@@ -1,10 +1,11 @@
 """What gossip would say about the members. The test decides it, and all nodes know it at once."""
 
 from collections.abc import Callable
-from types import SimpleNamespace
+
+from peerdisco.node.status.usable import UsableMembers
 
 
-class Members:
+class Members(UsableMembers):
     """The `ClusterMembers` of a node, read from the attributes of the world."""
 
     def __init__(self, world):
@@ -18,7 +19,9 @@ class Members:
             keepers = (node.id for node in self.world.layout.nodes)
             return sorted({*self.alive(), *(one for one in keepers if one not in self.world.nodes)})
 
-        return SimpleNamespace(alive=alive)
+        members = UsableMembers()
+        members.alive = alive
+        return members
 
     def alive(self):
         return sorted(self.world.seen_alive)
@@ -60,6 +63,9 @@ class Members:
 
     def paused(self):
         return [name for name in self.alive() if self.world.nodes[name].pauses.own]
+
+    def hung(self):
+        return []
 
     def wires(self):
         known = self.alive() if self.world.are_strangers else self.known()

@@ -19,6 +19,7 @@ from peerdisco.dataflow import read_records
 from peerdisco.messages import JobSpec
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner import ExecutionConfig, JobServices, Runner
+from peerdisco.node.status.usable import UsableMembers
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.spec.messages.task_messages import Assignment, Finished
 from peerdisco.spec.shuffle.moves import MoversConfig
@@ -108,7 +109,8 @@ class Runners:
             self.stack.push_async_callback(store.close)
         if self.mover_crashes:
             rpc.movers.faults.crash = self.mover_crashes
-        members = SimpleNamespace(alive=lambda: sorted(self.addresses))
+        members = UsableMembers()
+        members.alive = lambda: sorted(self.addresses)
         context = StorageContext(
             name, *stores, machine.disk, rpc, members, machine.rng("dht"), machine.entropy
         )
