@@ -16,6 +16,7 @@ from peerdisco_sim.run.faults import FAULTS, NODE_FAULTS
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
 from peerdisco_sim.run.settings import draw_settings
 from peerdisco_sim.streams import Stream, stream
+from peerdisco_sim.workloads.duties import PROGRESS_S, SETTLED_S
 from peerdisco_sim.workloads.resources import equipped_places
 from peerdisco_sim.workloads.tombstones import SHORT_TOMBSTONES
 from peerdisco_sim.workloads.turnover import SHORT_LEASES
@@ -85,7 +86,7 @@ SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
-    *("holds", "notifications", "repeats", "sharing"),
+    *("holds", "notifications", "repeats", "sharing", "duties"),
 )
 """Workloads that the generator never picks directly, and only substitutes for other workloads."""
 EPHEMERAL_SHARE = 0.15
@@ -108,6 +109,14 @@ FAULTY_NODE_SHARE = 0.12
 FAULTY_NODE_S = 36.0
 """How long the first of these faults lasts. Other faults wait, so that rule V5 applies."""
 FAULTY_NODE_EVERY_S = 8.0
+LASTING_FAULT_SHARE = 0.08
+"""The fraction of seeds that test rule V6, on three nodes or on nine."""
+BRIEF_FAULT_S = 6.0
+SLOWDOWNS = (30.0, 60.0, 120.0)
+"""Slow workers ensure that a job has tasks and outputs on the node that becomes faulty."""
+AFTERMATH_S = 10.0
+"""The time for a selector to find its node, and for that node to store data again at the end."""
+LASTING_FAULT_TARGETS = ("performer", "coordinator", "leader:layout", "worker", "any")
 COUNTED_WORK = ("blobs", "tags", "ingest", "pagerank", "small_jobs", *PLAIN_JOBS)
 COUNTED_SHARE = 0.7
 """The fraction of seeds with `COUNTED_WORK` that also test the counts of copies."""
@@ -242,6 +251,9 @@ def generate(
     The schedule runs some of `workloads`, and its fault phase lasts `duration_s`. The cluster size
     is random too, unless `nodes` is given.
     """
+    may_last = nodes is None and duration_s >= DURATION_S and "duties" in workloads
+    if may_last and stream(seed, "swarm", "lasting").random() < LASTING_FAULT_SHARE:
+        return with_lasting_fault(seed)
     schedule = _draw_base_schedule(seed, workloads, duration_s, nodes)
     is_restored = nodes is None and stream(seed, "swarm", "restored").random() < RESTORE_SHARE
     # Some workloads stop nodes by themselves, or expect that no version of a tag is lost.
@@ -314,6 +326,38 @@ def with_faulty_node(schedule: Schedule) -> Schedule:
     delayed = (replace(fault, at=fault.at + FAULTY_NODE_S) for fault in schedule.faults)
     later = (fault for fault in delayed if fault.at < schedule.duration_s)
     return replace(schedule, faults=(first, *later))
+
+
+def with_lasting_fault(
+    seed: int, *, nodes: int = 0, kind: str = "", target: str = "", **params: Value
+) -> Schedule:
+    """Return a schedule in which one or two nodes are faulty until the `duties` workload is due.
+
+    Before that, the first node is blocked briefly, so that some blobs lack a copy. Arguments that
+    are omitted are drawn at random.
+    """
+    draws = stream(seed, "swarm", "lasting fault")
+    nodes = nodes or draws.choice((3, 9))
+    kind = kind or draws.choice(NODE_FAULTS)
+    target = target or draws.choice((*LASTING_FAULT_TARGETS, *["any:2"] * (nodes >= max(SIZES))))
+    drawn = {name: draws.choice(choices) for name, choices in FAULTS[kind].choices.items()}
+    for_s = PROGRESS_S + 1
+    brief = Fault(SETTLED_S, "tcp_blocked", "n1", {"for_s": BRIEF_FAULT_S})
+    slow = Fault(
+        SETTLED_S,
+        "worker_slow",
+        "all",
+        {"for_s": 2 * BRIEF_FAULT_S, "factor": draws.choice(SLOWDOWNS)},
+    )
+    lasting = Fault(SETTLED_S + BRIEF_FAULT_S, kind, target, {**drawn, **params, "for_s": for_s})
+    return Schedule(
+        seed=seed,
+        nodes=nodes,
+        duration_s=lasting.at + for_s + AFTERMATH_S,
+        knobs={**RARE_SCANS},
+        workloads=(WorkloadSpec("duties"),),
+        faults=(slow, brief, lasting),
+    )
 
 
 def with_zones(schedule: Schedule) -> Schedule:

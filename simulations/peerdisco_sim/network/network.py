@@ -78,6 +78,8 @@ class Network:
         self._cuts: dict[tuple[str, str], int] = {}
         self.tcp_cuts: Counter[tuple[str, str]] = Counter()
         """The links on which a firewall drops all TCP packets, each with the number of rules."""
+        self.udp_cuts: Counter[tuple[str, str]] = Counter()
+        """The links that drop all datagrams, and pass TCP."""
         self.dial_cuts: Counter[tuple[str, str]] = Counter()
         """The links on which a firewall drops only the packets that open a TCP connection."""
         self._clogged_until: dict[str, float] = {}
@@ -132,6 +134,7 @@ class Network:
         self._cuts.clear()
         self.tcp_cuts.clear()
         self.dial_cuts.clear()
+        self.udp_cuts.clear()
         self._links.clear()
         self._clogged_until.clear()
 
@@ -183,7 +186,7 @@ class Network:
         """
         if source == target:
             return [_LOOPBACK_S]
-        if (source, target) in self._cuts:
+        if (source, target) in self._cuts or (source, target) in self.udp_cuts:
             return []
         conditions = self._conditions_of(source, target)
         draws = self._stream(source)

@@ -1,13 +1,23 @@
-"""Planted bugs in the probes that find a node with a broken disk or blocked TCP."""
+"""Planted bugs in the probes that find a faulty node, and in what follows from a fault."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
+from msgspec.structs import replace
+
+from peerdisco.node.coordination.scheduling import liveness
+from peerdisco.node.joining.members import ClusterMembers, PermanentMembers
+from peerdisco.node.joining.reachability import Reachability
 from peerdisco.node.peers import Peers
 from peerdisco.node.recovery import probes
 from peerdisco.node.status import faults, safety
-from peerdisco_sim.campaign.swarm import RARE_SCANS
+from peerdisco_dht.repair.core import RepairCore
+from peerdisco_dht.repair.rules import Check, View
+from peerdisco_election import peer_monitor
+from peerdisco_sim.campaign.swarm import RARE_SCANS, with_lasting_fault
 from peerdisco_sim.planted.bug import bug, put
 from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 
@@ -27,6 +37,29 @@ def _idle_with(kind: str, **params: Value) -> Callable[[int], Schedule]:
 def read_only_disk_taken_for_full() -> None:
     """Plant a bug that excuses every failed write as a lack of space."""
     put(probes, "NO_SPACE", range(256))
+    put(probes, "FULL_MARGINS", math.inf)
+
+
+@bug("V5 faulty node counts", schedule=_idle_with("no_inodes"))
+def no_inodes_taken_for_full() -> None:
+    """Plant a bug that excuses a lack of space although bytes are free."""
+    put(probes, "FULL_MARGINS", math.inf)
+
+
+@bug("V5 faulty node counts", schedule=_idle_with("folder_read_only"))
+def only_metadata_probed() -> None:
+    """Plant a bug that never writes to the folder of the blobs."""
+    put(probes, "FOLDERS", (probes.METADATA,))
+
+
+@bug("V5 faulty node counts", schedule=_idle_with("udp_blocked", what="incoming"))
+def udp_not_probed() -> None:
+    """Plant a bug that takes every peer for reachable over UDP."""
+
+    async def reach(*_: object, **__: object) -> bool:
+        return True
+
+    put(Reachability, "reach", reach)
 
 
 @bug("V5 healthy node called faulty", schedule=_idle_with("disk_full"))
@@ -56,7 +89,7 @@ def blocked_node_blames_its_peers() -> None:
 
 
 def _blocked_voter(seed: int) -> Schedule:
-    fault = Fault(3.0, "tcp_blocked", "follower", {"for_s": 50.0})
+    fault = Fault(3.0, "tcp_blocked", "coordinator", {"for_s": 50.0})
     work = (WorkloadSpec("wordcount"),)
     return Schedule(seed=seed, nodes=3, duration_s=56.0, faults=(fault,), workloads=work)
 
@@ -65,3 +98,60 @@ def _blocked_voter(seed: int) -> Schedule:
 def blocked_node_believed() -> None:
     """Plant a bug that believes a blocked node when that node finds no leader."""
     put(safety, "select_reliable", list)
+
+
+def _choose_first_live(self: ClusterMembers | PermanentMembers, nodes: Iterable[str]) -> str:
+    return next((node for node in nodes if node in self.alive()), "")
+
+
+_blocked = partial(with_lasting_fault, nodes=3, kind="tcp_blocked", what="all")
+
+
+@bug("V6 no progress", schedule=partial(_blocked, target="performer"))
+def faulty_node_keeps_schedules() -> None:
+    """Plant a bug that leaves the schedules with the first live node."""
+    put(ClusterMembers, "choose_performer", _choose_first_live)
+
+
+@bug("V6 no progress", schedule=partial(_blocked, target="any"))
+def faulty_node_keeps_handover() -> None:
+    """Plant a bug that lets the first live replica move a partition."""
+    put(PermanentMembers, "choose_performer", _choose_first_live)
+
+
+@bug("V6 no progress", schedule=partial(_blocked, target="coordinator", nodes=9))
+def blocked_leader_stays() -> None:
+    """Plant a bug that lets datagrams keep a leader in office, although its TCP is blocked."""
+    put(peer_monitor, "LINK_TIMEOUTS", 10_000)
+
+
+@bug("V6 no progress", schedule=partial(_blocked, target="n2"))
+def fault_causes_no_scan() -> None:
+    """Plant a bug that hides faults from repair, so that only the writer knows of a shortage."""
+    observe = RepairCore.observe
+
+    def observe_without_faults(self: RepairCore, view: View, now: float) -> bool:
+        return observe(self, replace(view, faulty=()), now)
+
+    put(RepairCore, "observe", observe_without_faults)
+
+
+@bug("V6 no progress", schedule=partial(_blocked, target="n2", nodes=9))
+def drain_waits_for_faulty_replica() -> None:
+    """Plant a bug that uses no stand-in for a faulty replica."""
+    put(Check, "_list_bypassed", lambda _: [])
+
+
+@bug("V6 no progress", schedule=partial(_blocked, target="worker"))
+def blocked_node_keeps_tasks() -> None:
+    """Plant a bug that waits for ever for the tasks of a node that gossip calls alive."""
+    put(liveness, "FAULTY_EXTRA_S", math.inf)
+
+
+@bug(
+    "V6 no progress",
+    schedule=partial(with_lasting_fault, nodes=3, kind="disk_stalled", target="worker"),
+)
+def hung_node_keeps_tasks() -> None:
+    """Plant a bug that waits for ever for the tasks of a node whose disk hangs."""
+    put(probes, "HUNG_ROUNDS_MIN", math.inf)

@@ -73,6 +73,7 @@ class Client:
 
     def __init__(self, arena: Arena, machine: SimNode) -> None:
         self.name = machine.name
+        self.headers = dict(_HEADERS)
         self._arena = arena
         self._draws = arena.world.stream("client", machine.name, len(arena.clients))
         self._session: aiohttp.ClientSession | None = None
@@ -103,7 +104,7 @@ class Client:
             async with (
                 asyncio.timeout(timeout_s),
                 self._open().request(
-                    method, url, data=_body(body), headers={**_HEADERS, **(headers or {})}
+                    method, url, data=_body(body), headers={**self.headers, **(headers or {})}
                 ) as response,
             ):
                 data = await response.read()
@@ -191,6 +192,10 @@ class Client:
             repeatable=repeatable,
         )
         return msgspec.json.decode(response.body, type=response_type)
+
+    def prefer(self, node: str) -> None:
+        """Try this node first in the next request."""
+        self._preferred = node
 
     def avoid(self) -> None:
         """Stop preferring the node that responded last, for example because its data is stale."""

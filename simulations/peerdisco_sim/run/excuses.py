@@ -16,7 +16,7 @@ LINGER_S = 10.0
 """The seconds for which a fault may still affect jobs after it ends, as by leaked memory."""
 
 ENDS_WORKERS = ("worker_crash", "worker_kill", "worker_hang", "worker_leak")
-DISKS = ("disk_error", "disk_read_only", "disk_full", "disk_low")
+DISKS = ("disk_error", "disk_read_only", "folder_read_only", "no_inodes", "disk_full", "disk_low")
 EXCUSES = {
     "worker_lost": ENDS_WORKERS,
     "node": (*DISKS, *ENDS_WORKERS),

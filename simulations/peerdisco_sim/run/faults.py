@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from peerdisco.node.runner.paths import SEGMENTS
+from peerdisco.node.runner.paths import SEGMENTS, SPOOL
 from peerdisco.spec.shuffle.output_index import INDEX
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_sim.network.network import Conditions
@@ -37,8 +37,15 @@ Params = Mapping[str, Any]
 Inflict = Callable[["Injector", list[str], Params], Undo | None]
 NEVER = -1.0
 """The value of `back_s` that keeps a machine down at least until the recovery phase."""
-NODE_FAULTS = ("disk_read_only", "tcp_blocked")
-"""The faults with which a node still answers gossip, but cannot do its work."""
+NODE_FAULTS = (
+    "disk_read_only",
+    "disk_stalled",
+    "folder_read_only",
+    "no_inodes",
+    "tcp_blocked",
+    "udp_blocked",
+)
+"""The faults with which a node keeps running, but cannot do its work."""
 
 
 class NothingToDo(Exception):
@@ -209,13 +216,24 @@ def _block_tcp(injector: Injector, names: list[str], params: Params) -> Undo:
 
     The parameter `what` selects all TCP packets, or only new connections in one direction.
     """
+    network = injector.world.network
+    rules = network.tcp_cuts if params["what"] == "all" else network.dial_cuts
+    return _add_rules(injector, names, params, rules)
+
+
+def _block_udp(injector: Injector, names: list[str], params: Params) -> Undo:
+    """Drop the datagrams of the target nodes, in one direction or in both, and let TCP pass."""
+    return _add_rules(injector, names, params, injector.world.network.udp_cuts)
+
+
+def _add_rules(
+    injector: Injector, names: list[str], params: Params, rules: Counter[tuple[str, str]]
+) -> Undo:
     node = injector.cluster.node
     others = _others(injector, names, clients=False)
     outgoing = Counter((node(name).ip, node(other).ip) for name in names for other in others)
     incoming = Counter((target, source) for source, target in outgoing)
     links = {"all": incoming + outgoing, "incoming": incoming, "outgoing": outgoing}[params["what"]]
-    network = injector.world.network
-    rules = network.tcp_cuts if params["what"] == "all" else network.dial_cuts
     rules += links
     generation = injector.healings
 
@@ -302,6 +320,20 @@ def _disk_error(injector: Injector, names: list[str], params: Params) -> Undo:
 def _remount_read_only(injector: Injector, names: list[str], _: Params) -> Undo:
     """Make every write fail with EROFS, as ext4 does after an error."""
     return _disk(injector, names, {"write_error": errno.EROFS})
+
+
+def _stall_disk(injector: Injector, names: list[str], _: Params) -> Undo:
+    return _disk(injector, names, {"is_stalled": True})
+
+
+def _protect_folder(injector: Injector, names: list[str], params: Params) -> Undo:
+    """Make every write in one folder fail with EROFS, as if it had its own mount."""
+    return _disk(injector, names, {"read_only_folder": params["folder"]})
+
+
+def _use_up_inodes(injector: Injector, names: list[str], _: Params) -> Undo:
+    """Make the creation of every file fail with ENOSPC, although bytes are free."""
+    return _disk(injector, names, {"create_error": errno.ENOSPC})
 
 
 def _fill_disk(injector: Injector, names: list[str], params: Params) -> Undo:
@@ -472,6 +504,12 @@ FAULTS: Mapping[str, FaultKind] = {
         {"for_s": 5.0, "what": "all"},
         choices={"what": ("all", "incoming", "outgoing")},
     ),
+    "udp_blocked": FaultKind(
+        "a firewall passes only TCP",
+        _block_udp,
+        {"for_s": 5.0, "what": "all"},
+        choices={"what": ("all", "incoming", "outgoing")},
+    ),
     "clog": FaultKind("traffic is held back, then bursts", _clog, {"for_s": 2.0}),
     "swizzle": FaultKind(
         "cut off one by one, reconnected in another order", _swizzle, {"for_s": 9.0}
@@ -511,6 +549,14 @@ FAULTS: Mapping[str, FaultKind] = {
         choices={"what": ("read", "write", "sync")},
     ),
     "disk_read_only": FaultKind("EROFS", _remount_read_only, {"for_s": 5.0}, keeps=True),
+    "folder_read_only": FaultKind(
+        "EROFS in one folder",
+        _protect_folder,
+        {"for_s": 5.0, "folder": "dht"},
+        choices={"folder": ("dht", SEGMENTS, SPOOL)},
+    ),
+    "disk_stalled": FaultKind("a disk that hangs", _stall_disk, {"for_s": 5.0}),
+    "no_inodes": FaultKind("ENOSPC for new files", _use_up_inodes, {"for_s": 5.0}),
     "disk_full": FaultKind("ENOSPC", _fill_disk, {"for_s": 5.0, "free_share": 0.0}, keeps=True),
     "disk_low": FaultKind(
         "little free space: no new copies; below 0.02, no puts either",

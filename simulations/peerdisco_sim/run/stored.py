@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from peerdisco.node.runner.paths import PROBE
 from peerdisco_common.codec import decode
 from peerdisco_dht import NodeState
 from peerdisco_dht.blobs.blob_store import INLINE, ROWS, file_path
@@ -116,7 +117,8 @@ def has_intact(machine: SimNode, blob: str) -> bool:
 
 def blobs_in_files(cluster: Cluster, name: str) -> list[str]:
     """List the blobs that a machine stores as files. Small blobs are in its index instead."""
-    return [path.rpartition("/")[2] for path in disk_of(cluster.node(name)).files.paths(BLOBS)]
+    paths = disk_of(cluster.node(name)).files.paths(BLOBS)
+    return [path.rpartition("/")[2] for path in paths if PROBE not in path]
 
 
 def last_copies(arena: Arena, name: str, also: Sequence[str] = ()) -> list[str]:

@@ -101,6 +101,12 @@ class TargetResolver:
         names = self._arena.cluster.names
         return self._sample(names, self.draws.randint(1, max(1, (len(names) - 1) // 2)))
 
+    def performer(self, _: str) -> list[str]:
+        """Select the node that runs the schedules and the periodic maintenance."""
+        return self._pick_one(
+            [name for name, node in self._nodes() if node.storage.collector.is_first()]
+        )
+
     def coordinator(self, argument: str) -> list[str]:
         """Select a node that coordinates a job."""
         jobs = [assignment.job for assignment in self._after_decisions()] if argument else [""]
@@ -249,6 +255,7 @@ SELECTORS: Mapping[str, Callable[[TargetResolver, str], list[str]]] = {
     "half": TargetResolver.half,
     "minority": TargetResolver.minority,
     "coordinator": TargetResolver.coordinator,
+    "performer": TargetResolver.performer,
     "leader": TargetResolver.leader,
     "follower": TargetResolver.follower,
     "worker": TargetResolver.worker,

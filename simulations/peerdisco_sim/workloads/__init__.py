@@ -28,6 +28,7 @@ limited      maps whose calls have a rate or a cap, and whose results are rememb
 repeats      jobs with equal results, which are purged and stored again
 small_jobs   many at once, some killed or purged
 operator     nodes are drained, removed and added again
+duties       jobs, a schedule, repair and a drain, which must proceed while nodes are faulty
 churn        machines join, and daemons are stopped and restarted
 upgrade      one node after another changes to another version
 intruder     a program without the cluster's key sends to its nodes
@@ -46,6 +47,7 @@ from peerdisco_sim.workloads.blobs import BlobsWork
 from peerdisco_sim.workloads.churn import ChurnWork, UpgradeWork
 from peerdisco_sim.workloads.crowd import CrowdWork
 from peerdisco_sim.workloads.dirty import DirtyWork
+from peerdisco_sim.workloads.duties import DutiesWork
 from peerdisco_sim.workloads.holds import HoldsWork
 from peerdisco_sim.workloads.intruder import IntruderWork
 from peerdisco_sim.workloads.items import ExecutorWork, MapWork
@@ -103,6 +105,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "churn": ChurnWork,
     "upgrade": UpgradeWork,
     "operator": OperatorWork,
+    "duties": DutiesWork,
     "intruder": IntruderWork,
 }
 """The workload factories by name. A factory raises BadSchedule for an unknown parameter."""

@@ -42,6 +42,9 @@ CAPACITY_BYTES = 32 << 30
 DEVICE_ERRNOS = (errno.EIO, errno.ENOSPC, errno.EROFS)
 """The errors that a simulated disk returns."""
 
+STALL_STEP_S = 0.5
+"""How often an operation on a stalled disk checks whether it can continue."""
+
 ERROR_GRACE_S = 10.0
 """The time after a disk error in which a node may log it or exit because of it."""
 
@@ -54,12 +57,18 @@ class DiskFaults:
         read_error: errno of every read, 0 for none.
         write_error: errno of every write, creation, rename and removal, 0 for none.
         sync_error: errno of every sync, 0 for none.
+        create_error: errno of every creation of a file, 0 for none.
+        read_only_folder: A folder in which every change fails with EROFS, "" for none.
+        is_stalled: Whether all operations hang until this is switched off.
         slowness: Factor on every duration.
     """
 
     read_error: int = 0
     write_error: int = 0
     sync_error: int = 0
+    create_error: int = 0
+    read_only_folder: str = ""
+    is_stalled: bool = False
     slowness: float = 1.0
 
 
@@ -202,8 +211,11 @@ class SimDisk:
         """
         if call.loop.is_closed():
             return
+        if self.faults.is_stalled:
+            self.world.push(self.world.now + STALL_STEP_S, self._go_on, call)
+            return
         operation, path, _ = call.step
-        number = self.error(operation)
+        number = self.error(operation, path)
         try:
             if number:
                 step = call.steps.throw(OSError(number, os.strerror(number), path))
@@ -225,7 +237,7 @@ class SimDisk:
             base = self._durations.uniform(_SYNC_S_MIN, _SYNC_S_MAX)
         return (base + size * _BYTE_S) * self.faults.slowness
 
-    def error(self, operation: str) -> int:
+    def error(self, operation: str, path: str = "") -> int:
         """Return the errno with which a disk operation would fail now, or 0 if it would succeed.
 
         A full disk still allows removals.
@@ -239,7 +251,9 @@ class SimDisk:
         elif operation in ("write", "create", "rename") or (
             operation == "remove" and faults.write_error != errno.ENOSPC
         ):
-            number = faults.write_error
+            number = faults.write_error or (faults.create_error if operation == "create" else 0)
+            if faults.read_only_folder and path.startswith(f"{faults.read_only_folder}/"):
+                number = errno.EROFS
         if number:
             self.count_error()
         return number

@@ -18,9 +18,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from peerdisco.machine import Write
+from peerdisco_sim.world.disk import STALL_STEP_S, SimDisk
 
 if TYPE_CHECKING:
-    from peerdisco_sim.world.disk import SimDisk
     from peerdisco_sim.world.node import SimNode
 
 _PENDING_BATCHES_MAX = 100_000
@@ -193,6 +193,9 @@ class SimStore:
 
     def _finished(self, size: int) -> None:
         disk = self._file.disk
+        if disk.faults.is_stalled:
+            asyncio.get_running_loop().call_later(STALL_STEP_S, self._finished, size)
+            return
         number = disk.error("sync") or disk.error("write")
         if size > disk.files.unused_bytes:
             number = number or errno.ENOSPC
