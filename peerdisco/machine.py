@@ -698,12 +698,18 @@ class Log(Protocol):
     def name_node(self, node: str, name: str) -> None:
         """Show `name` instead of the ID `node` in all later log lines."""
 
+    def count_dropped(self) -> int:
+        """Return how many lines could not be written to standard error."""
+
 
 class NoLog:
     """A `Log` that keeps nothing, for a node that does not control its process's logging."""
 
     def recent(self) -> Sequence[LogLine]:
         return ()
+
+    def count_dropped(self) -> int:
+        return 0
 
     def name_node(self, node: str, name: str) -> None:
         del node, name

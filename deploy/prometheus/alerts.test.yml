@@ -42,12 +42,8 @@ tests:
     input_series:
       - series: 'peerdisco_can_lose_nodes{job="peerdisco", instance="a"}'
         values: 0x80
-      - series: 'peerdisco_members{job="peerdisco", instance="a", state="alive"}'
-        values: 2x80
-      - series: 'peerdisco_members{job="peerdisco", instance="a", state="left"}'
-        values: 1x80
-      - series: 'peerdisco_members{job="peerdisco", instance="a", state="dead"}'
-        values: 0x39 1x40
+      - series: 'peerdisco_lasting_members{job="peerdisco", instance="a"}'
+        values: 2x39 3x40
     promql_expr_test:
       - eval_time: 39m
         expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -72,6 +68,21 @@ tests:
       - eval_time: 71m
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="PeerdiscoCannotLoseNode"}', value: 1}]
+
+  - name: a fault is brief at first, and lasts later
+    interval: 1m
+    input_series:
+      - series: 'peerdisco_faulty_members{job="peerdisco", instance="a"}'
+        values: 1x3 0x1 1x10
+      - series: 'peerdisco_faulty_members{job="peerdisco", instance="b"}'
+        values: 1x3 0x1 1x10
+    promql_expr_test:
+      - eval_time: 8m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 12m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="PeerdiscoNodeFaulty"}', value: 1}]
 
   - name: a disk fills up
     interval: 1m

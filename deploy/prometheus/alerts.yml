@@ -25,6 +25,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped: restart the node, or remove it."
 
+      # A faulty node can still be scraped.
+      - alert: PeerdiscoNodeFaulty
+        expr: max by (job) (peerdisco_faulty_members) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node of {{ $labels.job }} has a disk or network fault: run `peerdisco status`."
+
       # By most nodes, since a zone that is cut off reports the other zones as lost.
       - alert: PeerdiscoZoneLost
         expr: avg by (job, zone) (peerdisco_zone_lost) >= 0.5
@@ -33,13 +41,10 @@ groups:
         annotations:
           summary: "Zone {{ $labels.zone }} of {{ $labels.job }} is down: check its power and network."
 
-      # Nodes before 0.4.0 only count all members.
       - alert: PeerdiscoCannotLoseNode
         expr: |
           max by (job) (peerdisco_can_lose_nodes) == 0
-          and max by (job) (
-            peerdisco_lasting_members or sum without (state) (peerdisco_members{state!="left"})
-          ) >= 3
+          and max by (job) (peerdisco_lasting_members) >= 3
         for: 30m
         labels: {severity: warning}
         annotations:

@@ -17,6 +17,7 @@ from typing import TextIO
 
 from aiohttp.http_exceptions import HttpProcessingError
 
+from peerdisco.host.log_output import QueuedHandler
 from peerdisco.machine import LogLine
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.terminal import escape_line, escape_text
@@ -39,9 +40,7 @@ _SECRET = re.compile(
 def set_up_logging(level: str, log_format: str = "text", node: str = "-") -> HostLog:
     """Send all logging to standard error, labelling each line with the node name `node`."""
     log = HostLog(node, as_json=log_format == "json", timestamps=not _is_journal(sys.stderr))
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(log)
-    logging.basicConfig(level=level.upper(), handlers=[handler])
+    logging.basicConfig(level=level.upper(), handlers=[log.handler])
     logging.captureWarnings(capture=True)
     logging.getLogger("asyncio").setLevel(logging.WARNING)
     logging.getLogger("asyncio").addFilter(_is_not_a_second_close)
@@ -57,6 +56,9 @@ class HostLog(logging.Formatter):
 
     Args:
         timestamps: False to omit the time from text lines, because journald adds its own.
+
+    Attributes:
+        handler: Writes the formatted lines to standard error.
     """
 
     def __init__(self, node: str, *, as_json: bool = False, timestamps: bool = True) -> None:
@@ -66,6 +68,11 @@ class HostLog(logging.Formatter):
         self._timestamps = timestamps
         self._names: BoundedDict[str, str] = BoundedDict(NAMES_MAX)
         self._recent: deque[LogLine] = deque(maxlen=RECENT_LINES_MAX)
+        self.handler = QueuedHandler(sys.stderr)
+        self.handler.setFormatter(self)
+
+    def count_dropped(self) -> int:
+        return self.handler.dropped_lines
 
     def recent(self) -> Sequence[LogLine]:
         return tuple(self._recent)

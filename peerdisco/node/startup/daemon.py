@@ -51,6 +51,7 @@ from peerdisco.host.hardware.own_address import (
     wait_for_route,
 )
 from peerdisco.host.local_tokens import publish_token
+from peerdisco.host.log_output import is_writable
 from peerdisco.host.logs import set_up_logging
 from peerdisco.host.machine import host_machine
 from peerdisco.host.memory import (
@@ -225,6 +226,8 @@ def run(options: Options) -> int:
         raise PeerdiscoError(
             f"cannot start the node with data directory {root}: {error.strerror or error}."
         ) from error
+    finally:
+        log.handler.flush()
 
 
 async def _serve(machine: Machine, root: Path, options: Options, manager: ServiceManager) -> int:
@@ -292,6 +295,8 @@ def _print(text: str) -> None:
     """Print to standard output. A failure is only logged, because it must not stop the node."""
     encoding = sys.stdout.encoding or "utf-8"
     try:
+        if not is_writable(sys.stdout):
+            raise BlockingIOError("nothing reads standard output")
         print(text.encode(encoding, "replace").decode(encoding), flush=True)
     except OSError as error:
         logger.warning("welcome_not_printed error=%s", error)
@@ -499,4 +504,5 @@ class _StopSignals:
 
 def _exit_after_timeout() -> NoReturn:
     logger.error("%s after_s=%.0f", STOP_CUT_SHORT, STOP_TIMEOUT_S)
+    logging.shutdown()
     os._exit(0)

@@ -31,10 +31,11 @@ class Usage(Message, frozen=True, array_like=True):
         elections_won: Counts this node's Raft victories, except for each group's first election.
         repair_blobs: How many replicas the node has yet to send. `repair_bytes` is their size.
         repaired_bytes: Counts the bytes that the node has sent for repairs.
-        corrupt_blobs: How many corrupt replicas the node has set aside and not replaced yet.
+        corrupt_blobs: How many corrupt or unreadable copies the node has not replaced yet.
         node_cpu_s: The daemon's CPU time. `MachineUsage` defines the fields up to `loop_lag_s`.
         slots_busy_s: Counts the seconds for which slots were in use, summed over all slots.
         tasks_waiting: The number of tasks that wait for a slot, in the jobs of `jobs_active`.
+        log_lines_dropped: Counts the log lines that could not be written to standard error.
     """
 
     at: float = 0.0
@@ -70,6 +71,7 @@ class Usage(Message, frozen=True, array_like=True):
     loop_lag_s: float = 0.0
     slots_busy_s: float = 0.0
     tasks_waiting: int = 0
+    log_lines_dropped: int = 0
 
 
 class CoordinatedJobs(Protocol):
@@ -132,6 +134,7 @@ class UsageReader:
             repair_bytes=storage.repair.bytes_left,
             repaired_bytes=self._health.repaired_bytes,
             corrupt_blobs=storage.scrub.aside,
+            log_lines_dropped=self._machine.log.count_dropped(),
             **asdict(self._runner.totals),
             **asdict(measured),
         )

@@ -275,6 +275,11 @@ def _collect_machine(usage: Usage) -> Iterator[Metric]:
     yield _build_metric(
         "event_loop_lag_seconds", "Longest delay of a timer in the last minute.", usage.loop_lag_s
     )
+    yield _build_metric(
+        "log_lines_dropped_total",
+        "Log lines that standard error did not take.",
+        usage.log_lines_dropped,
+    )
 
 
 def _build_metric(name: str, help_text: str, value: float) -> Metric:
