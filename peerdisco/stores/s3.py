@@ -31,6 +31,8 @@ class S3Store(ObjectStore):
     def __init__(self, system: Any, root: str) -> None:
         settings = {"max_pool_connections": REQUESTS_MAX, **system.config_kwargs}
         options = {**system.storage_options, "config_kwargs": settings}
+        if hasattr(system, "fixed_upload_size"):  # Cloudflare R2 refuses parts of unequal sizes.
+            options.setdefault("fixed_upload_size", True)
         super().__init__(type(system)(**options), root)
 
     def put(self, source: str) -> None:

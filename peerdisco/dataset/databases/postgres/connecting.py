@@ -24,6 +24,11 @@ _HOST_OPTIONS = ("host", "hostaddr", "port")
 _IS_FULL = re.compile(r"too many|connection slots|no more connections")
 _HAS_OTHER_ROLE = re.compile(r"session is (not )?read-only|server is (not )?in hot standby mode")
 """Matches a host that `target_session_attrs` has rejected, as happens during a failover."""
+_IS_POOLER_WAITING = re.compile(
+    r"server login has been failing|query_wait_timeout|client_login_timeout"
+    r"|pgbouncer cannot connect to server|(pooler is|server) shutting down|server conn crashed"
+)
+"""Matches PgBouncer's errors during a restart. A ping only reaches the pooler, which is running."""
 _IS_TLS_REFUSAL = re.compile(
     r"certificate (verify|file|for|present)|private key file|alert .*(certificate|unknown ca)"
     r"|does not support SSL"
@@ -48,7 +53,8 @@ def connect(address: Address, *, needs_primary: bool) -> Connection:
             is_timeout = isinstance(error, psycopg.errors.ConnectionTimeout)
         if _IS_TLS_REFUSAL.search(message):
             raise BadQuery(message)
-        is_temporary = is_timeout or _IS_FULL.search(message) or _HAS_OTHER_ROLE.search(message)
+        outages = (_IS_FULL, _HAS_OTHER_ROLE, _IS_POOLER_WAITING)
+        is_temporary = is_timeout or any(outage.search(message) for outage in outages)
         if is_temporary or any(map(_is_down, _split_hosts(options))):
             raise DatabaseUnavailable(message)
         if was_accepting:

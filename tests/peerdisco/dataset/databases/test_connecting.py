@@ -56,3 +56,23 @@ def test_an_invalid_url_gives_the_reason_but_not_the_password(server, url, reaso
 
 def test_a_statement_may_begin_with_a_link_in_a_comment(database):
     assert rows_of(read("--https://example.com/report\nselect 1 as value")) == [1]
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        "server login has been failing, try again later (server_login_retry)",
+        "client_login_timeout (server down)",
+        "query_wait_timeout",
+    ],
+)
+def test_a_restart_behind_a_pooler_is_retried(database, monkeypatch, refusal):
+    import psycopg
+
+    def refuse(*_, **__):
+        raise psycopg.OperationalError(f"connection failed: FATAL:  {refusal}")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(psycopg, "connect", refuse)
+        with pytest.raises(DatabaseUnavailable):
+            connect(f"postgresql://team@127.0.0.1:{database.port}/postgres")
