@@ -29,7 +29,8 @@ COPY --from=build /opt/peerdisco /opt/peerdisco
 ENV PATH=/opt/peerdisco/bin:${PATH}
 # Below the volume's root, which may belong to root and be open to a group.
 ENV PEERDISCO_DATA=/var/lib/peerdisco/node
-ENV PEERDISCO_HTTP=0.0.0.0:8989
+# This address stands for all IPv4 and IPv6 addresses.
+ENV PEERDISCO_HTTP=[::]:8989
 ENV PEERDISCO_UDP=${UDP}
 USER 8989:8989
 VOLUME /var/lib/peerdisco

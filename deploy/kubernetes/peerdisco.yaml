@@ -23,11 +23,13 @@ metadata:
   name: peerdisco
 spec:
   serviceName: peerdisco
+  # Change the number here, not with `kubectl scale`, which the next `kubectl apply` would undo.
   replicas: 3
   # The first pod waits for the others, so they must not wait for it.
   podManagementPolicy: Parallel
-  # In a rolling update, time to catch up before the next pod stops.
-  minReadySeconds: 60
+  # Kubernetes would stop a pod even while another is down, or while files lack copies. After a
+  # change of this file, replace the pods as docs/reference/deployment.md describes.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels:
       app.kubernetes.io/name: peerdisco
