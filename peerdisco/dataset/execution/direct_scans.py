@@ -148,7 +148,9 @@ def _scan(
         size += os.fstat(file.fileno()).st_size // count
         if not needed:
             continue
-        if not fits_memory(file, metadata, indexes, columns):
+        if not (
+            can_decode(metadata, indexes, columns) and fits_memory(file, metadata, indexes, columns)
+        ):
             return None
         needed_files.append((local, file, footer))
         assert not local.split or len(opened) == 1, "a split is never grouped with other files"
@@ -168,6 +170,13 @@ def _scan(
     hashed_bytes = estimate_hashed_bytes(rows, kept_bytes)
     query = Query(schema, text, {}, kept_bytes, hashed_bytes)
     return DirectScan(query, rows, size, dict(zip(paths, origins, strict=True)))
+
+
+def can_decode(metadata: Any, groups: Sequence[int], columns: Sequence[int]) -> bool:
+    """Return False if one of these column chunks has an encoding that DuckDB lacks."""
+    wide = [n for n in columns if metadata.schema.column(n).physical_type == "FIXED_LEN_BYTE_ARRAY"]
+    chunks = (metadata.row_group(group).column(index) for group in groups for index in wide)
+    return not any("BYTE_STREAM_SPLIT" in chunk.encodings for chunk in chunks)
 
 
 def fits_memory(file: BinaryIO, metadata: Any, groups: list[int], columns: list[int]) -> bool:

@@ -47,4 +47,5 @@ def giving_way_to_stages(job: Job, failure: JobError) -> Iterator[None]:
         write_warnings([WARNING.format(reason=escape_line(reason))])
     yield
     if not has_given_up(failure):  # If the stages fail too, their error says everything.
-        write_warnings([WARNING.format(reason=f"it has failed: {escape_line(failure.message)}")])
+        cause = escape_line(failure.message.rpartition(".NeedsStages: ")[2])
+        write_warnings([WARNING.format(reason=f"it has failed: {cause}")])

@@ -90,8 +90,11 @@ def find_scan_obstacle(source: Source, files: Sequence[File], schema: pa.Schema)
         return "its rows are too wide"
     for footer in source.statistics.footers[:1]:
         groups = range(min(1, footer.num_row_groups))
-        if not _has_trusted_bounds(footer, groups, _find_columns(footer, schema)):
+        columns = _find_columns(footer, schema)
+        if not _has_trusted_bounds(footer, groups, columns):
             return "its files lack reliable statistics"
+        if not direct_scans.can_decode(footer, groups, columns):
+            return "its decimals have the encoding BYTE_STREAM_SPLIT"
     return ""
 
 
@@ -205,6 +208,8 @@ def _check(file: BinaryIO, footer: bytes, schema: pa.Schema) -> _Checked | None:
     columns = _find_columns(metadata, present)
     groups = [n for n in range(metadata.num_row_groups) if metadata.row_group(n).num_rows]
     if not _has_trusted_bounds(metadata, groups, columns):
+        return None
+    if not direct_scans.can_decode(metadata, groups, columns):
         return None
     if not direct_scans.fits_memory(file, metadata, groups, columns):
         return None

@@ -55,7 +55,8 @@ def release_free_memory() -> None:
     import duckdb  # Only a process that has run a query has loaded these libraries.
     import pyarrow as pa
 
-    duckdb.connect(config={"threads": 1}).close()  # DuckDB does this whenever a database closes.
+    # DuckDB does this whenever a database closes. By default, it starts four threads for each core.
+    duckdb.connect(config={"threads": 1, "async_threads": 0}).close()
     pa.default_memory_pool().release_unused()
     with suppress(AttributeError, OSError):  # Only glibc has this function.
         ctypes.CDLL(None).malloc_trim(0)

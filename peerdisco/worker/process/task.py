@@ -25,7 +25,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, NoReturn
@@ -102,6 +102,7 @@ OOM_SCORE = b"500"
 EXTRA_OOM_SCORE = b"1000"
 """The highest score, with which the kernel kills a task in an extra slot before other tasks."""
 
+_OOM_FILE = Path("/proc/self/oom_score_adj")
 _LENGTH = struct.Struct(">I")
 _uncounted_bytes: list[int] = []
 
@@ -137,9 +138,17 @@ def run_tasks(
 
 
 def _set_oom_score(score: bytes) -> None:
-    """Set how strongly the kernel's OOM killer prefers this process to the node."""
-    with suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as file:  # Linux
-        file.write(score)
+    """Set how strongly the kernel's OOM killer prefers this process to the node.
+
+    The score never falls below the node's, which Kubernetes may have raised.
+    """
+    with suppress(OSError):  # Only Linux has this file.
+        _OOM_FILE.write_bytes(max(score, _read_inherited_oom_score(), key=int))
+
+
+@cache
+def _read_inherited_oom_score() -> bytes:
+    return _OOM_FILE.read_bytes()
 
 
 def redirect_output(output: int) -> None:

@@ -323,3 +323,13 @@ def test_a_timestamp_partition_column_needs_a_declared_type(tmp_path):
         read(tmp_path)
     assert [(1, noon)] == rows_of(read(tmp_path, schema={"t": "timestamptz"}))
     assert [(1, noon.replace(tzinfo=None))] == rows_of(read(tmp_path, schema={"t": "timestamp"}))
+
+
+@pytest.mark.ci
+def test_variant_shredding_is_accepted_without_a_variant_column(tmp_path):
+    create(tmp_path, [field("id")], "variantType")
+    features = ["variantType", "variantShredding"]
+    versions = {"minReaderVersion": 3, "minWriterVersion": 7}
+    protocol = versions | {"readerFeatures": features, "writerFeatures": features}
+    commit(tmp_path, {"protocol": protocol})
+    assert read(tmp_path).columns == ["id"]

@@ -26,7 +26,8 @@ READER_VERSION_MAX = 3
 READER_FEATURES = frozenset(
     {"columnMapping", "deletionVectors", "timestampNtz", "v2Checkpoint", "vacuumProtocolCheck"}
     | {"typeWidening", "typeWidening-preview"}
-    | {"variantType", "variantType-preview"}  # Writers enable these even without such a column.
+    # Writers enable these even without a variant column.
+    | {"variantType", "variantType-preview", "variantShredding", "variantShredding-preview"}
 )
 
 _BACKTRACE = re.compile(r"\n +0: .*", re.DOTALL)

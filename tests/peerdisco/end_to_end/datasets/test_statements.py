@@ -2,6 +2,7 @@
 
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
 
 import psutil
 import pytest
@@ -190,6 +191,16 @@ def test_a_large_source_that_cannot_be_scanned_leads_to_stages(cluster, tmp_path
     rows = counts(read(f"{tmp_path.as_uri()}/*.parquet", peer=cluster))
     assert list(rows.rows()) == [(0, 1), (1, len(ones))]
     assert f"{GIVES_WAY}DuckDB cannot scan" in capfd.readouterr().err
+
+
+def test_decimals_that_duckdb_cannot_decode_waste_no_job(cluster, tmp_path, capfd):
+    prices = pa.table({"price": pa.repeat(Decimal("1.50"), 100_000)})
+    split = {"use_dictionary": False, "column_encoding": "BYTE_STREAM_SPLIT"}
+    parquet.write_table(prices, tmp_path / "a.parquet", **split)
+    total = read(f"{tmp_path.as_uri()}/a.parquet", peer=cluster).group_by().agg(x="sum(price)")
+    assert "BYTE_STREAM_SPLIT" in total.explain()
+    assert list(total.rows()) == [(150_000,)]
+    assert GIVES_WAY not in capfd.readouterr().err
 
 
 def test_explain_names_the_column_that_prevents_a_small_scan(cluster, tmp_path):
