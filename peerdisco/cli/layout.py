@@ -31,7 +31,7 @@ def show(cluster: Cluster, output: Printer) -> None:
     rows = [
         (
             node.name,
-            node.state if node.alive else f"{node.state}, dead",
+            node.state if node.alive or node.state == "gone" else f"{node.state}, dead",
             node.zone,
             node.partitions,
             "?" if node.blobs < 0 else node.blobs,

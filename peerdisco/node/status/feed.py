@@ -43,6 +43,8 @@ class _MemberSnapshot(NamedTuple):
     is_drained: bool
 
 
+_SILENCE = ("suspect", "dead")
+"""The kinds of events that are no news for a node that was removed."""
 _SPACE = {
     "ok": _EventText("disk_ok", "has free disk space again", Level.GOOD),
     "low": _EventText("disk_low", "is low on disk space", Level.WARNING),
@@ -110,10 +112,14 @@ class Feed:
         elif before is not None:
             if now.generation != before.generation:
                 self._since.put(member.id, self._wall_time())
+            entry = self._layout.node(member.id)
+            is_removed = member.id in self._layout.lost or (entry and entry.state is NodeState.GONE)
             for news in _list_changes(before, now, will_return=member.back_by is not None):
-                self._add(news, member.id)
+                if not (is_removed and news.kind in _SILENCE):
+                    self._add(news, member.id)
         elif member.id != self._me and now.state < MemberState.DEAD:
-            is_back = member.generation > 1 and self._layout.node(member.id) is not None
+            stores = facts_of(member.metadata[FACTS_KEY]).stores
+            is_back = member.generation > 1 and (not stores or self._layout.node(member.id))
             kind, text = ("back", "is back") if is_back else ("joined", "joined")
             self._add(_EventText(kind, text, Level.GOOD), member.id)
 

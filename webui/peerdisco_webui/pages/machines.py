@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from aiohttp import web
 from msgspec.structs import replace
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import BadRequest, NotFound
 from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
@@ -16,6 +17,7 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.ports import Views
 
+MEMBERS_MAX = 8192
 SHOWN_MAX = 8
 TASK_ACTIONS = ("pause", "resume", "slots")
 """The actions on a node that affect only its tasks."""
@@ -29,8 +31,8 @@ class MachinePages:
     def __init__(self, frame: Frame, views: Views) -> None:
         self._frame = frame
         self._views = views
-        self._seen_at: dict[str, float] | None = None
-        """When this page first saw each live member.
+        self._seen_at: BoundedDict[str, float] = BoundedDict(MEMBERS_MAX)
+        """When this page first saw each member. A node that restarts keeps its time.
 
         It is updated only while the page is viewed.
         """
@@ -68,9 +70,16 @@ class MachinePages:
         states = (MemberState.ALIVE, MemberState.SUSPECT)
         living = [member for member in members if member.state in states and member.version]
         # Members that are present on the first call have not just joined, so they count as old.
-        first_seen_at = -math.inf if self._seen_at is None else now
-        known = self._seen_at or {}
-        seen = self._seen_at = {member.id: known.get(member.id, first_seen_at) for member in living}
+        first_seen_at = now if self._seen_at else -math.inf
+        # A member that is down when it is first seen is not new either.
+        seen = {
+            member.id: self._seen_at.get(
+                member.id, first_seen_at if member.state in states else -math.inf
+            )
+            for member in members
+        }
+        for node, seen_at in seen.items():
+            self._seen_at.put(node, seen_at)
         new = (member for member in living if seen[member.id] > since)
         return sorted(new, key=lambda member: -seen[member.id])
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -131,6 +132,19 @@ async def test_only_a_dead_node_can_be_given_up_even_after_its_removal():
     with pytest.raises(Conflict, match="enough"):
         await api.change(LayoutRequest(action=LayoutAction.GIVE_UP, node="node-b"))
     assert changes == [GiveUp(("b",))]
+
+
+async def test_a_removed_node_is_not_reported_as_silent():
+    machine = LayoutMachine(lambda layout: None)
+    machine.apply(0, encode(AddNodes((StorageNode("dead"), StorageNode("removed")))))
+    machine.apply(0, encode(SetState("removed", NodeState.GONE)))
+    health = SimpleNamespace(
+        inventory=AsyncMock(return_value=Inventory({}, ())), conditions=AsyncMock(return_value={})
+    )
+    storage = SimpleNamespace(layout=machine.layout, health=health)
+    api = StorageApi(storage, SimpleNamespace(has_left=lambda _: False), list, str)
+    for view in (await api.holdings(), await api.scrubs()):
+        assert [(node.name, node.answers) for node in view.nodes] == [("dead", False)]
 
 
 async def test_a_dead_node_cannot_be_added():

@@ -171,6 +171,13 @@ def test_the_feed_lists_each_state_change_of_a_node():
     ]
 
 
+def test_a_removed_node_that_stops_is_not_reported_as_silent():
+    told = Told()
+    told.on_layout(Layout(2, (StorageNode("a"), StorageNode("b", state=NodeState.GONE))))
+    told.hear(member("b", MemberState.SUSPECT), member("b", MemberState.DEAD))
+    assert told.kinds() == ["b removed"]
+
+
 def test_ephemeral_nodes_share_an_event_and_the_feed_is_bounded():
     told = Told()
     for number in range(100):
