@@ -164,7 +164,7 @@ class Crowd:
         _override(node.storage, kademlia=None)
         _override(node.storage._repair, _scan=scan_nothing)
         _override(node.storage.health._scrub, run=_do_nothing)
-        _override(node.storage.few_copies, load=_do_nothing)
+        _override(node.storage.tag_settings, load=_do_nothing)
 
 
 async def main(folder: str, seed: str, count: str, result: str) -> None:

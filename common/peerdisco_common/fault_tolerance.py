@@ -129,6 +129,9 @@ def _of_permanent(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict
         verdict = _with_single_copies(verdict, facts.single_copies)
     if facts.double_copies and verdict.can_lose and verdict.can_lose + len(missing) > 1:
         verdict = _with_double_copies(verdict, facts)
+    elif facts.double_copies:
+        but = f" copies (or fewer if its tag asked for that: {_tag_names(facts.double_copies)}),"
+        verdict = replace(verdict, detail=verdict.detail.replace(" copies, and", f"{but} and"))
     if facts.zones is not None and verdict.level is not Level.DANGER:
         verdict = _with_zones(verdict, facts.zones, missing)
     if facts.lost_zones:
@@ -212,9 +215,10 @@ def _with_single_copies(verdict: Verdict, tags: Sequence[str]) -> Verdict:
 
 def _with_double_copies(verdict: Verdict, facts: ClusterFacts) -> Verdict:
     but = "or for" if facts.single_copies else "except in tags that asked for"
+    number = "two" if facts.replicas <= NODES_FOR_SAFETY else "fewer"
     return replace(
         verdict,
-        headline=f"{verdict.headline}, {but} two copies: {_tag_names(facts.double_copies)}",
+        headline=f"{verdict.headline}, {but} {number} copies: {_tag_names(facts.double_copies)}",
         detail=verdict.detail.replace("Every file", "Every other file"),
     )
 

@@ -23,6 +23,7 @@ from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.census import Copies, count_copies
 from peerdisco_dht.repair.missing import SCAN
+from peerdisco_dht.repair.raised import RaisedTags
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.scrub import Scrub, ScrubState
 
@@ -53,6 +54,7 @@ class Health:
         blob_store: BlobStore,
         disk_space: DiskSpace,
         repair: Repair,
+        raised: RaisedTags,
         traffic: Traffic,
         replica_sets: ReplicaSets,
     ) -> None:
@@ -60,6 +62,7 @@ class Health:
         self._blob_store = blob_store
         self._disk_space = disk_space
         self._repair = repair
+        self._raised = raised
         self._counter = InventoryCounter(context, blob_store, replica_sets)
         throttle = Throttle(
             traffic, context.config.scrub_bytes_per_s, context.config.scrub_bytes_per_s
@@ -87,6 +90,7 @@ class Health:
         """Verify stored blobs, and evict cached copies when space is low, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._scrub.run())
+            group.create_task(self._scrub.count_damage())
             group.create_task(self._evictor.run())
 
     async def inventory(self) -> Inventory:
@@ -112,7 +116,8 @@ class Health:
         return self._context.me not in old_nodes and not await self._counter.has_replicas()
 
     def condition(self) -> Condition:
-        return Condition(self._repair.progress(), self._scrub.state, self._disk_space.space)
+        progress = self._raised.report(self._repair.progress())
+        return Condition(progress, self._scrub.state, self._disk_space.space)
 
     @property
     def stored_bytes(self) -> int:

@@ -100,6 +100,13 @@ def test_a_cluster_that_survives_one_loss_but_not_two_says_so():
     assert "no other node may fail" in judge(facts, members(4, dead=1)).headline
 
 
+def test_tags_with_fewer_copies_are_not_promised_the_default():
+    facts = msgspec.structs.replace(FACTS, double_copies=("orders",))
+    assert (
+        "3 copies (or fewer if its tag asked for that: orders)" in judge(facts, members(3)).detail
+    )
+
+
 def test_two_nodes_do_not_claim_two_replicas_too_early():
     facts = msgspec.structs.replace(FACTS, lacking=(MOVING,), copies=1)
     verdict = judge(facts, members(2))

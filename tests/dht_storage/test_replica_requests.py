@@ -212,6 +212,7 @@ def test_a_long_tag_is_not_read_again_for_each_append(world, monkeypatch):
             await storage.tags.append("t", [[f"blob:{b}"] for b in blobs[start : start + 5] * 60])
         await storage.tags.set_attribute("t", ATTRIBUTE, "4")
         await cluster.eventually(lambda: all(counting(cluster, blob) == 4 for blob in blobs))
+        await asyncio.sleep(10)  # Each node that stores the tag reads it once after an increase.
 
         def counted(read):
             async def wrapped(blob, *, limit_bytes):

@@ -145,3 +145,20 @@ async def test_a_pass_begins_when_the_period_is_over_and_after_a_calendar_was_se
     assert second.began < first.began
     await asyncio.sleep(500)
     assert state_of(node).last == second
+
+
+@pytest.mark.parametrize("is_replica", [True, False])
+@in_cluster(4)
+async def test_a_damaged_copy_is_reported_only_until_it_is_replaced(cluster, is_replica):
+    data = b"x" * 100_000
+    blob = (await cluster[0].storage.blobs.put_bytes(data, durability=Durability.ALL)).id
+    replicas = cluster[0].storage.blobs.replica_set(blob)
+    victim = next(node for node in cluster.nodes.values() if (node.id in replicas) is is_replica)
+    await victim.storage.blobs.put_bytes(data, durability=Durability.ALL)
+    corrupt(victim, blob)
+    cluster.network.island[victim.id] = 1
+    assert await victim.storage._blob_store.set_aside(blob, 0)
+    await cluster.eventually(lambda: state_of(victim).aside == 1)
+    cluster.network.island.clear()
+    await cluster.eventually(lambda: state_of(victim).aside == 0, 120)
+    assert victim.holds(blob) is is_replica

@@ -310,6 +310,8 @@ async def report_no_use(*_):
 )
 def test_a_planted_bug_is_found(world, monkeypatch, owner, name, bug):
     monkeypatch.setattr(owner, name, bug)
+    if owner is Pinner:  # Every collection makes writes pin again, which would hide these bugs.
+        monkeypatch.setattr(Pinner, "forget_uploads", lambda _: None)
     assert any(storm(world, monkeypatch, seed)[0] for seed in range(SEEDS))
 
 

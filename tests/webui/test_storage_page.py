@@ -39,7 +39,12 @@ async def test_the_worst_disks_come_first_and_all_work_shows_its_progress(web, m
     scrub = PassView(began_at=1.0, bytes=2000, rotten=1)
     answers = {
         "holdings": StorageView(nodes=(NodeStorage(id="n1", name="one", repair=repair),)),
-        "scrubs": ScrubView(nodes=(NodeScrub(id="n1", name=HOSTILE, running=scrub),)),
+        "scrubs": ScrubView(
+            nodes=(
+                NodeScrub(id="n1", name=HOSTILE, running=scrub, aside=1),
+                NodeScrub(id="n2", name="mended", last=scrub),
+            )
+        ),
         "collection": CollectionView(
             generation=1, running=True, held=False, phase="sweep", nodes=3, participants=199
         ),
@@ -52,6 +57,7 @@ async def test_the_worst_disks_come_first_and_all_work_shows_its_progress(web, m
     assert ["n7", "n199"] == re.findall('<tr id="disk-([^"]+)"', html)[:2]
     assert "%" not in html.partition('id="disk-n7"')[2].partition("</tr>")[0], "nobody knows it"
     assert HOSTILE not in html
+    assert "mended" not in html
     for words in (
         "Show all 200 nodes",
         ">full<",

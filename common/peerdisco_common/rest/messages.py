@@ -213,7 +213,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
             reachable.
         build: The hash of the responding node's code, as `peerdisco version` prints it.
         register_replicas: The number of replicas of each tag and job record.
-        double_copies: The first few tags that asked for two copies, which survive one loss only.
+        double_copies: The first few tags that asked for several copies, but fewer than the default.
         scarce_blobs: A few of the blobs that have too few copies at the moment.
         lost_blobs: A few blobs that no responding node has, each as `BLOB in TAG`.
         zones: None unless the nodes that store data name several zones.

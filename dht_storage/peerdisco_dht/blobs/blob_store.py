@@ -45,6 +45,7 @@ from peerdisco_dht.blobs.pins import (
     owners_that_end,
     release,
 )
+from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.ports import NodeId, Write
@@ -78,6 +79,7 @@ class BlobStore:
     def __init__(self, context: StorageContext, leases: Leases) -> None:
         self._context = context
         self._leases = leases
+        self._max_count = ReplicaSets(context.layouts).max_count
         self._locks = KeyedLocks()
         self._owners = OwnerIndex(context.index)
         self._inline_files: dict[str, str] = {}
@@ -105,6 +107,10 @@ class BlobStore:
     def on_missing(self, listener: Callable[[str], None]) -> None:
         """Call `listener` with a blob's ID whenever its file is missing or has the wrong size."""
         self._missing_listeners.append(listener)
+
+    def list_suspects(self) -> list[str]:
+        """Return the blobs whose copies appear corrupt or unreadable, but are not set aside."""
+        return [blob for blob in self._suspects if self.holds(blob)]
 
     def on_stored(self, listener: Callable[[str], None]) -> None:
         """Call `listener` with a blob's ID whenever a copy of it has been written here."""
@@ -222,11 +228,12 @@ class BlobStore:
             new = BlobRow(chunks.size, Where.FILE, role, pins, lease, replicas=replicas)
             return await self._keep(blob, new, [hashes])
 
-    def whole_copy(self, data: bytes, pins: Pins) -> Keep:
+    def whole_copy(self, data: bytes, pins: Pins, replicas: int = 0) -> Keep:
         """Build a `Keep` request, which carries a blob's whole `data` for a node to store."""
         blob = chunk_list_of(data).id
         row = self.row(blob)
-        replicas = row.replicas if row is not None and row.where is not Where.NOWHERE else 0
+        if row is not None and row.where is not Where.NOWHERE:
+            replicas = self._max_count(row.replicas, replicas)
         return Keep(id=blob, pins=pins, data=data, lease=self._leases.grant(), replicas=replicas)
 
     async def keep_inline(
@@ -285,6 +292,8 @@ class BlobStore:
                 return Stored(Copy.MISSING)
             if replicas is None:
                 replicas = row.replicas
+            elif is_upload:
+                replicas = self._max_count(row.replicas, replicas)
             new = msgspec.structs.replace(row, pins=merged, role=Role.REPLICA, replicas=replicas)
             # Repair repeats this request. Unless it brings news, garbage must stay in the trash.
             has_new_owner = merged.live != row.pins.live and not row.is_waived
@@ -351,14 +360,34 @@ class BlobStore:
             if row is not None and row.where is not Where.NOWHERE:
                 await self._commit(blob, row, msgspec.structs.replace(row, role=Role.CACHE))
 
-    async def set_replicas(self, blob: str, replicas: int) -> bool:
-        """Record the requested number of copies of a local blob, and return True if it changed."""
+    async def raise_replicas(self, blob: str, replicas: int) -> int | None:
+        """Record that a blob needs at least `replicas` copies. Return the number that it replaces.
+
+        A garbage collection that is running has read the tags earlier, and may not lower it.
+        """
+        async with self._locks.hold(blob):
+            row = self.row(blob)
+            if row is None or row.where is Where.NOWHERE:
+                return None
+            replicas = self._max_count(row.replicas, replicas)
+            new = msgspec.structs.replace(row, replicas=replicas, touched=self._leases.generation)
+            await self._commit(blob, row, new)
+            return row.replicas if replicas != row.replicas else None
+
+    async def set_replicas(self, blob: str, replicas: int, *, generation: int = 0) -> bool:
+        """Record the requested number of copies of a local blob, and return True if it changed.
+
+        The garbage collection `generation` cannot lower the number of a blob that was stored,
+        pinned or requested after that collection began.
+        """
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or row.where is Where.NOWHERE or row.replicas == replicas:
                 return False
+            if 0 < generation <= row.touched:
+                replicas = self._max_count(row.replicas, replicas)
             await self._commit(blob, row, msgspec.structs.replace(row, replicas=replicas))
-            return True
+            return replicas != row.replicas
 
     async def wait_for_changes(self) -> None:
         """Wait until all changes to blobs that are currently in progress are durable."""
@@ -576,7 +605,7 @@ class BlobStore:
             if row.role is Role.REPLICA and row.where is not Where.NOWHERE:
                 role = Role.REPLICA
             if row.where is not Where.NOWHERE:
-                replicas = row.replicas
+                replicas = self._max_count(row.replicas, replicas)
         if not pins.live:
             if new.where is Where.FILE:
                 await self._delete(file_path(blob))

@@ -164,7 +164,7 @@ class Blobs:
         began = asyncio.get_running_loop().time()
         with self._traffic.foreground():
             info = await storing
-        self._pinner.note_put(info.id, options.owner, began)
+        self._pinner.note_put(info.id, options.owner, began, options.replicas)
         return info
 
     async def put_bytes(

@@ -13,13 +13,17 @@ already pinned and leased it.
 An immediate collection ignores some leases (`collection/waivers.py`). It first waits for the tag
 writes of every storage node, and makes those nodes forget their recent uploads. Any other node
 hears of no collection, and so pins the blobs both before and after the commit.
+
+Pinning also reveals the blobs that have fewer copies than the default. If their new tag needs more,
+that is requested before the commit, in case this node crashes. It is requested again afterwards, in
+case the tag's attribute has changed in between.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
 from peerdisco_common.bounded import BoundedDict
@@ -30,10 +34,11 @@ from peerdisco_dht.blobs.identity import check_id, partition_of_blob
 from peerdisco_dht.blobs.keyed_locks import KeyedLocks
 from peerdisco_dht.blobs.messages import BATCH_MAX, Copy, PinRequest, Stored, StoredItems
 from peerdisco_dht.blobs.pins import pin
+from peerdisco_dht.blobs.replica_sets import USUAL, ReplicaSets
 from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.calls import Method, complete
 from peerdisco_dht.context import StorageContext
-from peerdisco_dht.errors import BadName, NoSuchBlob, Unavailable
+from peerdisco_dht.errors import BadName, NoSuchBlob, StorageError, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.layout.layout import Layout
@@ -51,12 +56,17 @@ REPLICATION_WAIT_S = 5.0
 RECENT_SHARE = 4
 """A recent upload replaces a pin only for `lease_s` divided by this, and at most for RECENT_S."""
 
+Scarce = Mapping[str, int]
+"""The blobs that have recorded fewer copies than the default, each with that number."""
+
 
 class Pinner:
     """Protects blobs from garbage collection, by recording a claim (pin) on each of their copies.
 
     Args:
         repair: Called with the ID of each local blob that turns out to have too few replicas.
+        request_copies: Requests the copies that a tag needs of some blobs. It receives the tag's
+            name, the number that the write requests for the tag, and the blobs.
     """
 
     def __init__(
@@ -65,12 +75,16 @@ class Pinner:
         blob_store: BlobStore,
         verifier: Verifier,
         repair: Callable[[str], None],
+        request_copies: Callable[[str, int, Scarce], Awaitable[None]],
     ) -> None:
+        self._request_copies = request_copies
+        self._encode_count = ReplicaSets(context.layouts).encode_count
         self._context = context
         self._repair = repair
         self._blob_store = blob_store
         self._verifier = verifier
-        self._recent: BoundedDict[tuple[str, str], float] = BoundedDict(RECENT_MAX)
+        self._recent: BoundedDict[tuple[str, str], tuple[float, int]] = BoundedDict(RECENT_MAX)
+        """The start time and the number of copies of the latest uploads, by blob and owner."""
         self._recent_s = min(RECENT_S, context.config.lease_s / RECENT_SHARE)
         self._forgot_at = -math.inf
         """An upload that began by this time of the event loop does not replace a pin."""
@@ -90,28 +104,43 @@ class Pinner:
 
     @asynccontextmanager
     async def writing(
-        self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
+        self,
+        entries: Sequence[Sequence[str]],
+        owner: str,
+        *,
+        tag: str,
+        replicas: int = USUAL,
+        missing_ok: bool = False,
     ) -> AsyncIterator[None]:
-        """Protect the blobs in `entries` while an `async with` block adds them to a tag."""
-        since = self._since
+        """Protect the blobs in `entries` while an `async with` block adds them to `tag`."""
+        before = (self._since, self._forgot_at)
         async with self._writes.hold(self._context.make_unique_name()):
-            await self.pin_urls(entries, owner, missing_ok=missing_ok)
+            scarce = await self.pin_urls(entries, owner, missing_ok=missing_ok)
+            if scarce:
+                await self._request_copies(tag, replicas, scarce)
             yield
-        if missing_ok or (self._is_storage_node and since == self._since):
+        if missing_ok:
             return
         try:
-            await self.pin_urls(entries, owner)
-        except (NoSuchBlob, Unavailable) as error:
+            if not self._is_storage_node or before != (self._since, self._forgot_at):
+                scarce = await self.pin_urls(entries, owner)
+            if scarce:
+                await self._request_copies(tag, replicas, scarce)
+        except StorageError as error:
             raise Unavailable(
                 f"the tag was written, but its blobs cannot be confirmed: {error}", unknown=True
             ) from error
 
+    def forget_uploads(self) -> None:
+        """Make tag writes pin all earlier uploads, because a collection may reduce their copies."""
+        self._forgot_at = asyncio.get_running_loop().time()
+
     async def finish_writes(self) -> None:
         """Wait for the tag writes in progress, and make later writes pin all earlier uploads."""
-        self._forgot_at = asyncio.get_running_loop().time()
+        self.forget_uploads()
         await self._writes.wait_for_holders()
 
-    def note_put(self, blob: str, owner: str, began: float) -> None:
+    def note_put(self, blob: str, owner: str, began: float, replicas: int | None = None) -> None:
         """Record that `owner` has just uploaded a blob.
 
         A new blob is safe from garbage collection for a while, so pinning it again can be skipped.
@@ -119,39 +148,42 @@ class Pinner:
         """
         if not self._is_storage_node:
             return
-        self._recent.put((blob, owner), began)
+        self._recent.put((blob, owner), (began, self._encode_count(replicas)))
         since = began - self._recent_s
-        while next(iter(self._recent.values())) < since:
+        while next(iter(self._recent.values()))[0] < since:
             self._recent.popitem(last=False)
 
     async def pin_urls(
         self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
-    ) -> None:
+    ) -> Scarce:
         """Protect every blob that the URLs in `entries` refer to. See `pin` for the errors."""
         blobs = [blob_id(url) for entry in entries for url in entry if url.startswith(BLOB)]
-        await self.pin(blobs, owner, missing_ok=missing_ok)
+        return await self.pin(blobs, owner, missing_ok=missing_ok)
 
-    async def pin(self, blobs: Sequence[str], owner: str, *, missing_ok: bool = False) -> None:
+    async def pin(self, blobs: Sequence[str], owner: str, *, missing_ok: bool = False) -> Scarce:
         """Protect `blobs` from deletion for `owner`, and wait until enough nodes confirm it.
 
         Raises NoSuchBlob if all nodes report that a blob is missing, and Unavailable if too few
         nodes respond. With `missing_ok`, a blob that no responding node has is skipped.
         """
         since = max(asyncio.get_running_loop().time() - self._recent_s, self._forgot_at)
-        wanted = [
-            check_id(blob)
-            for blob in dict.fromkeys(blobs)
-            if self._recent.get((blob, owner), since) <= since
-        ]
+        wanted = []
+        scarce: dict[str, int] = {}
+        for blob in dict.fromkeys(blobs):
+            began, replicas = self._recent.get((blob, owner), (since, USUAL))
+            if began <= since:
+                wanted.append(check_id(blob))
+            elif replicas != USUAL:
+                scarce[blob] = replicas
         if not wanted:
-            return
+            return scarce
         name = pin(owner, self._context.make_unique_name())
         for _ in range(EPOCH_CHANGES_MAX):
             try:
-                await self._pin(wanted, name, missing_ok=missing_ok)
+                await self._pin(wanted, name, scarce, missing_ok=missing_ok)
             except StaleEpoch:
                 continue
-            return
+            return scarce
         raise Unavailable("the storage layout changes too often; retry later")
 
     async def pin_existing(self, blobs: Sequence[str], owner: str) -> list[str]:
@@ -170,26 +202,29 @@ class Pinner:
             for blob, nodes in replica_sets.items()
         }
         name = pin(owner, self._context.make_unique_name())
+        scarce: dict[str, int] = {}
         try:
-            held, _ = await self._pin_on_nodes(live_replicas, name, lone_copy_counts=1)
+            held, _ = await self._pin_on_nodes(live_replicas, name, scarce)
         except StaleEpoch:
             return []
         pinned = [
             blob
             for blob, copies in held.items()
-            if copies >= min(QUORUM_COPIES, len(replica_sets[blob]))
+            if copies >= min(QUORUM_COPIES, len(replica_sets[blob])) and blob not in scarce
         ]
         for blob in pinned:
             self.note_put(blob, owner, began)
         return pinned
 
-    async def _pin(self, blobs: Sequence[str], name: str, *, missing_ok: bool) -> None:
+    async def _pin(
+        self, blobs: Sequence[str], name: str, scarce: dict[str, int], *, missing_ok: bool
+    ) -> None:
         replica_sets = {
             blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
         if not all(replica_sets.values()):
             raise Unavailable("this node has not received the storage layout yet")
-        held, _ = await self._pin_on_nodes(replica_sets, name)
+        held, _ = await self._pin_on_nodes(replica_sets, name, scarce)
         lacking = [
             blob
             for blob in blobs
@@ -206,8 +241,8 @@ class Pinner:
         while True:
             # The copies are verified too: if the others were collected, nothing could replace one
             # that is silently corrupt.
-            held, silent = await self._pin_on_nodes(blobs_by_node, name, read=True)
-            scarce = ""
+            held, silent = await self._pin_on_nodes(blobs_by_node, name, scarce, read=True)
+            last = ""
             for blob in lacking:
                 copies = held.get(blob, 0)
                 enough = min(QUORUM_COPIES, len(replica_sets[blob]))
@@ -225,12 +260,12 @@ class Pinner:
                     )
                 if not copies:
                     raise NoSuchBlob(blob)
-                scarce = blob
-            if not scarce or missing_ok:
+                last = blob
+            if not last or missing_ok:
                 return
             if loop.time() >= deadline:
                 raise Unavailable(
-                    f"only one replica of {scarce} is left; retry after the cluster has made "
+                    f"only one replica of {last} is left; retry after the cluster has made "
                     "another copy"
                 )
             await asyncio.sleep(self._context.config.retry_s)
@@ -239,14 +274,15 @@ class Pinner:
         self,
         nodes_by_blob: dict[str, tuple[NodeId, ...]],
         name: str,
+        scarce: dict[str, int],
         *,
         read: bool = False,
-        lone_copy_counts: int = QUORUM_COPIES,
     ) -> tuple[dict[str, int], list[NodeId]]:
         """Ask the given nodes to protect blobs from garbage collection.
 
         Returns the number of protected copies of each blob, and the nodes that did not respond. If
-        only one copy of a blob was requested, that copy is counted as `lone_copy_counts` copies.
+        only one copy of a blob was requested, that copy counts as a quorum. The blobs that have
+        recorded fewer copies than the default are added to `scarce`.
         """
         blobs_by_node: dict[NodeId, list[str]] = {}
         for blob, nodes in nodes_by_blob.items():
@@ -265,7 +301,9 @@ class Pinner:
                 silent.append(node)
                 continue
             for blob, replicas in response:
-                held[blob] = held.get(blob, 0) + (lone_copy_counts if replicas == 1 else 1)
+                held[blob] = held.get(blob, 0) + (QUORUM_COPIES if replicas == 1 else 1)
+                if self._encode_count(replicas) != USUAL:
+                    scarce[blob] = min(replicas, scarce.get(blob, replicas))
         return held, silent
 
     async def _pin_on_node(

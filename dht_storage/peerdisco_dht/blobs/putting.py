@@ -38,6 +38,7 @@ from peerdisco_dht.blobs.identity import (
 from peerdisco_dht.blobs.messages import Copy, Keep, Role, Stored
 from peerdisco_dht.blobs.moving import FileWanted, Moved, Piece, hash_file
 from peerdisco_dht.blobs.pins import Pins, pin
+from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.context import StorageContext
@@ -102,6 +103,7 @@ class Putter:
         self._sender = sender
         self._list_writable = list_writable
         self._repair = repair
+        self._encode_count = ReplicaSets(context.layouts).encode_count
         self._uploads = asyncio.Semaphore(UPLOADS_MAX)
         self._writing = asyncio.Semaphore(context.config.transfers_max)
 
@@ -157,9 +159,9 @@ class Putter:
             raise Unavailable("this node has not received the storage layout yet")
 
     async def _put_whole(self, data: bytes, options: PutOptions) -> BlobInfo:
-        whole = replace(
-            self._blob_store.whole_copy(data, self._make_pins(options)), vital=options.vital
-        )
+        replicas = self._encode_count(options.replicas)
+        whole = self._blob_store.whole_copy(data, self._make_pins(options), replicas)
+        whole = replace(whole, vital=options.vital)
         targets = self._choose_targets(whole.id, options)
         return await self._spread(whole.id, len(data), whole.pins, targets, whole)
 
@@ -197,9 +199,9 @@ class Putter:
         """
         pins = self._make_pins(options)
         targets = self._choose_targets(chunks.id, options)
-        _check_held(
-            await self._blob_store.keep_file(path, chunks, pins, self._choose_role(targets))
-        )
+        role = self._choose_role(targets)
+        replicas = self._encode_count(options.replicas)
+        _check_held(await self._blob_store.keep_file(path, chunks, pins, role, replicas=replicas))
         return pins, targets
 
     def _make_pins(self, options: PutOptions) -> Pins:

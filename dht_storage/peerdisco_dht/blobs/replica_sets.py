@@ -113,6 +113,14 @@ class ReplicaSets:
         replica_set = self._layouts.replica_set(partition_of_blob(blob))
         return node not in replica_set and peer in replica_set
 
+    def max_count(self, first: int, second: int) -> int:
+        """Return the request for more copies, or `first` if both mean the same number."""
+        return max(first, second, key=self.count)
+
+    def encode_count(self, replicas: int | None) -> int:
+        """Return what an upload records. Only a tag can request more than the default."""
+        return replicas if replicas and replicas < self.count(USUAL) else USUAL
+
     def count(self, replicas: int) -> int:
         """Return the number of copies to keep, given the requested number `replicas`.
 

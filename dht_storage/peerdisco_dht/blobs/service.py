@@ -136,11 +136,8 @@ class BlobService:
         try:
             if not await self._may_rely_on_copy(item):
                 return await self._refuse_if_full() or self._report_missing(item.id)
-            replicas = (
-                item.replicas
-                if self._replica_sets.should_adopt_count(self._context.me, peer, item.id)
-                else None
-            )
+            adopts = self._replica_sets.should_adopt_count(self._context.me, peer, item.id)
+            replicas = item.replicas if adopts or item.is_upload else None
             stored = await self._blob_store.hold(
                 item.id, item.pins, item.lease, replicas, is_upload=item.is_upload
             )

@@ -200,9 +200,13 @@ def _decide_extra_copy(row: BlobRow, generation: Generation, *, is_replicated: b
     """
     # A misplaced replica is left to repair, which moves it to the replica set. It must not be in
     # the trash, which repair skips. If it is garbage, the replica set will trash it again.
-    is_in_use = row.lease >= generation.began or row.touched >= generation.number
-    if row.role is not Role.CACHE or is_in_use:
-        return Decision(Verdict.KEEP, "a cached or displaced copy outside the replica set")
+    if row.role is not Role.CACHE:
+        return Decision(
+            Verdict.KEEP, "a surplus or displaced copy, which repair has yet to release"
+        )
+    if row.lease >= generation.began or row.touched >= generation.number:
+        reason = "a surplus or cached copy of a blob that was stored or tagged recently"
+        return Decision(Verdict.KEEP, reason)
     # This may be the last copy. Repair will restore the replicas from it.
     if not is_replicated:
         return Decision(Verdict.KEEP, "cached copy of a blob without replicas")

@@ -31,14 +31,22 @@ class Watch(Generic[T]):
 
     Args:
         select: Converts a key's content to what the view keeps, or returns None to omit the key.
+        observer: Called promptly for each loaded or changed key, with the key, what the view keeps
+            of it, and whether it exists.
 
     Attributes:
         is_complete: True once `load` has read the keys that were already on disk.
     """
 
     def __init__(
-        self, rows: AcceptorRows, router: Router, prefix: str, select: Callable[[bytes], T | None]
+        self,
+        rows: AcceptorRows,
+        router: Router,
+        prefix: str,
+        select: Callable[[bytes], T | None],
+        observer: Callable[[str, T | None, bool], None] | None = None,
     ) -> None:
+        self._observer = observer
         self.is_complete = False
         self._rows = rows
         self._router = router
@@ -52,11 +60,14 @@ class Watch(Generic[T]):
     @property
     def found(self) -> Mapping[str, T]:
         """A mapping from each watched key's name, without the prefix, to its selected data."""
+        self._load_changes()
+        return self._found
+
+    def _load_changes(self) -> None:
         changed = self._changed
         self._changed = {}
         for name in changed:
             self._load_row(name)
-        return self._found
 
     async def load(self) -> None:
         """Add the keys that are already on disk to the view, one page at a time."""
@@ -83,6 +94,8 @@ class Watch(Generic[T]):
 
     def _on_change(self, name: str) -> None:
         if name.startswith(self._prefix):
+            if self._observer is not None and not self._changed:
+                asyncio.get_running_loop().call_soon(self._load_changes)  # The write comes next.
             self._changed[name] = None
 
     def _load_row(self, name: str) -> None:
@@ -99,3 +112,5 @@ class Watch(Generic[T]):
             self._found.pop(key, None)
         else:
             self._found[key] = selected
+        if self._observer is not None:
+            self._observer(key, selected, value.data is not None)

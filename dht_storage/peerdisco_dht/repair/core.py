@@ -27,7 +27,16 @@ from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import RepairProgress
-from peerdisco_dht.repair.rules import UNKNOWN, Action, Check, Priority, Redundancy, Remedy, View
+from peerdisco_dht.repair.rules import (
+    UNKNOWN,
+    Action,
+    Check,
+    Priority,
+    Redundancy,
+    Remedy,
+    View,
+    is_at_risk,
+)
 
 RECORDS_MAX = 100_000
 """Maximum number of records of blobs that need repair. A greater risk displaces a lesser one."""
@@ -131,6 +140,16 @@ class RepairCore:
             self._put(blob, Record(Group(UNKNOWN, action, self._view_number)))
         elif action < self._derive_action(record.group):
             self._set_action(blob, action)
+
+    def expect_shortage(self, blob: str, copies: int, wanted: int, now: float) -> None:
+        """Check a blob that needs more copies than before, and report it as lacking until then."""
+        record = self._records.get(blob)
+        if copies < wanted and not (record and record.group.redundancy.is_lacking):
+            is_risky = is_at_risk(copies, wanted, self.view.tolerated)
+            redundancy = Redundancy(copies, is_lacking=True, is_at_risk=is_risky)
+            self._put(blob, Record(Group(redundancy, Action.CHECK, self._view_number), now))
+        else:
+            self.schedule(blob, Action.CHECK)
 
     def stop_waiting(self, blob: str) -> None:
         """Poll a waiting blob again, because its local copy has changed."""

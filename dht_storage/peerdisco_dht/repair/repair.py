@@ -155,6 +155,15 @@ class Repair:
         if self._context.layouts.layout.node(sender) is None:
             self.check_soon(blob, Action.CONFIRM)
 
+    def on_raised(self, blob: str, previous: int) -> None:
+        """Repair a blob that has recorded a higher number of copies than `previous`."""
+        if (row := self._blob_store.row(blob)) is not None:
+            copies = len(self._replica_sets.nodes(blob, previous))
+            wanted = len(self._list_replicas(blob, row))
+            self._core.expect_shortage(blob, copies, wanted, asyncio.get_running_loop().time())
+            self._recheck_due.set()
+            self.missing.news.set()
+
     def _on_stored(self, blob: str) -> None:
         if self._core.view.survives_several:
             self.check_soon(blob, Action.CONFIRM)

@@ -5,14 +5,17 @@ aside and reported to repair. An unreadable copy counts as missing until repair 
 position is saved periodically, so a pass continues after a restart. The next pass begins one period
 after the previous one began.
 
-A file that was set aside is deleted only when this node has a good copy again. Until then, it may
-be the best copy that is left.
+A file that was set aside is deleted only when it has been replaced, at the end of a pass. Until
+then, it may be the best copy that is left. The reported number of damaged copies does not wait for
+a pass, and includes those that a reader has found.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
+from contextlib import suppress
 
 import msgspec
 
@@ -20,10 +23,17 @@ from peerdisco_common.background import set_within
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.blobs.blob_store import SET_ASIDE, BlobStore
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList, is_id
-from peerdisco_dht.blobs.messages import Where
+from peerdisco_dht.blobs.messages import BATCH_MAX, Copy, Hold, Holds, Where
 from peerdisco_dht.blobs.moving import Steps
+from peerdisco_dht.blobs.pins import Pins
+from peerdisco_dht.blobs.replica_sets import ReplicaSets
+from peerdisco_dht.blobs.service import HOLD
+from peerdisco_dht.calls import complete
 from peerdisco_dht.context import StorageContext
+from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.pacing import Throttle
+from peerdisco_dht.ports import NodeId
+from peerdisco_dht.repair.excess import RECENTLY_READ_S
 
 logger = logging.getLogger(__name__)
 
@@ -32,6 +42,9 @@ PAGE_ROWS = 100
 SAVE_INTERVAL_S = 10.0
 CHECK_INTERVAL_S = 60.0
 """How often the wall clock is checked for whether a pass is due."""
+RECOUNT_S = 60.0
+"""How often the damaged copies are counted without any news, because an operator may delete one."""
+RECOUNT_PAUSE_S = 2.0
 
 
 class ScrubPass(Message, frozen=True, array_like=True):
@@ -62,7 +75,7 @@ class ScrubState(Message, frozen=True, array_like=True):
         after: The ID of the last blob that the current pass has checked.
         running: The current pass, or None between passes.
         last: The last finished pass.
-        aside: The number of corrupt copies that are kept because they have not been replaced yet.
+        aside: The number of corrupt or unreadable copies that have not been replaced yet.
     """
 
     since: float
@@ -81,7 +94,10 @@ class Scrub:
         self._throttle = throttle
         self._period_s = context.config.scrub_period_s
         self._asked = asyncio.Event()
+        self._recount_due = asyncio.Event()
         self.state = self._load()
+        blob_store.on_lost(lambda _: self._recount_due.set())
+        blob_store.on_stored(lambda _: self._recount_due.set() if self.state.aside else None)
 
     def ask(self) -> None:
         """Start verifying all blobs now, unless a pass is already running."""
@@ -100,6 +116,15 @@ class Scrub:
             except OSError as error:
                 logger.warning(f"event=scrub_interrupted error={error}")
                 await asyncio.sleep(CHECK_INTERVAL_S)
+
+    async def count_damage(self) -> None:
+        """Keep the number of damaged copies current, until cancelled."""
+        while True:
+            self._recount_due.clear()
+            with suppress(OSError):  # The probes report a disk that fails.
+                await self._recount()
+            await set_within(self._recount_due, RECOUNT_S)
+            await asyncio.sleep(RECOUNT_PAUSE_S)
 
     async def _wait_until_due(self) -> None:
         while self.state.running is None and not self._is_due():
@@ -167,17 +192,51 @@ class Scrub:
         return None
 
     async def _delete_replaced_copies(self) -> None:
-        """Delete the corrupt copies that were set aside, if this node has a good copy again."""
-        aside = 0
-        for blob in await self._context.disk.list(SET_ASIDE):
-            if not (is_id(blob) and self._blob_store.has_good(blob)):
-                aside += 1
-                continue
+        """Delete the corrupt copies that were set aside, and have been replaced since."""
+        for blob in await self._recount():
             try:
                 await self._context.disk.remove(f"{SET_ASIDE}/{blob}")
             except OSError as error:  # the next pass tries again
                 logger.warning(f"event=remove_failed blob={blob} {error=}")
-        self._update_state(aside=aside)
+
+    async def _recount(self) -> list[str]:
+        """Count the damaged copies, and return those that were set aside and are replaced."""
+        aside = await self._context.disk.list(SET_ASIDE)
+        unneeded = await self._find_unneeded([*filter(is_id, aside)])
+        replaced = [
+            blob
+            for blob in aside
+            if is_id(blob) and (blob in unneeded or self._blob_store.has_good(blob))
+        ]
+        self._update_state(aside=len({*aside, *self._blob_store.list_suspects()}) - len(replaced))
+        return replaced
+
+    async def _find_unneeded(self, blobs: Sequence[str]) -> set[str]:
+        """Return the blobs that this node need not store, and whose first replica is intact.
+
+        Nothing replaces the damaged copy of such a blob, which was a cache or has moved.
+        """
+        me = self._context.me
+        sets = ReplicaSets(self._context.layouts)
+        holds: dict[NodeId, list[Hold]] = {}
+        for blob in blobs:
+            first = sets.nodes(blob, 1)
+            if first and first != (me,) and not self._blob_store.holds(blob):
+                holds.setdefault(first[0], []).append(
+                    Hold(blob, Pins(), read_within_s=RECENTLY_READ_S)
+                )
+
+        async def ask(node: NodeId) -> list[str]:
+            some = tuple(holds[node][:BATCH_MAX])
+            reply = await self._context.call(node, HOLD, Holds(some))
+            return [
+                hold.id
+                for hold, stored in zip(some, complete(node, reply.items, some), strict=True)
+                if stored.copy is Copy.HELD and me not in sets.nodes(hold.id, stored.replicas)
+            ]
+
+        responses = (await ask_all(list(holds), ask)).values()
+        return {blob for found in responses if isinstance(found, list) for blob in found}
 
     def _count(
         self, *, blobs: int = 0, size: int = 0, corrupt: int = 0, unreadable: int = 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
 from peerdisco_dht.blobs.pins import TAG_OWNER
@@ -140,15 +140,17 @@ class VersionedTags(Tags):
             NoSuchVersion: The version is not kept.
             Conflict: The tag's version is not `if_version`, or the tag has changed concurrently.
         """
-        async with self._pinner.writing((), TAG_OWNER):  # Each plan pins its own entries.
+        async with AsyncExitStack() as pins:  # Each plan pins its own entries.
             try:
                 if version is not None and if_version is None:
                     for _ in range(REVERT_TRIES_MAX - 1):
                         with suppress(Conflict):
-                            action = await self._plan_revert(name, version, None, caller, admit)
+                            action = await self._plan_revert(
+                                name, version, None, caller, admit, pins
+                            )
                             return await self._write(name, action, op_id)
                         await asyncio.sleep(self._context.rng.uniform(0, RACE_PAUSE_S))
-                action = await self._plan_revert(name, version, if_version, caller, admit)
+                action = await self._plan_revert(name, version, if_version, caller, admit, pins)
             except (Conflict, Denied, NoSuchTag, NoSuchVersion, OverQuota):
                 # This may be the retry of a revert that was applied. The register answers a retry
                 # from memory, and otherwise refuses this action, since no tag has version 0.
@@ -178,6 +180,7 @@ class VersionedTags(Tags):
         if_version: int | None,
         caller: Caller,
         admit: Admit | None,
+        pins: AsyncExitStack,
     ) -> Revert:
         current, head = await self._read_head(name)
         _check_reader(name, head, caller)
@@ -193,7 +196,7 @@ class VersionedTags(Tags):
         if admit is not None:
             await admit(entries)
         # The version may be released before the revert commits, so its blobs need pins.
-        await self._pinner.pin_urls(entries, TAG_OWNER)
+        await pins.enter_async_context(self._pinner.writing(entries, TAG_OWNER, tag=name))
         comparison = await self._compare(head, current, entries)
         items = await self._store_items(entries)
         claim = self._make_claim(caller)

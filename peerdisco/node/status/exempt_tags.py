@@ -1,6 +1,6 @@
 """Announces the tags that are less fault tolerant than the rest of the cluster's data.
 
-Such a tag has asked for only one or two replicas, or has already lost a blob. Each node announces a
+Such a tag has asked for fewer replicas, or has already lost a blob. Each node announces a
 few tags of each kind by gossip, so that `peerdisco status` can name them.
 """
 
@@ -18,7 +18,8 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Layout, Storage
 from peerdisco_gossip import Member, Membership
 
-# These are keys in the gossip metadata, for tags with one replica, two replicas or a lost blob.
+# These are keys in the gossip metadata, for tags with one replica, with more than one but
+# fewer than the default, and with a lost blob.
 SINGLE = "single"
 DOUBLE = "double"
 LOST = "lost"
@@ -46,9 +47,9 @@ class Losses(Message, frozen=True, array_like=True):
 async def announce_exempt_tags(storage: Storage, membership: Membership) -> None:
     """Keep gossiping the names of a few tags that lack the usual fault tolerance, until cancelled.
 
-    Such a tag has requested only one or two replicas, or has already lost a blob.
+    Such a tag has requested fewer replicas than the default, or has already lost a blob.
     """
-    tags = storage.few_copies
+    tags = storage.tag_settings
     announced: dict[str, list[str] | Losses] = {}
 
     def announce(key: str, value: list[str] | Losses) -> None:
@@ -64,8 +65,8 @@ async def announce_exempt_tags(storage: Storage, membership: Membership) -> None
             lost = [f"{blob} in {_shorten(tag)}" for tag, blob in findings.found[:LOST_MAX]]
         announce(LOSSES, [] if losses == Losses() else losses)
         announce(LOST, lost)
-        for key, copies in ((SINGLE, 1), (DOUBLE, 2)):
-            matching = (tag for tag, wanted in tags.found.items() if wanted == copies)
+        for key, copies in ((SINGLE, range(1, 2)), (DOUBLE, range(2, storage.layout.replicas))):
+            matching = (tag for tag, settings in tags.found.items() if settings.promised in copies)
             names = nsmallest(NAMES_MAX, matching)
             announce(key, [*map(_shorten, names)])
             if number % REFRESH_EVERY == 0:

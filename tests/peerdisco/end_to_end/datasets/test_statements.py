@@ -199,7 +199,7 @@ def test_decimals_that_duckdb_cannot_decode_waste_no_job(cluster, tmp_path, capf
     parquet.write_table(prices, tmp_path / "a.parquet", **split)
     total = read(f"{tmp_path.as_uri()}/a.parquet", peer=cluster).group_by().agg(x="sum(price)")
     assert "BYTE_STREAM_SPLIT" in total.explain()
-    assert list(total.rows()) == [(150_000,)]
+    assert list(total.collect().rows()) == [(150_000,)]
     assert GIVES_WAY not in capfd.readouterr().err
 
 
