@@ -250,3 +250,10 @@ def compare(progress, copies, counted):
         assert progress.lacking_copies == min(lacking, default=0)
         assert progress.fewest == min(at_risk, default=0)
         assert [copies[blob] for blob in progress.scarce] == at_risk[:3]
+
+
+def test_a_fault_causes_one_scan_and_its_end_makes_the_faulty_node_scan():
+    core = RepairCore(make_view())
+    faulty = [("b",), ("b",), (), ("a",), ()]
+    scans = [core.observe(make_view(faulty=nodes), now) for now, nodes in enumerate(faulty)]
+    assert scans == [True, False, False, True, True]

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.quick
 ARRIVING = Stored(Copy.MISSING, arriving=True)
 TRASHED = Stored(Copy.HELD, trashed=True)
 MISPLACED = {"replicas": "bcd", "b": HELD, "c": HELD}
+BYPASS = {"is_leaving": True, "faulty": ("d",), "usable_count": 3}
 RULES = {
     "complete": ({}, {"b": HELD, "c": HELD}, Remedy.NONE, Action.DONE),
     "dead replica": ({"down": "c"}, {"b": HELD}, Remedy.NONE, Action.WAIT),
@@ -37,6 +38,15 @@ RULES = {
         Remedy.GIVE_UP,
         Action.DONE,
     ),
+    "misplaced, faulty": ({"faulty": ("d",)}, MISPLACED, Remedy.NONE, Action.POLL),
+    "leaving, faulty": (BYPASS, {**MISPLACED, "d": MISSING}, Remedy.SEND_TO_STAND_INS, Action.POLL),
+    "leaving, bypassed": (BYPASS, {**MISPLACED, "stand_ins": "e"}, Remedy.GIVE_UP, Action.POLL),
+    "leaving, faulty but needed": (
+        {**BYPASS, "usable_count": 2},
+        {**MISPLACED, "d": MISSING},
+        Remedy.NOTIFY_SENDER,
+        Action.TAKE_OVER,
+    ),
     "garbage": (
         {},
         {"replicas": "bcd", "b": TRASHED, "c": MISSING, "d": TRASHED},
@@ -57,6 +67,12 @@ def test_the_remedy_and_the_next_action(view, responses, remedy, action):
     check = make_check(make_view(**view), **responses)
     assert remedy is check.choose_remedy()
     assert action is check.choose_action(remedy, check.assess())
+
+
+@pytest.mark.parametrize(("faulty", "usable"), ["ab", "ba"])
+def test_a_faulty_holder_neither_sends_nor_counts_a_blob(faulty, usable):
+    check = make_check(make_view(faulty=(faulty,)), b=HELD, c=MISSING)
+    assert usable == check.choose_sender() == check.choose_counter()
 
 
 def test_a_blob_does_not_wait_while_a_stand_in_is_silent():

@@ -155,6 +155,23 @@ async def test_an_idle_leader_steps_down_if_only_its_datagrams_arrive(make_net, 
         assert 2 == await (await net.leader(groups)).propose(b"y", timeout=9)
 
 
+async def test_a_first_candidate_whose_disk_hangs_does_not_keep_the_group(make_net):
+    """Regression: it won with the votes of the others, and could never send them an entry."""
+    net = make_net()
+    async with net.running("abc"):
+        net.stores["a"].commit = lambda _writes: asyncio.Event().wait()
+        create = {
+            name: net.nodes[name].create(
+                "g", "abc", net.machine(name), campaign=name == "a", candidate="a"
+            )
+            for name in "abc"
+        }
+        hanging = asyncio.ensure_future(create.pop("a"))
+        groups = dict(zip(create, await asyncio.gather(*create.values()), strict=True))
+        assert 1 == await (await net.leader(groups)).propose(b"x", timeout=9)
+        hanging.cancel()
+
+
 async def test_a_leader_outlasts_the_blocked_link_of_one_follower(make_net):
     net = make_net(election_timeout=1.0)
     async with net.running("abc"):

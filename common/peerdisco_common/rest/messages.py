@@ -194,7 +194,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         replicas: The number of copies that the cluster is configured to keep.
         epoch: The version number of the layout (the list of storage nodes), or 0 while there is
             none.
-        ready: Whether the node has joined and has received the layout.
+        ready: Whether the node has received the layout, and does not send its clients to other
+            nodes because it is faulty.
         reason: Why the node is not ready; empty if it is.
         stuck: The Raft groups that have lost their majority, according to any living node.
         awaited: Names of unresponsive nodes without which some tags are unavailable.
@@ -321,7 +322,8 @@ class ClusterView(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/status`.
 
     Attributes:
-        faulty: How many of the `alive` nodes cannot do their work.
+        slots: The slots of the live nodes that are not faulty.
+        faulty: How many of the `alive` nodes cannot do their work, except for ephemeral nodes.
     """
 
     facts: ClusterFacts

@@ -1,7 +1,7 @@
 """`LostBlobs`: reports the blobs that tags reference, but that no responding node has.
 
-Repair starts from existing copies, so it cannot notice a blob that has none. The first live node of
-the layout therefore reads all tags, and counts the copies of their blobs. It does so when several
+Repair starts from existing copies, so it cannot notice a blob that has none. The first usable
+storage node therefore reads all tags, and counts the copies of their blobs. It does so when several
 nodes are down at once, when a node is given up, and when a node finds no replacement for a copy. A
 register stores the results, and whether a search is unfinished, so that another node can take over.
 """

@@ -97,6 +97,8 @@ DISCOVERY_TIMEOUT_S = 5.0
 PEERS_MAX = 64
 LISTING_NODES_MAX = 3
 """How many nodes are asked for a listing until one of them returns a complete one."""
+DETOURS_MAX = 3
+"""A faulty node is used after this many other nodes have turned out to be unreachable."""
 STAY_S = 60.0
 """How long a session stays with a faulty node after no other node has served a request."""
 IDLE_CONNECTIONS_MAX = 8
@@ -323,7 +325,8 @@ class Session:
             wrong_cluster = busy = lasting = faulty = None
             for address in self._iterate_addresses():
                 remaining_s = deadline - time.monotonic()
-                if remaining_s <= 0 and (failures or busy):
+                is_late = remaining_s <= 0 and (failures or busy)
+                if is_late or (faulty and len(failures) >= DETOURS_MAX):
                     break
                 timeout_s = min(request.timeout_s, max(remaining_s, TIMEOUT_MIN_S))
                 try:
@@ -374,9 +377,8 @@ class Session:
                 if now >= deadline and any(
                     isinstance(failure, TimeoutError) for failure in failures.values()
                 ):
-                    raise Unavailable(
-                        f"no response within {request.total_timeout_s:.3g} s ({reason})"
-                    )
+                    limit_s = request.total_timeout_s
+                    raise Unavailable(f"no response within {limit_s:.3g} s ({reason})")
                 raise wrong_cluster or _make_no_cluster(self.target, reason, failures)
             if _StaleConnection in kinds:
                 # Other threads may return more dead connections to the pool.

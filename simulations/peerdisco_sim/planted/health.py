@@ -113,7 +113,7 @@ def faulty_node_keeps_schedules() -> None:
     put(ClusterMembers, "choose_performer", _choose_first_live)
 
 
-@bug("V6 no progress", schedule=partial(_blocked, target="any"))
+@bug("V6 no progress", schedule=partial(_blocked, target="any", nodes=9))
 def faulty_node_keeps_handover() -> None:
     """Plant a bug that lets the first live replica move a partition."""
     put(PermanentMembers, "choose_performer", _choose_first_live)

@@ -378,6 +378,8 @@ def test_the_at_shorthand_is_refused_when_the_job_list_is_incomplete(run, tmp_pa
             result = run("job", "purge", newest)
             assert result.exit_code == 1
             assert "use its full name" in result.output
+        listed = run("job", "list")
+        assert (listed.exit_code, name in listed.output) == (1, True)
     unset = run("job", "purge", "@?")
     assert unset.exit_code == 2
     assert "@?TEXT" in unset.output

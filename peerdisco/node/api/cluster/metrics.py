@@ -130,7 +130,7 @@ def _collect_cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iter
     )
     yield _build_metric("lasting_members", "Permanent nodes that have not left.", permanent)
     faulty = sum(member.state is MemberState.ALIVE and bool(member.fault) for member in members)
-    yield _build_metric("faulty_members", "Live nodes whose disk or TCP does not work.", faulty)
+    yield _build_metric("faulty_members", "Live nodes whose disk or network does not work.", faulty)
     yield _build_labelled_metric(
         "level",
         "verdict",

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import socket
 import threading
-from contextlib import contextmanager
+import urllib.error
+import urllib.request
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import msgspec
@@ -17,7 +19,9 @@ from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import PEERS_MAX, Session
 from peerdisco.node.api.cluster.cluster import ClusterApi
 from peerdisco.node.api.storage.tags import TagsApi
-from peerdisco_common.rest.messages import OPERATION_HEADER, MemberList
+from peerdisco.node.status.usable import Faults
+from peerdisco_common.rest.messages import OPERATION_HEADER, MemberList, TagPage
+from peerdisco_dht.layout.layout import Placement
 from tests.whole_node import Listeners
 
 
@@ -221,3 +225,41 @@ def test_a_request_with_a_truncated_response_is_repeated():
         assert Cluster(session).append("t", [["raw://x"]]).version == 7
         assert len(operations) == 3
         assert len(set(operations)) == 1
+
+
+@pytest.fixture
+def faulty(nodes, monkeypatch):
+    """Makes the first node send its clients elsewhere."""
+    node = nodes[0].node
+    monkeypatch.setattr(Faults, "find", lambda _: {node.identity.node_id: "a false alarm"})
+    monkeypatch.setattr(Placement, "survives", lambda *_: True)
+
+
+@pytest.mark.ci
+@pytest.mark.usefixtures("faulty")
+def test_a_faulty_node_sends_a_client_to_a_node_that_it_did_not_know(cluster, addresses):
+    cluster.put_blob(bytes(5 << 20))
+    assert cluster.status().facts.name == "node-b"
+    with closing(Session(parse_target(addresses[0]))) as session:
+        assert "a false alarm" in Cluster(session).status().facts.reason
+        with pytest.raises(urllib.error.HTTPError, match="503") as refusal:
+            urllib.request.urlopen(f"http://{addresses[0]}/readyz")
+        refusal.value.close()
+
+
+@pytest.mark.ci
+@pytest.mark.usefixtures("faulty")
+def test_a_faulty_node_serves_a_client_that_reaches_no_other_node(servers):
+    servers.stop(1)
+    with closing(Session(parse_target(servers.addresses[0]))) as session:
+        assert Cluster(session).put_blob(b"stored").size == 6
+
+
+@pytest.mark.ci
+def test_an_incomplete_listing_is_repeated_on_another_node(cluster, nodes, monkeypatch):
+    async def lose_all(*_, **__):
+        return TagPage(names=(), missing=4096)
+
+    cluster.append("orders", [["raw://1"]])
+    monkeypatch.setattr(nodes[0].node.api.tags, "list", lose_all)
+    assert cluster.tags().names == ("orders",)

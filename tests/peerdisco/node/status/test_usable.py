@@ -1,0 +1,189 @@
+"""A faulty node loses its duties and its clients, and a false alarm stops nothing."""
+
+import pytest
+from msgspec.structs import replace
+
+from peerdisco.node.status import faults
+from peerdisco.node.status.facts import FACTS_KEY, facts_of
+from peerdisco.node.status.faults import Findings
+from peerdisco_common.codec import encode
+from peerdisco_dht import NodeState, SetState
+from peerdisco_sim.campaign.execute import execute
+from peerdisco_sim.campaign.swarm import RARE_SCANS, with_lasting_fault
+from peerdisco_sim.run.daemon import PEER_PORT
+from peerdisco_sim.run.faults import NODE_FAULTS
+from peerdisco_sim.run.schedule import Fault, Place, Schedule, WorkloadSpec
+from peerdisco_sim.world.machine import disk_of
+from peerdisco_sim.world.world import World
+from tests.peerdisco.node.recovery.disasters import Disasters
+
+
+class Site(Disasters):
+    def __init__(self, world, names):
+        super().__init__(world, names, RARE_SCANS)
+        world.run_for(5.0)
+        self.order = [self.ready.names[node.id] for node in self.node("a").storage.layout.nodes]
+
+    def announce(self, name, key, value):
+        async def announce():
+            self.node(name).membership.set_metadata(key, encode(value))
+
+        self.do(name, announce())
+        self.world.run_for(2.0)
+
+    def blame(self, *names):
+        for name in names:
+            self.announce(name, faults.KEY, Findings(own="a false alarm"))
+
+    def block(self, name, rules):
+        for other in set(self.cluster.names) - {name}:
+            link = self.cluster.node(name).ip, self.cluster.node(other).ip
+            rules.update([link, link[::-1]])
+
+    def list_performers(self):
+        return [
+            name for name in self.cluster.running if self.node(name).storage.collector.is_first()
+        ]
+
+    def list_unready(self):
+        return [name for name in self.cluster.running if not self.status(name).facts.ready]
+
+
+@pytest.fixture
+def site(request):
+    with World(7) as world:
+        yield Site(world, getattr(request, "param", "abc"))
+        assert not world.failures
+
+
+@pytest.mark.ci
+def test_a_blocked_node_loses_its_duty_and_its_clients_until_the_fault_ends(site):
+    first, second, _ = site.order
+    site.do(first, site.node(first).storage.blobs.put_bytes(b"stored three times"))
+    site.world.run_for(1.0)
+    site.block(first, site.world.network.tcp_cuts)
+    site.world.run_for(25.0)
+    assert (site.list_performers(), site.list_unready()) == ([second], [first])
+    assert site.status(second).facts.copies == 2, "the blocked node finds only its own copy"
+    site.world.network.tcp_cuts.clear()
+    site.world.run_for(25.0)
+    assert (site.list_performers(), site.list_unready()) == ([first], [])
+    assert site.status(second).verdict.can_lose == 1
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("site", "blamed", "dead"),
+    [("ab", [0], []), ("abc", [0], [2]), ("abc", [0, 1], []), ("abc", [0, 1, 2], [])],
+    indirect=["site"],
+)
+def test_a_false_alarm_stops_nothing_if_the_blamed_node_is_needed(site, blamed, dead):
+    site.stop([site.order[index] for index in dead])
+    site.world.run_for(10.0)
+    site.blame(*(site.order[index] for index in blamed))
+    assert len(site.list_performers()) == 1
+    assert not site.list_unready()
+    for name in site.cluster.running:
+        site.write(name, name)
+        site.do(name, site.node(name).storage.blobs.put_bytes(name.encode()))
+        assert site.read(site.order[1]) == name
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("old", "performer"), [([0], 0), ([1], 2), ([1, 2], 0)])
+def test_a_duty_neither_leaves_nor_reaches_a_node_of_the_last_release(site, old, performer):
+    """Such a node performs a duty if and only if it is the first live node."""
+    for name in (site.order[index] for index in old):
+        node = site.node(name)
+        facts = facts_of(node.membership.member(node.identity.node_id).metadata[FACTS_KEY])
+        site.announce(name, FACTS_KEY, replace(facts, wire=(facts.wire[0], 10)))
+    site.blame(site.order[0])
+    assert site.list_performers() == [site.order[performer]]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [
+        ({"read_only_folder": "dht"}, "its folder dht/blobs refuses writes: Read-only file system"),
+        (
+            {"create_error": 28},
+            "its disk refuses writes: No space left on device; check the inodes",
+        ),
+        ({"create_error": 122}, "its disk refuses writes: Disk quota exceeded"),
+    ],
+)
+def test_the_status_names_what_refuses_writes(site, fault, cause):
+    for name, value in fault.items():
+        setattr(disk_of(site.cluster.node("c")).faults, name, value)
+    site.world.run_for(17.0)
+    assert f"(c: {cause}" in site.status("a").verdict.headline
+
+
+@pytest.mark.ci
+def test_blocked_udp_is_named_and_makes_no_other_node_flap(site):
+    site.block("c", site.world.network.udp_cuts)
+    site.world.run_for(30.0)
+    for _ in range(20):
+        site.world.run_for(0.5)
+        status = site.status("a")
+        assert "(c: " in status.verdict.headline
+        assert " over UDP" in status.verdict.headline
+        assert status.alive >= 2
+    assert len(site.list_performers()) == 1
+
+
+@pytest.mark.ci
+def test_a_blocked_ephemeral_node_blames_only_itself_and_its_slots_do_not_count(site):
+    seeds = ((site.cluster.node("a").ip, PEER_PORT),)
+    site.cluster.start("e", seeds, site.ready, RARE_SCANS, Place(stores=False, ephemeral=True))
+    site.world.run_for(5.0)
+    slots = site.status("a").slots
+    site.block("e", site.world.network.tcp_cuts)
+    site.world.run_for(40.0)
+    status = site.status("a")
+    assert (status.slots, status.faulty, status.verdict.can_lose) == (slots - 2, 0, 1)
+    assert "Faulty among them: e: it cannot reach" in status.verdict.detail
+
+
+def test_a_drain_that_is_stuck_is_mentioned_beside_the_faulty_node():
+    with World(7) as world:
+        site = Site(world, "abcd")
+        for number in range(10):
+            site.do("d", site.node("d").storage.blobs.put_bytes(bytes([number])))
+        site.block("c", world.network.tcp_cuts)
+        world.run_for(20.0)
+        drain = SetState(site.node("d").identity.node_id, NodeState.DRAINING)
+        assert not site.do("a", site.node("a").layout_group.change(drain))
+        world.run_for(30.0)
+        assert "data is still moving off d" in site.status("a").verdict.detail
+
+
+def test_jobs_finish_while_an_overloaded_disk_raises_the_alarm():
+    slow = Fault(2.0, "disk_slow", "n1", {"for_s": 100.0, "factor": 2500.0})
+    work = (WorkloadSpec("wordcount", {"pause_s": 8.0}),)
+    outcome = execute(
+        Schedule(
+            seed=1, nodes=3, duration_s=100.0, faults=(slow,), workloads=work, checkers=("jobs",)
+        )
+    )
+    assert not outcome.failures
+    assert any("node_faulty" in event.detail for event in outcome.events)
+    assert any(60 < event.at < 100 and event.detail.endswith(": ready") for event in outcome.events)
+
+
+@pytest.mark.ci("tcp_blocked-performer", "disk_stalled-worker")
+@pytest.mark.parametrize("target", ["performer", "coordinator", "worker"])
+@pytest.mark.parametrize("kind", NODE_FAULTS)
+def test_all_duties_are_done_while_a_node_is_faulty(kind, target):
+    outcome = execute(with_lasting_fault(1, nodes=3, kind=kind, target=target))
+    assert not outcome.failures
+    assert outcome.fired[kind]
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_a_blocked_coordinator_loses_its_job_among_nine_nodes(seed):
+    blocked = with_lasting_fault(
+        seed, nodes=9, kind="tcp_blocked", target="coordinator", what="all"
+    )
+    assert not execute(blocked).failures
