@@ -5,7 +5,6 @@ import random
 from contextlib import suppress
 from dataclasses import replace
 
-import msgspec
 import pytest
 
 from peerdisco_dht import TAG_OWNER, Denied, NoSuchBlob, StorageError, Unavailable
@@ -13,7 +12,6 @@ from peerdisco_dht.blobs.messages import Verdict
 from peerdisco_dht.blobs.pinning import Pinner
 from peerdisco_dht.blobs.pins import LIVE_MAX
 from peerdisco_dht.collection.marker import Marker
-from peerdisco_dht.collection.participant import BEGIN
 from peerdisco_dht.tags.tags import Tags
 from peerdisco_dht.tags.tokens import Caller
 from tests.dht_storage.collecting import collect, disturb, node, with_calendar
@@ -151,23 +149,6 @@ async def test_a_node_that_missed_the_deletion_is_required_and_catches_up(cluste
     await asyncio.sleep(2 * PATIENT.repair_interval_s)
     await free(cluster)
     assert not cluster.replicas(blob)
-
-
-@in_cluster(3, config=PATIENT)
-async def test_a_node_of_an_earlier_release_stops_the_collection(cluster):
-    blob = await push(cluster[0], "mistake")
-    await remove(cluster, "mistake")
-    collector = cluster[0].storage.collector
-    call = collector._call
-
-    async def call_earlier(peer, method, request):
-        if method is BEGIN and peer == cluster[2].id:
-            request = msgspec.structs.replace(request, now=False)
-        return await call(peer, method, request)
-
-    collector._call = call_earlier
-    assert "before 0.8.0" in (await collector.collect(now=True)).failed
-    assert len(cluster.replicas(blob)) == 3
 
 
 @pytest.mark.ci

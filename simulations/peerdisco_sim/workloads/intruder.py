@@ -31,7 +31,7 @@ from peerdisco_sim.world.node import SimNode
 DEFAULTS: Mapping[str, Value] = {"pause_s": 0.4, "datagrams": 20}
 RECORDED_MAX = 300
 FOREIGN = ClusterSecret(b"\xff" * 32)
-METHODS = ("gossip/exchange", "dht/register/accept", "job/form", "job/kill", "layout/get", "none")
+METHODS = ("gossip/exchange", "dht/register/accept", "job/join", "job/kill", "layout/get", "none")
 DATAGRAM_BYTES_MAX = 1500
 
 

@@ -18,7 +18,6 @@ import pytest
 from click.testing import Result
 
 from peerdisco.cli.ddfs import ddfs
-from peerdisco.client.transport.session import Session
 from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco_common.rest.messages import TagView
 
@@ -445,18 +444,3 @@ def test_an_attribute_goes_into_a_pipe_with_its_colours(run):
     run("ddfs", "setattr", "coloured", "note", "\x1b[1ma\tb")
     assert "\x1b[1ma\tb\n" == run("ddfs", "getattr", "coloured", "note").stdout
     assert "note\t\x1b[1ma\\tb\n" == run("ddfs", "attrs", "coloured").stdout
-
-
-@pytest.mark.ci
-def test_listing_lost_files_on_an_older_node_says_to_upgrade(run, monkeypatch):
-    call = Session.call
-
-    def call_older_node(self, method, path, *arguments, **options):
-        """Ask for a route that the node does not have, as an older node lacks the real one."""
-        return call(self, method, path.replace("lost", "unknown"), *arguments, **options)
-
-    assert run("ddfs", "ls", "--lost").exit_code == 0
-    monkeypatch.setattr(Session, "call", call_older_node)
-    result = run("ddfs", "ls", "--lost")
-    assert result.exit_code == 1
-    assert "--lost needs a node with peerdisco 0.9.0 or later. Upgrade the node" in result.output

@@ -28,7 +28,6 @@ from peerdisco.node.status.facts import CLOCK_KEY, NodeClock
 from peerdisco.node.status.retention_warning import RetentionWarning
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB_TAG
-from peerdisco_webui import make_app
 from tests.whole_node import WholeNode, two_nodes
 
 DAY_S = 86400
@@ -216,25 +215,6 @@ def test_an_empty_name_is_refused_before_anything_changes(run, jobs, command):
     assert len(others) == len(jobs.names())
 
 
-@pytest.mark.ci
-@pytest.mark.usefixtures("mixed")
-def test_filters_hold_on_a_node_that_ignores_them(run, jobs, monkeypatch):
-    """Regression: an older node ignored the filters, so all jobs would have been purged."""
-    whole = JobsApi.list
-
-    async def earlier(api, *, prefix, after, limit, **_):
-        page = await whole(api, prefix=prefix, after=after, limit=limit)
-        rows = tuple(msgspec.structs.replace(job, outcome=None) for job in page.jobs)
-        return msgspec.structs.replace(page, jobs=rows)
-
-    monkeypatch.setattr(JobsApi, "list", earlier)
-    assert "cannot tell failed jobs from killed" in run("job", "purge", "--state", "failed").stderr
-    done = run("job", "purge", "--state", "dead", "--owner", "bob")
-    assert ["etl-bad"] == plain(done)
-    assert "earlier release" in done.stderr
-    assert ["etl-busy", "etl-good", "stopped"] == jobs.names()
-
-
 @pytest.mark.quick
 def test_retention_is_off_until_set_and_keeps_what_was_saved(run, jobs, nodes, monkeypatch, caplog):
     saved, tagged = jobs.ready("saved", save=True), jobs.ready("tagged")
@@ -399,7 +379,7 @@ def test_a_job_that_is_being_submitted_holds_up_no_purge(run, jobs, monkeypatch)
 
 
 @pytest.mark.ci
-def test_jobs_are_purged_together_or_one_by_one_by_an_earlier_release(jobs):
+def test_jobs_are_purged_together(jobs):
     names = [jobs.ready(name) for name in ("one", "two", "three")]
     jobs.cluster.append(f"disco:job:oob:{names[0]}", [["raw://a"]])
     jobs.cluster.purge_all([*names[:2], names[0], *(f"unknown@1:2:{n}" for n in range(70))])
@@ -407,12 +387,6 @@ def test_jobs_are_purged_together_or_one_by_one_by_an_earlier_release(jobs):
         jobs.cluster.purge_all(names[2])
     assert ["three"] == jobs.names()
     assert (f"disco:job:{names[2]}",) == jobs.cluster.tags(prefix="disco:").names
-    api = jobs.node.node.api
-    routes = tuple(route for route in api.routes() if route.path != "/api/v1/purges")
-    earlier = jobs.node.do(make_app, api, routes, wall_time=time.time, logins=api.tokens.logins)
-    with jobs.node.serving(earlier) as address:
-        connect(address).purge_all(names)
-    assert [] == jobs.names()
 
 
 @pytest.mark.quick

@@ -10,10 +10,7 @@ import pytest
 from pyarrow import parquet
 
 import peerdisco
-from peerdisco.dataset.execution import job_arguments, ranges, running
-from peerdisco.dataset.execution.planning import Choices, plan_query
-from peerdisco.dataset.plan.nodes import walk
-from peerdisco.dataset.plan.sorting import SortByColumns
+from peerdisco.dataset.execution import job_arguments, ranges
 
 NAN, INF = float("nan"), float("inf")
 DAY = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
@@ -122,17 +119,6 @@ def test_equal_keys_are_spread_over_the_ranges(tmp_path, monkeypatch, is_stable)
     ids = sort_ids(rows if is_stable else rows.distinct("id"), "same", partitions=8)
     assert list(range(8000)) == (ids if is_stable else sorted(ids))
     assert max(sizes) < 1500
-
-
-@pytest.mark.ci
-def test_a_cluster_with_older_nodes_receives_the_plan_that_they_know(table, tmp_path, monkeypatch):
-    rows = write_parts(table.select(["id", "double"]), tmp_path / "rows", 1)
-    expected = sort_ids(rows, "double desc")
-    old = Choices(allows_column_sorts=lambda: False)
-    plan = plan_query(rows.sort("double")._node, None, old)
-    assert not any(isinstance(node.step, SortByColumns) for node in walk(plan.root))
-    monkeypatch.setattr(running, "choose", lambda *_: old)
-    assert expected == sort_ids(rows, "double desc")
 
 
 TIED = {

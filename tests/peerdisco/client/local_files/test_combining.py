@@ -18,7 +18,7 @@ from peerdisco import Command, Job, jobpack, read
 from peerdisco.client import Cluster
 from peerdisco.client.errors import BadInput, JobError
 from peerdisco.client.jobs import small_files
-from peerdisco.client.local_files import combining, uploader
+from peerdisco.client.local_files import combining
 from peerdisco.client.local_files.uploader import Uploader
 from peerdisco.client.storage import chunking as chunking_module
 from peerdisco.client.storage.chunk_contents import Chunking
@@ -170,8 +170,8 @@ def test_some_jobs_send_single_files(cluster, files, monkeypatch):
     job = Job(peer=cluster).run(input=files, map=lambda line, _: [(line, 1)], group_files=True)
     job.wait()
     assert spec_of(cluster, job).slices is None
-    with monkeypatch.context() as older_node:
-        older_node.setattr(uploader, "supports", lambda *_: False)
+    with monkeypatch.context() as patch:
+        patch.setattr(combining, "FILES_MIN", 10**6)
         with pytest.raises(ZeroDivisionError) as failure:
             read(files, "files").map(lambda _: 1 / 0).collect(peer=cluster, retries=0)
     resumed = failure.value.__cause__.job

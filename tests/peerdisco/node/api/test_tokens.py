@@ -20,7 +20,6 @@ from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco.node.joining.joining import redeem_token
 from peerdisco.node.startup import client_file
 from peerdisco.security.tokens import JOIN_PREFIX, check_grant, grant_in, parse_token
-from peerdisco_common.rest.messages import ClientString
 from peerdisco_common.units import parse_duration
 from peerdisco_common.urls import JOB_TAG, blob_id
 from peerdisco_webui import Access
@@ -151,14 +150,6 @@ def test_earlier_releases_accept_strict_tokens_but_no_read_only_ones(whole_node,
     check_grant(secret, "api", grant_in(cluster.tokens.create(name="full").client), now)
     with pytest.raises(ValueError, match="another cluster"):
         check_grant(secret, "api", grant_in(cluster.tokens.create(read_only=True).client), now)
-
-
-def test_a_read_only_token_request_to_an_earlier_release_is_refused(whole_node):
-    app = whole_node.app({"POST /api/v1/tokens": ClientString(client="full")})
-    with whole_node.serving(app) as address:
-        assert connect(address).client_string() == "full"
-        with pytest.raises(Refused, match="earlier release"):
-            connect(address).tokens.create(read_only=True)
 
 
 @pytest.mark.quick

@@ -647,7 +647,7 @@ async def test_a_node_that_joins_an_ended_group_deletes_it_despite_a_known_leade
     await world.crash(outsider)
     await world.start(outsider)
     form = encode(Form("job@1", handle.voters, campaign=False, candidate=handle.voters[0]))
-    await world.nodes["n0"].call(outsider, "job/form", form)
+    await world.nodes["n0"].call(outsider, "job/join", form)
     late = encode(Frame((Envelope("job/job@1", Heartbeat(1), 0),)))
     world.nodes[outsider].groups.receive(handle.coordinator, late)
     await world.until(lambda: world.members()[outsider].leader)
@@ -698,7 +698,7 @@ async def test_forming_a_group_completes_although_the_submission_is_cancelled(wo
     await world.registers.create("job/job@1", encode(record))
     form = encode(Form("job@1", ("n0",), campaign=True))
     with world.slow_disks("n0", sync_s=0.05), pytest.raises(TimeoutError):
-        await world.nodes["n0"].call("n0", "job/form", form, timeout=0.02)
+        await world.nodes["n0"].call("n0", "job/join", form, timeout=0.02)
     await submit(world, "n0", data)
     assert await world.counts(await world.ended("n0", "job@1")) == ANSWER
 
@@ -717,11 +717,11 @@ async def test_a_large_job_is_described_less_often_to_those_who_watch_it(world, 
 
 async def form_without_n2(world):
     """Form a group of n0, n1 and n2 under n0. Returns the loss that keeps n2 from joining."""
-    voters, unreached = ("n0", "n1", "n2"), world.lose("job/form")
+    voters, unreached = ("n0", "n1", "n2"), world.lose("job/join")
     await world.records.create("job@1", JobRecord(RecordState.ACTIVE, voters, b""))
     for name in ("n1", "n0"):
         form = Form("job@1", voters, campaign=name == "n0")
-        await world.nodes[name].call(name, "job/form", encode(form))
+        await world.nodes[name].call(name, "job/join", encode(form))
     await world.until(lambda: world.members()["n0"].followers)
     return unreached
 
@@ -749,7 +749,7 @@ async def test_old_voters_can_still_join_during_a_membership_change(world):
     world.config = replace(world.config, upkeep_interval_s=60.0)
     await world.start("n0", "n1", "n2", "n3")
     unreached = await form_without_n2(world)
-    await world.nodes["n3"].call("n3", "job/form", encode(Form("job@1", (), campaign=False)))
+    await world.nodes["n3"].call("n3", "job/join", encode(Form("job@1", (), campaign=False)))
     await world.records.admit("job@1", ("n3",))
     groups = world.members()
     world.spawn(world.nodes["n0"].do(groups["n0"].change_voters(("n0", "n1", "n3"), timeout=1.0)))
@@ -771,7 +771,7 @@ async def test_a_voter_that_was_never_removed_may_join_although_another_was(worl
     record = JobRecord(RecordState.ACTIVE, voters, digest, left_out=(left_out,))
     await world.registers.create("job/job@1", encode(record))
     form = encode(Form("job@1", voters, campaign=False))
-    await world.nodes["n1"].call("n1", "job/form", form)
+    await world.nodes["n1"].call("n1", "job/join", form)
     await asyncio.sleep(10 * world.config.sweep_interval_s)
     joined = "n2" in world.members()
     assert joined == (left_out == "n3"), "who was left out may have forgotten how he voted"
@@ -869,7 +869,7 @@ async def test_a_group_that_never_receives_its_job_ends(world, pack):
     record = JobRecord(RecordState.ACTIVE, ("n0",), hashlib.sha256(late).digest())
     await world.registers.create("job/lost", encode(record))
     form = encode(Form("lost", ("n0",), campaign=True))
-    await world.nodes["n0"].call("n0", "job/form", form)
+    await world.nodes["n0"].call("n0", "job/join", form)
     status = await world.ended("n0", "lost")
     assert status.status is JobPhase.DEAD
     await world.until(lambda: not world.stored["n0"])

@@ -90,15 +90,3 @@ async def test_a_job_that_prints_nothing_sends_only_keepalive_heartbeats(
     await asyncio.sleep(looks * mapping.config.listen_s)
     made = [method for _, _, method in mapping.calls[before:] if method == "job/exchange"]
     assert len(made) < looks, "three nodes looked so often whether there was something to tell"
-
-
-async def test_printed_lines_are_not_sent_for_a_job_of_the_first_release(world, pack):
-    world.wires = {"n0": 1}
-    world.config = replace(world.config, listen_s=0.001)
-    await world.start("n0", "n1", "n2", slots=1)
-    world.gates["map"] = asyncio.Event()
-    await world.nodes["n0"].jobs.submit(pack())
-    await world.until(lambda: world.nodes["n0"].execution.ran)
-    say(world, "n0", "unheard")
-    await asyncio.sleep(0.05)
-    assert "job@1" in world.nodes["n0"].execution.lines, "they are left for the outcome"

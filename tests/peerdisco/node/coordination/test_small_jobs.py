@@ -62,17 +62,6 @@ async def test_attempt_numbers_issued_before_a_lost_commit_are_not_reused(world,
     assert min(later) > AHEAD_MAX
 
 
-async def test_no_task_starts_before_the_commit_while_a_first_release_node_is_present(world, pack):
-    world.wires["n2"] = 1
-    await world.start(*NODES)
-    commits = []
-    world.misbehave = lambda _node, _assignment: commits.append(world.commits)
-    await world.nodes["n0"].jobs.submit(pack())
-    status = await world.ended("n0", "job@1")
-    assert min(commits) > 0
-    assert await world.read(status.pack) == pack()
-
-
 @pytest.mark.parametrize("is_large", [False, True])
 async def test_every_node_finds_the_pack_until_the_job_is_purged(world, pack, is_large):
     await world.start(*NODES, "n3")
@@ -276,19 +265,6 @@ async def test_a_side_result_is_committed_before_the_next_stage_begins(world, pa
     await world.nodes["n0"].jobs.submit(pack(inputs=["raw://a"]))
     await world.ended("n0", "job@1")
     assert commits == [1]
-
-
-async def test_a_kill_is_not_acknowledged_while_the_job_looks_active(world, pack):
-    """Voters of an earlier release could not take its end back."""
-    world.wires = dict.fromkeys(NODES, 2)
-    await start_with_full_storage(world)
-    await world.nodes["n0"].jobs.submit(pack())
-    kill = world.spawn(world.nodes["n1"].jobs.kill("job@1"))
-    await asyncio.sleep(3.0)
-    assert not kill.done()
-    world.free_disk()
-    await kill
-    assert (await world.nodes["n1"].jobs.status("job@1")).status is JobPhase.READY
 
 
 async def test_a_coordinator_without_a_majority_does_not_call_an_ended_job_active(world, pack):

@@ -90,7 +90,7 @@ async def test_a_group_is_not_formed_again_once_its_voters_have_begun_to_change(
     await world.records.admit("job@1", ("n3", "n4"))
     with pytest.raises(JobUnreachable):
         await world.nodes["n0"].jobs.submit(pack())
-    assert not any(method == "job/form" for _, _, method in world.calls)
+    assert not any(method == "job/join" for _, _, method in world.calls)
 
 
 async def test_a_submission_continues_with_the_next_coordinator_if_the_first_is_deposed(

@@ -126,7 +126,7 @@ class Led:
         await world.records.create("job@1", JobRecord(RecordState.ACTIVE, FOUNDERS, b""))
         self.node = node = world.nodes["n0"]
         for name in joined:
-            await node.call(name, "job/form", encode(Form("job@1", FOUNDERS, campaign=False)))
+            await node.call(name, "job/join", encode(Form("job@1", FOUNDERS, campaign=False)))
         groups = node.remote(node.groups)
         self.group = await groups.create("job/job@1", FOUNDERS, JobReplica(), campaign=True)
         await world.until(world.leader)
@@ -136,14 +136,14 @@ class Led:
             self._note_requests(other.name, other.peers.handlers)
 
     def _note_requests(self, name, handlers):
-        serve = handlers["job/form"]
+        serve = handlers["job/join"]
 
         async def noted(peer, body):
             if peer == "n0":
                 self.asked[name] = decode(body, Form)
             return await serve(peer, body)
 
-        handlers["job/form"] = noted
+        handlers["job/join"] = noted
 
     def keep_up(self, *, is_new=False):
         config = replace(self.world.config, commit_timeout_s=0.05)
@@ -254,7 +254,7 @@ async def test_a_voter_that_lives_and_cannot_read_its_log_is_replaced(world, led
 
 async def test_the_next_leader_finishes_a_change_that_was_left_half_done(world, led):
     await led.form("n3")
-    await led.node.call("n3", "job/form", encode(Form("job@1", (), campaign=False)))
+    await led.node.call("n3", "job/join", encode(Form("job@1", (), campaign=False)))
     await world.records.admit("job@1", ("n3",))
     await led.node.do(led.group.change_voters(("n0", "n1", "n3"), timeout=1.0))
     led.keep_up()
@@ -267,7 +267,7 @@ async def test_a_failed_change_leaves_old_and_new_voters_in_the_record(world, le
     world.lose(RAFT)
     led.keep_up()
     await asyncio.sleep(0.5)
-    assert world.calls.count(("n0", "n3", "job/form")) > 1, "it has tried more than once"
+    assert world.calls.count(("n0", "n3", "job/join")) > 1, "it has tried more than once"
     assert {*(await world.records.read("job@1")).voters} == {*FOUNDERS, "n3"}
 
 

@@ -9,9 +9,8 @@ from collections import Counter
 
 import aiohttp
 import pytest
-from aiohttp import web
 
-from peerdisco.node.peers import connections, fetches, server, service
+from peerdisco.node.peers import connections, fetches, service
 from peerdisco.node.peers.fetches import FETCHES_PER_PEER_MAX, PART_BYTES, WINDOW_BYTES
 from tests.peerdisco.node.peers.pair import IDS, Pair, echo, outcome
 
@@ -212,20 +211,6 @@ async def test_fetches_that_wait_for_their_turn_on_a_slow_network_do_not_time_ou
         pair.pause_s = 0.01  # A turn of all fetches takes more than 2.5 s.
         sizes = range(PART_BYTES, PART_BYTES + FETCHES_PER_PEER_MAX)
         await asyncio.gather(*(pair.check(size, timeout=2) for size in sizes))
-
-
-async def test_an_earlier_release_is_read_with_separate_requests(monkeypatch):
-    asked = []
-
-    async def not_found(_self, request):
-        asked.append(request)
-        raise web.HTTPNotFound
-
-    monkeypatch.setattr(server._Server, "fetches", not_found)
-    async with Serving() as pair:
-        await asyncio.gather(pair.check(10), pair.check(2 * WINDOW_BYTES))
-        assert isinstance(await outcome(pair.read("seeded", "no number")), ConnectionError)
-        assert len(asked) == 1
 
 
 @pytest.mark.parametrize("message", [b"short", bytes(9) + b"\xff" * 4, bytes(13) * 2])

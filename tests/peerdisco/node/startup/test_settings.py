@@ -76,7 +76,3 @@ def test_a_renamed_setting_keeps_its_effect():
 def test_invalid_settings_are_refused_with_a_reason(text, reason):
     with pytest.raises(ConfigurationError, match=reason):
         parse_settings([text])
-
-
-def test_settings_of_the_first_release_are_accepted():
-    assert {} == parse_settings(["execution.logs_max=5"])

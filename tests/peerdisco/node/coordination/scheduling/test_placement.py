@@ -10,7 +10,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from peerdisco.messages import GPU, RunOptions
+from peerdisco.messages import GPU
 from peerdisco.node.coordination import NoNodeFits
 from peerdisco.node.coordination.scheduling.config import JobDefaults
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
@@ -113,15 +113,6 @@ async def test_a_task_whose_memory_fits_no_node_runs_alone_on_one_of_the_largest
     assert {"n1", "n2"} == site.nodes("huge")
     for run in site.runs:
         assert not run.beside or all(one.task.job == "plain" for one in (run, *run.beside))
-
-
-async def test_a_job_of_an_earlier_release_with_a_memory_limit_runs_as_before(site, world, pack):
-    world.wires = {"n0": 2}
-    await site.start("n0", 4, memory_bytes=GB)
-    inputs, options = ["raw://a"] * 8, RunOptions(memory_bytes=GB)
-    await world.nodes["n0"].jobs.submit(pack("a", inputs, options=options))
-    await site.ready("a")
-    assert 4 == site.most("a")
 
 
 @pytest.mark.parametrize(

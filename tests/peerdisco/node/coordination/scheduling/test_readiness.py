@@ -137,13 +137,6 @@ async def test_a_node_that_cannot_list_its_libraries_gets_tasks(site):
     assert JobPhase.READY is (await site.after(5)).status
 
 
-async def test_nodes_of_an_earlier_release_are_not_asked(site):
-    site.world.wires["n0"] = 2
-    await site.start(n0="")
-    await site.submit()
-    assert JobPhase.READY is (await site.after(5)).status
-
-
 async def test_a_job_waits_for_a_paused_node_that_has_its_library(site):
     await site.start(n0="", n1="1.5")
     site.world.nodes["n1"].pauses.change(True)

@@ -79,12 +79,6 @@ async def test_no_forecast_if_no_task_is_overloaded(world, pack, stages, records
     assert not await first_maps(world, pack, stages, 1000, records, (("'the'", 100_000),))
 
 
-async def test_the_log_of_an_earlier_release_gets_no_forecast(world, pack):
-    world.wires = dict.fromkeys(NODES, 2)
-    leave_space(world, 1 << 20)
-    assert not await first_maps(world, pack, SINGLE, 1 << 30, 1_000_000)
-
-
 async def test_a_new_coordinator_repeats_no_warning(world, pack):
     leave_space(world, 1 << 30)
     before = await first_maps(world, pack, SINGLE, 100 << 20, 1_000_000, (("1", 900_000),))
