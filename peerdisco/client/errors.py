@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from peerdisco.errors import CommError, NoCluster, PeerdiscoError, TimedOut
+from peerdisco.spec.wire_versions import OLDEST_RELEASE
 from peerdisco_common.terminal import escape_text
 from peerdisco_common.urls import mask_web_logins
 
@@ -119,6 +120,13 @@ class Refused(CommError):
     def __str__(self) -> str:
         """Return the node's message, escaped for a terminal."""
         return escape_text(self.message)
+
+
+def refuse_outdated_node() -> NoReturn:
+    """Raise Refused, because a response shows that a very old node has ignored some options."""
+    raise Refused(
+        501, f"the node runs a release before {OLDEST_RELEASE}. Upgrade the cluster first"
+    )
 
 
 class NotFound(Refused):

@@ -11,7 +11,7 @@ from urllib.parse import quote, urlsplit
 
 import msgspec
 
-from peerdisco.client.errors import Refused
+from peerdisco.client.errors import Refused, refuse_outdated_node
 from peerdisco.client.names import owner
 from peerdisco.client.target import BadPeer
 from peerdisco.client.transport.connection import CONNECT_TIMEOUT_S
@@ -137,7 +137,10 @@ class Tokens:
 
     def _new(self, path: str, kind: type[T], request: NewToken) -> T:
         headers = {USER_HEADER: quote(owner(), safe="@")}
-        return self._session.call("POST", path, kind, value=request, headers=headers)
+        created = self._session.call("POST", path, kind, value=request, headers=headers)
+        if request != NewToken() and not created.id:
+            refuse_outdated_node()  # The token would have full access.
+        return created
 
 
 def _parse_addresses(texts: Sequence[str], port: int) -> tuple[Address, ...]:

@@ -140,3 +140,15 @@ def test_a_job_that_names_a_removed_module_says_why_it_fails(source_of, three):
     (job,) = connect(node.http).jobs().jobs
     error = Job(job.name, node.http).exception(timeout=90)
     assert "packed by another release of peerdisco. Submit it again" in str(error)
+
+
+def test_options_that_a_very_old_node_would_ignore_are_refused(source_of, three, tmp_path):
+    node, *_ = three
+    node.run(source_of("0.2.0"))
+    node.wait_ready()
+    submit(source_of("0.2.0"), node, tmp_path)
+    cluster = connect(node.http)
+    with pytest.raises(Refused, match="Upgrade the cluster first"):
+        cluster.jobs(owner="somebody else")
+    with pytest.raises(Refused, match="Upgrade the cluster first"):
+        cluster.tokens.create(read_only=True)

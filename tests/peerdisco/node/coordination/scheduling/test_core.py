@@ -9,7 +9,7 @@ from types import MappingProxyType
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.messages import Input, JobSpec, RunOptions
+from peerdisco.messages import WIRE, Input, JobSpec, RunOptions
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.scheduling.eligibility import NodeEligibility
@@ -18,7 +18,7 @@ from peerdisco.node.coordination.state.log_events import (
     AttemptEnded,
     AttemptLost,
     EventBatch,
-    InputsResolved,
+    InputsListed,
     JobEnded,
     JobPhase,
     JobSubmitted,
@@ -62,8 +62,10 @@ class Lead:
         self.state = JobState()
         self.core = self.lead()
         if started:
-            self.core.start(SPEC, "b3-pack", 100.0)
-            self.core.inputs.set_all([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
+            self.core.start(SPEC, "b3-pack", 100.0, wire=WIRE)
+            self.core.inputs.append(
+                [Input(urls) for urls in SPEC.inputs], ["", ""], 100.0, is_last=True
+            )
 
     def lead(self):
         """Begin anew, as the next leader would."""
@@ -84,7 +86,9 @@ class Lead:
         self.numbers[node] += 1
         outcomes = {**{number: outcome(node, number) for number in done}, **failed}
         reports = tuple(TaskReport(*report) for report in outcomes.items())
-        request = Heartbeat("j", session, self.numbers[node], slots, running, reports, live=live)
+        request = Heartbeat(
+            "j", session, self.numbers[node], slots, running, reports, WIRE, live=live
+        )
         assert self.core.queue_heartbeat(node, request, self.now)
 
     def turn(self, alive=ALIVE, unfit=()):
@@ -113,9 +117,7 @@ def attempts(turn):
 def test_a_new_job_is_submitted_resolved_opened_and_assigned_in_one_commit():
     lead = Lead()
     lead.ask("n0", 2)
-    assert kinds(lead.turn()) == names(
-        JobSubmitted, InputsResolved, StageOpened, Assigned, Assigned
-    )
+    assert kinds(lead.turn()) == names(JobSubmitted, InputsListed, StageOpened, Assigned, Assigned)
 
 
 def test_work_is_offered_to_all_nodes_that_do_not_know_of_it():
@@ -187,8 +189,8 @@ def test_a_node_that_was_never_needed_is_offered_the_backup_of_a_slow_attempt():
 )
 def test_slow_attempts_are_duplicated_only_if_backups_are_enabled(options, copies):
     lead = Lead(started=False)
-    lead.core.start(replace(SPEC, options=options), "b3-pack", 100.0)
-    lead.core.inputs.set_all([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
+    lead.core.start(replace(SPEC, options=options), "b3-pack", 100.0, wire=WIRE)
+    lead.core.inputs.append([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0, is_last=True)
     lead.ask("n0", 2)
     lead.turn()
     lead.now += 100 * CONFIG.scheduler.backup_blind_s
@@ -236,8 +238,8 @@ def test_the_offer_of_a_backup_is_repeated_when_it_is_lost():
 def test_an_attempt_that_waited_for_inputs_is_slow_only_long_after_it_has_them(leads_anew):
     lead = Lead(started=False)
     stages = (STAGES[0], StageSpec("reduce", Grouping.GROUP_ALL, concurrent=True))
-    lead.core.start(replace(SPEC, stages=stages), "b3-pack", 100.0)
-    lead.core.inputs.set_all([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
+    lead.core.start(replace(SPEC, stages=stages), "b3-pack", 100.0, wire=WIRE)
+    lead.core.inputs.append([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0, is_last=True)
     lead.ask("n0", 2)
     lead.turn()
     lead.ask("n0", 1, done=(1,), running=(2,))
@@ -292,7 +294,7 @@ def test_the_last_report_ends_the_job_in_its_own_commit():
     lead.ask("n0", 1, done=(3,))
     turn = lead.turn()
     assert kinds(turn) == names(AttemptEnded, JobEnded)
-    assert turn.responses[0].response == HeartbeatResponse(over=True)
+    assert turn.responses[0].response == HeartbeatResponse(over=True, complete=(0, 1))
     assert lead.state.phase is JobPhase.READY
     assert lead.state.results == (("segment://n0/3",),)
 
@@ -325,7 +327,7 @@ def test_a_delayed_success_is_committed_with_the_next_event():
     lead.ask("n1", 0, done=(2,))
     turn = lead.turn()
     assert kinds(turn) == names(AttemptEnded, AttemptEnded, StageOpened)
-    assert turn.responses[0].response == HeartbeatResponse()
+    assert turn.responses[0].response == HeartbeatResponse(complete=(0,))
 
 
 def test_a_success_that_was_never_committed_is_taken_by_the_next_leader():
@@ -481,7 +483,7 @@ def test_a_killed_job_answers_that_it_is_over():
 def test_a_core_accepts_only_the_first_job_that_it_is_started_with():
     lead = Lead(started=False)
     assert lead.core.inputs.spec_to_list is None
-    lead.core.start(SPEC, "b3-pack", 100.0)
+    lead.core.start(SPEC, "b3-pack", 100.0, wire=WIRE)
     assert lead.core.inputs.spec_to_list.inputs == SPEC.inputs
     lead.core.start(SPEC, "b3-other", 100.0)
     lead.turn()
