@@ -16,8 +16,8 @@ from peerdisco.node.node import Node
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import StorageConfig
 from peerdisco_dht.blobs.acknowledgement import Targets
-from peerdisco_dht.blobs.blob_store import BlobStore
-from peerdisco_dht.blobs.identity import partition_of_blob
+from peerdisco_dht.blobs.blob_store import BlobStore, file_path
+from peerdisco_dht.blobs.identity import chunk_list_of, partition_of_blob
 from peerdisco_dht.blobs.messages import Role, Verdict, Where
 from peerdisco_dht.blobs.pins import Pins, owner_of
 from peerdisco_dht.capacity.space import Space, SpaceState
@@ -29,12 +29,14 @@ from peerdisco_sim.rules.blobs import BlobRules
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.stored import (
     blob_rows,
+    blobs_in_files,
     has_intact,
     is_in_trash,
     newest_generation,
     owners_of,
 )
 from peerdisco_sim.world.disk import SimDisk
+from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.recorder import TimedEvent
 
 DESTRUCTIVE = ("power_cut", "crash_at_step", "bit_rot", "file_loss", "disk_loss")
@@ -190,7 +192,9 @@ class BlobChecker:
         # An interrupted purge can delete a job's tags without reaching `release_owners`.
         taps.before(node.coordination.jobs, "_delete", lambda job, **_: self.rules.ended([job]))
         taps.before(blob_store, "keep_inline", lambda blob, *_: self.rules.begun(blob))
-        taps.before(blob_store, "keep_file", lambda _, chunks, *__: self._keeps_file(chunks.id))
+        taps.before(
+            blob_store, "keep_file", lambda _, chunks, *__, **___: self._keeps_file(chunks.id)
+        )
         taps.before(blob_store, "set_aside", lambda *_: self._mark("blob.set_aside"))
         for method in ("_forget", "_remove", "_mark_missing"):
             taps.around_async(
@@ -293,6 +297,11 @@ class BlobChecker:
             machine = self._arena.cluster.node(name)
             for blob, row in blob_rows(machine):
                 if row.where is Where.FILE and not has_intact(machine, blob):
+                    self._corrupt[name, blob] = math.inf
+            # A verified file is moved into place shortly before its row is committed.
+            files = disk_of(machine).files
+            for blob in blobs_in_files(self._arena.cluster, name):
+                if chunk_list_of(bytes(files.open(file_path(blob)).data)).id != blob:
                     self._corrupt[name, blob] = math.inf
 
     def _count_copies(self) -> None:
