@@ -37,14 +37,14 @@ class Offer(NamedTuple):
 
 
 def choose_offers(request: web.Request, members: Sequence[MemberView]) -> list[Offer]:
-    """Return up to OFFERS_MAX other live nodes that the browser can reach, ephemeral nodes last."""
+    """Return up to OFFERS_MAX other live nodes that the browser can reach, the best ones first."""
     me = next((member for member in members if member.me), None)
     if me is None:
         return []
     alive = [
         member for member in members if member.state is MemberState.ALIVE and member.http != me.http
     ]
-    alive.sort(key=lambda member: member.ephemeral)
+    alive.sort(key=lambda member: (bool(member.fault), member.ephemeral))
     return list(
         islice(_offer_reachable(me, alive, is_here=_is_on_this_machine(request)), OFFERS_MAX)
     )
