@@ -142,8 +142,8 @@ async def test_single_copies_are_reported_until_they_are_copied(cluster, change,
             assert is_cautious(cluster)
             await asyncio.sleep(0.01)
     await settle(cluster, blobs, 3)
-    await asyncio.sleep(RARE_SCANS.repair_interval_s)
-    assert count_copies(cluster, blobs) == {3}
+    await cluster[0].storage.health.repair()
+    await settle(cluster, blobs, 3)
 
 
 @in_cluster(4, config=RARE_SCANS)
