@@ -252,7 +252,7 @@ def forgets_what_appends_named(patch):
 FOUND_BY = {
     names_without_pinning: 0,
     says_yes_without_renewing_the_lease: 1,
-    removes_at_once_although_a_partition_is_missing: 64,
+    removes_at_once_although_a_partition_is_missing: 24,
     takes_the_word_of_one_home: 1,
     ignores_leases_and_touches: 1,
     leaves_the_named_in_the_trash: 0,
