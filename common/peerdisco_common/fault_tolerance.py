@@ -37,6 +37,8 @@ NODES_SHOWN_MAX = 8
 SILENT = (MemberState.DEAD, MemberState.SUSPECT)
 READ_ONLY = "read-only"
 """The value of `MemberView.space` for a node that accepts no new data."""
+DRAINING = "draining"
+"""The value of `MemberView.drain` for a node that has not reported the end of its drain."""
 
 
 def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
@@ -137,6 +139,7 @@ def _of_permanent(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict
     if facts.lost_zones:
         verdict = _with_lost_zones(verdict, facts.lost_zones)
     verdict = _with_blobs(verdict, facts, silent)
+    verdict = _with_stalled_drains(verdict, members)
     full = [member.name or member.id[:8] for member in alive if member.space == READ_ONLY]
     return _with_full_disks(verdict, full) if full else verdict
 
@@ -274,6 +277,29 @@ def _with_blobs(verdict: Verdict, facts: ClusterFacts, silent: Sequence[MemberVi
         level=Level.WARNING if verdict.level is Level.GOOD else verdict.level,
         headline=f"{verdict.headline}; however, {files} on no responding node",
         copies=0,
+    )
+
+
+def _with_stalled_drains(verdict: Verdict, members: Sequence[MemberView]) -> Verdict:
+    """Name the draining nodes that are faulty or down.
+
+    Such a node no longer counts as a storage node, but only it knows of the blobs that have no
+    other copy.
+    """
+    draining = (member for member in members if member.drain == DRAINING and not member.removed)
+    stalled = [member for member in draining if member.fault or member.state in SILENT]
+    if not stalled:
+        return verdict
+    names = few(_list_names(stalled))
+    advice = (
+        f"The drain of {names} is not finished. Keep the data until the drain ends, or until "
+        "`peerdisco ddfs ls --lost` lists nothing while the node is stopped."
+    )
+    verdict = replace(verdict, detail=verdict.detail.replace("Every file", "Every other file"))
+    return replace(
+        _adding(verdict, advice),
+        level=Level.WARNING if verdict.level is Level.GOOD else verdict.level,
+        headline=f"{verdict.headline}; however, some files may be only on {names}",
     )
 
 

@@ -72,8 +72,8 @@ class Inventory:
         holding = self.holdings.get(node)
         if holding is None:
             return (
-                "does not respond, so its data is unknown. If it is permanently lost, use "
-                "`--force`: its copies are then restored from other nodes"
+                "does not respond, so its data is unknown. Start or repair it. Only if it is "
+                "permanently lost, use `--force`: its copies are then restored from other nodes"
             )
         draining = entry is not None and entry.state is not NodeState.UP
         if not draining and holding.replicas[0]:
@@ -107,14 +107,16 @@ class InventoryCounter:
         context.serve(COUNT, self._serve)
 
     async def inventory(self) -> Inventory:
-        """Collect the inventories of all usable nodes."""
+        """Collect the inventories of all live nodes, without waiting long for a faulty node."""
         layout = [node.id for node in self._context.layouts.layout.nodes]
-        all_nodes = dict.fromkeys([*layout, *self._context.members.alive()])
-        timeout_s = self._context.config.mark_timeout_s
-        responses = await ask_all(
-            self._context.members.usable(all_nodes),
-            lambda node: self._context.call(node, COUNT, NOTHING, timeout_s=timeout_s),
-        )
+        config = self._context.config
+        usable = self._context.members.usable()
+
+        async def count_on(node: NodeId) -> NodeInventory:
+            timeout_s = config.mark_timeout_s if node in usable else config.call_timeout_s
+            return await self._context.call(node, COUNT, NOTHING, timeout_s=timeout_s)
+
+        responses = await ask_all(self._context.members.alive(), count_on)
         holdings = {
             node: holding
             for node, holding in responses.items()

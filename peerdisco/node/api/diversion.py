@@ -21,12 +21,14 @@ OWN_PATHS = tuple(
     for name in ("status", "members", "settings", "deployments", "uploads", "segments", "logout")
 )
 """These routes report on this node, or continue something that has begun on it."""
+BLOB_READ = "GET", "/api/v1/blobs/{id}"
+"""This node may have a blob's only copy, which the other nodes cannot fetch from it."""
 
 
 def add_diversion(explain: Callable[[], str], route: Route) -> Route:
     """Wrap a route so that it sends such clients away whenever `explain` returns a reason."""
     is_own = route.path.startswith(OWN_PATHS) or not route.path.startswith("/api/")
-    if is_own or route.access is Access.PUBLIC:
+    if is_own or (route.method, route.path) == BLOB_READ or route.access is Access.PUBLIC:
         return route
 
     async def handle(request: web.Request) -> web.StreamResponse:

@@ -164,6 +164,26 @@ def test_the_status_of_a_drain_beside_a_blocked_node(site, drained, expected):
     assert expected in verdict.headline + verdict.detail
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("site", ["abcd"], indirect=True)
+def test_the_status_promises_nothing_about_a_drain_that_cannot_end(site):
+    site.block("c", site.world.network.tcp_cuts)
+    site.world.run_for(20.0)
+    drain = SetState(site.node("c").identity.node_id, NodeState.DRAINING)
+    assert not site.do("a", site.node("a").layout_group.change(drain))
+    for _ in ("while c is faulty", "while c is stopped"):
+        site.world.run_for(30.0)
+        verdict = site.status("a").verdict
+        assert verdict.headline.endswith("some files may be only on c")
+        assert "Every file" not in verdict.detail
+        site.cluster.cut_power("c")
+
+
+def test_a_faulty_node_that_responds_is_counted(site):
+    site.blame("c")
+    assert not site.do("a", site.node("a").storage.health.inventory()).silent
+
+
 def test_jobs_finish_while_an_overloaded_disk_raises_the_alarm():
     slow = Fault(2.0, "disk_slow", "n1", {"for_s": 100.0, "factor": 2500.0})
     work = (WorkloadSpec("wordcount", {"pause_s": 8.0}),)
