@@ -72,7 +72,7 @@ def test_a_loop_over_positions_reads_the_result_once(rows, monkeypatch):
 def test_an_empty_result_has_columns_and_no_length(capsys):
     empty = from_items(ORDERS).filter("id < 0").collect(**HERE)
     empty.show()
-    assert (len(empty), bool(empty)) == (0, True)
+    assert (len(empty), bool(empty)) == (0, False)
     assert capsys.readouterr().out == "id  coupon\n(no rows)\n"
 
 

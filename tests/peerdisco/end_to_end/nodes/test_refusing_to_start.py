@@ -173,6 +173,7 @@ def test_blocked_udp_is_reported_if_tcp_works(three, new, peerdisco):
     assert not new.has_identity
 
 
+@pytest.mark.ci
 @pytest.mark.slow
 def test_a_node_with_data_does_not_change_clusters(three, nodes, peerdisco, connect_to):
     """One whose cluster is empty does, and uses only the new cluster's layout group."""
