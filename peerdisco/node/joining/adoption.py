@@ -27,7 +27,7 @@ BATCH_ROWS = 1000
 END = b"\xff"
 MAINTENANCE_PREFIXES = (
     b"dht/collection/",
-    b"dht/floor",
+    b"dht/default-replicas",
     b"dht/layout",
     b"dht/scrub",
     b"raft/layout/",
