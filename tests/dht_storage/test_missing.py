@@ -33,6 +33,22 @@ async def test_a_writers_cache_restores_replicas_that_are_all_corrupt(cluster, s
     await cluster.eventually(lambda: is_in_place(blob, replicas), 30.0)
 
 
+@in_cluster(3, config=UNWALKED)
+async def test_a_copy_on_a_dead_node_is_not_reported_but_restores_the_others(cluster):
+    first, second, last = cluster[0], cluster[1], cluster[2]
+    blob = (await first.storage.blobs.put_bytes(bytes(SIZES[1]))).id
+    await cluster.eventually(lambda: is_in_place(blob, (first, second, last)))
+    await cluster.crash(last.name)
+    for node in (first, second):
+        corrupt(node, blob)
+    await first.storage.health.scrub()
+    await asyncio.sleep(120)
+    assert not is_in_place(blob, [first])
+    assert [node.storage._repair.missing.fewest() for node in (first, second)] == [0, 0]
+    cluster.start(last.name).storage.adopt(cluster.layout)
+    await cluster.eventually(lambda: is_in_place(blob, (first, second)), 120.0)
+
+
 @pytest.mark.quick
 @in_cluster(6, config=UNWALKED)
 async def test_a_corrupt_copy_is_replaced_although_its_reader_was_cancelled(cluster):
@@ -145,6 +161,7 @@ async def test_lost_copy_is_reported_as_scarce_until_it_is_replaced(cluster):
     assert fewest(first) == 0
     cluster.network.island[last.id] = 1
     for node in (first, second):
+        node.known_dead = []  # The last holder is silent, but not known to be down.
         corrupt(node, blob)
         node.storage.health.news.clear()
     await first.storage.health.scrub()

@@ -78,6 +78,8 @@ class LostCopy:
     due: float = 0.0
     """When to ask for the copy next, or when to stop reporting it once it is handed over."""
     is_handed_over: bool = False
+    is_reported: bool = False
+    """Whether a search was requested because no live node has a copy."""
 
 
 class MissingCopies:
@@ -175,20 +177,20 @@ class MissingCopies:
 
         A blob whose fate remains unknown is tried again later.
         """
-        replica_sets = {blob: self._find_replica_set(blob) for blob in blobs}
+        alive = self._context.members.alive()
         lost = [blob for blob in blobs if self._needs_copy(blob)]
-        held, silent = await self.ask({blob: replica_sets[blob] for blob in lost})
-        rest = [blob for blob in lost if blob not in held]
-        layout = [node.id for node in self._context.layouts.layout.nodes]
-        all_nodes = dict.fromkeys([*self._context.members.alive(), *layout])
-        others = {
-            blob: [node for node in all_nodes if node not in replica_sets[blob]] for blob in rest
+        replicas = {
+            blob: [node for node in self._find_replica_set(blob) if node in alive] for blob in lost
         }
+        held, silent = await self.ask(replicas)
+        rest = [blob for blob in lost if blob not in held]
+        others = {blob: [node for node in alive if node not in replicas[blob]] for blob in rest}
         held_elsewhere, silent_elsewhere = await self.ask(others)
-        nowhere = [blob for blob in rest if blob not in held_elsewhere]
-        if nowhere and not (silent or silent_elsewhere):
-            logger.warning(f"event=no_copy_found blobs={len(nowhere)} first={nowhere[0]}")
-            await request_search(self._context)
+        silent |= silent_elsewhere
+        nowhere = [blob for blob in rest if blob not in held_elsewhere and blob not in silent]
+        await self._report_no_copy(nowhere)
+        if any(node.id not in alive for node in self._context.layouts.layout.nodes):
+            silent.update(nowhere)  # A node that is down may return with a copy.
         now = asyncio.get_running_loop().time()
         for blob in blobs:
             copy = self._lost.pop(blob)
@@ -197,10 +199,20 @@ class MissingCopies:
                 at_risk = self._count_if_at_risk(blob, len(holders))
                 until = now + HANDOVER_S
                 self._lost[blob] = LostCopy(copy.backoff, at_risk, until, is_handed_over=True)
-            elif blob in silent or blob in silent_elsewhere:
+            elif blob in silent:
                 copy.due = now + copy.backoff.next()
                 self._lost[blob] = copy
         self.news.set()
+
+    async def _report_no_copy(self, blobs: Sequence[str]) -> None:
+        """Leave the blobs that no live node has to the search for lost blobs, once for each."""
+        new = [blob for blob in blobs if not self._lost[blob].is_reported]
+        for blob in new:
+            self._lost[blob].copies_at_risk = 0
+            self._lost[blob].is_reported = True
+        if new:
+            logger.warning(f"event=no_copy_found blobs={len(new)} first={new[0]}")
+            await request_search(self._context)
 
     def _find_replica_set(self, blob: str) -> tuple[NodeId, ...]:
         return self._context.layouts.replica_set(partition_of_blob(blob))
