@@ -53,7 +53,7 @@ def test_no_weakness_is_listed_if_all_nodes_report_none():
     ("load", "what", "seconds"),
     [
         (None, "no status received yet from bob", -1),
-        (NodeLoad(), "does not report whether data is safe: bob", -1),
+        (NodeLoad(safe_s=-1), "still checking for missing file copies: bob", -1),
         (NodeLoad(since=SINCE - 1, safe_s=40), "still checking for missing file copies: bob", 40),
         (NodeLoad(since=SINCE, copies=1, safe_s=15), "some files have copies on one node only", 15),
         (
