@@ -8,10 +8,10 @@ SMALL_JOB = {
     "messages": 52.5,
     "own_calls": 10,
     "raft_entries": 1.2,
-    "hand_overs": 36,
+    "hand_overs": 40,
     "syncs": 30.5,
-    "files": 5.5,
-    "folders": 4,
+    "files": 7,
+    "folders": 6.5,
     "processes": 1,
 }
 TASK = {
