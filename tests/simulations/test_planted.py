@@ -28,7 +28,6 @@ ASKED_FOR = (
     "marks-ignored",
     "archive-ignored",
     "versions-unmarked",
-    "earlier-collector",
     "resurrection",
     "revenant",
     "restored-voter",

@@ -70,7 +70,10 @@ class Jobs(dict[str, JobView]):
 
     async def list(self, **_):
         await self.answers.wait()
-        jobs = [JobSummary(name=name, owner="", state=job.state) for name, job in self.items()]
+        jobs = [
+            JobSummary(name=name, owner="", state=job.state, stages=job.stages)
+            for name, job in self.items()
+        ]
         return JobPage(jobs=tuple(jobs))
 
 
@@ -164,15 +167,14 @@ async def test_the_first_page_shows_full_disks_and_rebuilding(members, web):
 
 
 @pytest.mark.ci
-async def test_stages_missing_in_a_list_are_fetched_once_for_ended_jobs(jobs, web):
+async def test_the_list_shows_progress_without_a_request_for_each_job(jobs, web):
     stages = (StageView(name="map", done=3, pending=1),)
     for state in (JobState.DEAD, JobState.ACTIVE):
         jobs.add(f"job-{state.value}", state, stages=stages)
-    for _ in range(3):
-        async with web.get("/jobs") as response:
-            html = await response.text()
-        assert html.count("3 of 4 tasks done") == 2 * 2
-    assert jobs.asked == 1 + 3
+    async with web.get("/jobs") as response:
+        html = await response.text()
+    assert html.count("3 of 4 tasks done") == 2 * 2
+    assert jobs.asked == 0
 
 
 async def test_the_first_page_works_without_a_response_about_jobs(
@@ -197,24 +199,6 @@ async def test_the_first_page_works_without_a_response_about_jobs(
     known = await first_page()
     assert "early" in known
     assert "Not all nodes have responded" in known
-
-
-@pytest.mark.ci
-async def test_jobs_without_a_response_are_listed_anyway(jobs, web, monkeypatch):
-    stages = (StageView(name="map", done=3, pending=1),)
-    for name in ("lost", "fine"):
-        jobs.add(name, JobState.ACTIVE, stages=stages)
-
-    async def ask(_, name):
-        if name == "lost":
-            await asyncio.Event().wait()
-        return await jobs.status(name)
-
-    monkeypatch.setattr(JobsApi, "status", ask)
-    async with web.get("/jobs") as response:
-        html = await response.text()
-    assert "lost" in html
-    assert html.count("3 of 4 tasks done") == 2
 
 
 async def test_the_page_of_a_job_says_how_to_read_its_results(jobs, web):

@@ -429,8 +429,10 @@ async def test_a_group_of_one_grows_with_the_cluster(world, pack):
 @pytest.mark.ci
 async def test_the_same_submission_at_two_nodes_is_one_job(world, pack):
     await world.start("n0", "n1", "n2", "n3", "n4")
+    world.gates["map"] = asyncio.Event()  # A job that has ended has no coordinator.
     first, second = await asyncio.gather(submit(world, "n0", pack()), submit(world, "n4", pack()))
     assert (first.name, first.coordinator) == (second.name, second.coordinator)
+    world.gates["map"].set()
     assert await world.counts(await world.ended("n2", "job@1")) == ANSWER
     maps = [a.task for n in world.nodes.values() for a in n.execution.ran if a.stage == 0]
     assert sorted(maps) == [0, 1]
