@@ -5,10 +5,9 @@ from unittest.mock import patch
 
 def without_statements():
     """Return a context in which queries keep their stages, also within a single task."""
-    from peerdisco.dataset.execution.statement_planning import StatementPlanner
-    from peerdisco.dataset.plan.statement_steps import Obstacle
+    from peerdisco.dataset.execution.ways import STATEMENT
 
-    return patch.object(StatementPlanner, "plan", side_effect=Obstacle(""))
+    return patch.object(STATEMENT, "rules", (lambda _: "of the test",))
 
 
 def is_statement(job):

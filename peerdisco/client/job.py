@@ -27,7 +27,7 @@ from peerdisco.client.errors import (
 from peerdisco.client.jobs.bad_records import BadRecords, skipping_warnings
 from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follow
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.jobs.left_running import announce_interrupt, how_to_stop
+from peerdisco.client.jobs.left_running import announce_interrupt, how_to_stop, try_to_kill
 from peerdisco.client.jobs.links import link_to_job
 from peerdisco.client.jobs.output import check_output
 from peerdisco.client.jobs.packing import build_pack, build_worker_pack
@@ -100,6 +100,8 @@ class Job(Future):
     _shown_forecasts: tuple[str, ...] = ()
     _known_side_results: SideResultReader | None = None
     _output = ""
+    _is_disposable = False
+    """Whether Ctrl-C kills the job, because nobody else could use its result."""
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
         self.name = name or type(self).__name__
@@ -255,12 +257,15 @@ class Job(Future):
 
             return describe_job(self.cluster, plan)
 
-        self.name = Steps.current.submit_job(
-            name,
-            describe,
-            lambda: _upload_and_submit(self.cluster, name, plan),
-            self.cluster,
-        )
+        cluster = self.cluster
+        try:
+            self.name = Steps.current.submit_job(
+                name, describe, lambda: _upload_and_submit(cluster, name, plan), cluster
+            )
+        except KeyboardInterrupt:
+            if self._is_disposable:
+                try_to_kill(cluster, name)
+            raise
         self._run_arguments = arguments
         self._has_shown_messages = False
         self._shown_forecasts = ()
@@ -485,12 +490,14 @@ class Job(Future):
 
     @contextmanager
     def _noting_interrupts(self) -> Iterator[None]:
-        """Add advice on how to stop the job to any KeyboardInterrupt in the `with` block."""
+        """Kill the job after a KeyboardInterrupt in the `with` block, or say how to stop it."""
         try:
             yield
         except KeyboardInterrupt as interrupt:
             if self._inline_job is None:
                 advice = how_to_stop(self.name, is_embedded=self._job_host.ends_with_us)
+                if self._is_disposable and try_to_kill(self.cluster, self.name):
+                    advice = f"The job {self.name} was killed"
                 interrupt.add_note(f"{advice}.")
                 announce_interrupt(interrupt)
             raise

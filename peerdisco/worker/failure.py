@@ -32,6 +32,7 @@ from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco.spec.reports.library_notes import import_note
+from peerdisco.spec.reports.statements import Shortage
 from peerdisco.spec.resources import get_asked_memory
 from peerdisco.worker.failed_record import describe_record
 from peerdisco.worker.inputs.ranged_file import InputError
@@ -76,6 +77,7 @@ SIGNATURES = {
     "reduce": "Unlike in Hadoop and mrjob, a reduce takes (records, params), with the records of "
     "many keys. Write `for key, values in kvgroup(sorted(records))`, with peerdisco.util.kvgroup",
 }
+_PUBLIC_ERRORS = ("peerdisco.errors", "peerdisco.client.errors", "peerdisco.disco.error")
 _IS_BAD_RECORD = "_peerdisco_is_bad_record"
 _STEPS = "_peerdisco_steps"
 _OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put", "report_finding"})
@@ -130,6 +132,7 @@ def explain(
     elif isinstance(error, TypeError) and message.endswith("object is not iterable"):
         message += "; map and reduce must return or yield pairs (key, value)"
         is_user_exception = False  # the program gets this message instead of the exception
+    shortage = error.reason if isinstance(error, Shortage) else ""
     return TaskError(
         kind,
         mask_credentials(message)[:MESSAGE_CHARACTERS_MAX],
@@ -143,6 +146,7 @@ def explain(
         is_unloadable=isinstance(error, MissingHere),
         steps=steps,
         advice=_get_last_note(error) if out_of_memory else "",
+        shortage=escape_surrogates(mask_credentials(shortage))[:MESSAGE_CHARACTERS_MAX],
     )
 
 
@@ -336,7 +340,10 @@ def _needs_no_type_name(error: BaseException) -> bool:
 
 
 def last_line(error: BaseException) -> str:
-    """Return an exception's type and the first line of its message, with credentials masked."""
+    """Return an exception's type and the first line of its message, with credentials masked.
+
+    The names of peerdisco's internal exceptions mean nothing to users, and are left out.
+    """
     kind = type(error)
     is_plain = kind.__module__ in ("builtins", "__main__")
     name = kind.__qualname__ if is_plain else f"{kind.__module__}.{kind.__qualname__}"
@@ -344,7 +351,11 @@ def last_line(error: BaseException) -> str:
         lines = str(error).strip().splitlines()
     except Exception:  # the user's own `__str__` may fail
         lines = []
-    return f"{name}: {mask_credentials(lines[0], error)}" if lines else name
+    if not lines:
+        return name
+    is_internal = kind.__module__.startswith("peerdisco.") and kind.__module__ not in _PUBLIC_ERRORS
+    text = mask_credentials(lines[0], error)
+    return text if is_internal else f"{name}: {text}"
 
 
 def _raised_by_us(error: BaseException) -> bool:

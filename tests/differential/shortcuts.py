@@ -4,7 +4,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from peerdisco.client.jobs import inline, small_files
-from peerdisco.dataset.execution import direct_scans, planning
+from peerdisco.dataset.execution import direct_scans, planning, ways
 from peerdisco.dataset.plan import duplicates, early_aggregation, rules, semi_joins, shortcuts
 
 
@@ -31,3 +31,8 @@ def without_pruning():
         patch.object(rules, "RULES", others),
     ):
         yield
+
+
+def without_single_task():
+    """Let a small query keep its stages, with all their other shortcuts."""
+    return patch.object(ways.SINGLE_TASK, "rules", (lambda _: "of the test",))

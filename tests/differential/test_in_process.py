@@ -14,7 +14,13 @@ pytest.importorskip("duckdb")
 from peerdisco import from_items, query, read
 from peerdisco.client import local_jobs
 from peerdisco.client.job import Job
-from peerdisco.dataset.execution import direct_scans, in_process, planning, running, tasks
+from peerdisco.dataset.execution import (
+    direct_scans,
+    facts,
+    planning,
+    tasks,
+    ways,
+)
 from peerdisco.dataset.sql.engine import planning_engine
 
 STATEMENTS = [
@@ -72,10 +78,9 @@ def _without_cluster(folder, monkeypatch):
     monkeypatch.chdir(folder)
     monkeypatch.setattr(Job, "_submit_as", submit_to_named_peer)
     monkeypatch.setattr(planning, "SINGLE_TASK_DEFAULT", True)
-    for module in (in_process, "peerdisco.client.resolve"):
-        name = getattr(module, "__name__", module)
-        monkeypatch.setattr(f"{name}.would_start_node", lambda peer: peer is None)
-    monkeypatch.setattr(running, "allows_one_task", lambda cluster: True)
+    for module in ("peerdisco.dataset.execution.facts", "peerdisco.client.resolve"):
+        monkeypatch.setattr(f"{module}.would_start_node", lambda peer: peer is None)
+    monkeypatch.setattr(facts.QueryFacts, "room", facts.Room())
     monkeypatch.setattr(local_jobs.LOCAL_JOBS, "_views", {})
     monkeypatch.setattr(local_jobs.LOCAL_JOBS, "_publishers", {})
 
@@ -116,7 +121,7 @@ def test_queries_that_cannot_run_in_process_need_a_node(action):
 
 
 def test_a_large_input_uses_the_node(monkeypatch):
-    monkeypatch.setattr(planning, "SINGLE_TASK_BYTES", 1000)
+    monkeypatch.setattr(ways.IN_PROCESS, "other_bytes_max", 4000)
     assert read("shops.csv").count() == 9
     with pytest.raises(NeedsNode):
         read("late.csv").count()

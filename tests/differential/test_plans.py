@@ -16,11 +16,10 @@ parquet = pytest.importorskip("pyarrow.parquet")
 import pyarrow as pa  # noqa: E402 - after the skips
 
 from peerdisco import read  # noqa: E402
-from peerdisco.dataset.execution import planning  # noqa: E402
 from peerdisco.dataset.plan import join_order, joins, rules  # noqa: E402
 from tests.differential.actions import act, reported  # noqa: E402
 from tests.differential.chains import RANK, Chain  # noqa: E402
-from tests.differential.shortcuts import eager_shortcuts  # noqa: E402
+from tests.differential.shortcuts import eager_shortcuts, without_single_task  # noqa: E402
 
 pytestmark = pytest.mark.usefixtures("one_engine")
 
@@ -100,7 +99,7 @@ def test_a_chain_is_right_with_every_shortcut(database, tmp_path_factory, seed):
         link = chain.grown(chain.source(), 4)
         act(chain, link, "collect", None, options)
         chain.program.append("with inputs that are too large for a single task")
-        with patch.object(planning, "_fits_one_task", lambda *_: False):
+        with without_single_task():
             act(chain, link, "collect", None, options)
 
 

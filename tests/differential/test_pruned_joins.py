@@ -16,9 +16,8 @@ parquet = pytest.importorskip("pyarrow.parquet")
 import pyarrow as pa  # noqa: E402 - after the skips
 
 from peerdisco import from_items, query, read  # noqa: E402
-from peerdisco.dataset.execution import planning  # noqa: E402
 from peerdisco.dataset.plan import rules  # noqa: E402
-from tests.differential.shortcuts import eager_shortcuts, without_pruning  # noqa: E402
+from tests.differential.shortcuts import eager_shortcuts, without_pruning, without_single_task  # noqa: E402
 
 FACTS = [
     "facts",
@@ -62,7 +61,7 @@ def test_a_join_is_right_with_and_without_pruning(database, tables, seed):
         text += f" {random.choice(JOINS)} join {days} on f.{random.choice(['day', 'k'])} = {name}"
     text += random.choice(["", " select count(*), sum(n)::bigint"])
     expected = sorted(database.sql(text).fetchall(), key=repr)
-    in_stages = patch.object(planning, "_fits_one_task", lambda *_: False)
+    in_stages = without_single_task()
     for setting in (without_pruning(), in_stages, nullcontext()):
         with eager_shortcuts(), setting:
             rows = query(text, **tables).collect(runner="inline", single_task=True)

@@ -4,10 +4,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from unittest.mock import patch
 
-from peerdisco.dataset.execution import statement_planning
-from peerdisco.dataset.execution.running import Run
-from peerdisco.dataset.execution.statement_planning import StatementPlanner
-from peerdisco.dataset.plan.statement_steps import Obstacle
+from peerdisco.dataset.execution import running, statement_planning, ways
 from peerdisco.dataset.sql.engine import Engine
 from tests.statements import without_statements
 
@@ -28,18 +25,15 @@ def granting(threads):
     """Give inline statements as many of `threads` as they ask for, and forbid the fallback."""
     seen = Seen()
     asked = []
-    plan_statement = StatementPlanner.plan
     use_threads = Engine._using_threads
 
-    def plan(planner, query):
-        try:
-            optimized, job = plan_statement(planner, query)
-        except Obstacle as error:
-            seen.obstacle = str(error)
-            raise
-        seen.obstacle = job.obstacle
-        asked.append(job.statement_spec.threads_max)
-        return optimized, job
+    def choose(facts, failed):
+        assert not failed, "the statement has failed"
+        choice = ways.choose(facts, failed)
+        seen.obstacle = choice.obstacles.get(ways.STATEMENT) or choice.plan.thread_obstacle
+        if choice.way is ways.STATEMENT:
+            asked.append(choice.plan.statement_spec.threads_max)
+        return choice
 
     @contextmanager
     def using_threads(engine, _threads):
@@ -47,13 +41,9 @@ def granting(threads):
             seen.threads += engine.rows("SELECT current_setting('threads')")[0]
             yield
 
-    def fall_back(*_):
-        raise AssertionError("the statement has failed")
-
     with (
-        patch.object(StatementPlanner, "plan", plan),
+        patch.object(running, "choose", choose),
         patch.object(Engine, "_using_threads", using_threads),
-        patch.object(Run, "_compute_by_stages", fall_back),
         patch.object(statement_planning, "THREAD_WORK_BYTES", 1e-6),
     ):
         yield seen

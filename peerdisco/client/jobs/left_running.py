@@ -27,6 +27,16 @@ def how_to_stop(job: str, *, is_embedded: bool) -> str:
     return f"The job continues in the cluster; `peerdisco job kill {job}` stops it"
 
 
+def try_to_kill(cluster: Cluster, job: str) -> bool:
+    """Kill a job unless the cluster is slow to answer, and return True if that has succeeded."""
+    try:
+        cluster.job(job, patience_s=STATUS_TIMEOUT_S)
+        cluster.kill(job)
+    except PeerdiscoError:
+        return False
+    return True
+
+
 def announce_interrupt(interrupt: KeyboardInterrupt) -> None:
     """Print the notes of a KeyboardInterrupt, and suppress its traceback in IPython.
 

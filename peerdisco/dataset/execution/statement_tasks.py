@@ -32,7 +32,7 @@ from peerdisco.dataset.sql.profiles import list_operators
 from peerdisco.dataset.tables.schemas import empty_table
 from peerdisco.errors import BadQuery, PeerdiscoError
 from peerdisco.functions.findings import findings
-from peerdisco.spec.reports.statements import GIVES_UP, LACKS_MEMORY, THREADS, encode_operators
+from peerdisco.spec.reports.statements import LACKS_MEMORY, THREADS, Shortage, encode_operators
 from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.plural import plural
 from peerdisco_common.units import format_size
@@ -41,8 +41,8 @@ UNSCANNED_BYTES_MAX = 256 << 20
 """A task gives up if it would have to buffer a larger source, because DuckDB cannot scan it."""
 
 
-class NeedsStages(PeerdiscoError):
-    """A statement's task has given up. The error is permanent, so the job fails at once."""
+class _StatementFailed(PeerdiscoError):
+    """A permanent error of a statement, after which the client runs the stages."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -90,8 +90,8 @@ class StatementProcess:
     def _check_load(self, decoded_bytes: float, interface: Any) -> None:
         is_overloaded = decoded_bytes > interface.threads * self.statement.thread_bytes_max
         if is_overloaded and interface.may_give_up:
-            raise NeedsStages(
-                f"{GIVES_UP}only {plural(interface.threads, 'slot')} of its node could read "
+            raise Shortage(
+                f"only {plural(interface.threads, 'slot')} of its node could read "
                 f"{format_size(int(decoded_bytes))} of columns"
             )
 
@@ -104,8 +104,9 @@ def _giving_up_on_errors(may_give_up: bool) -> Iterator[None]:
     except (MemoryError, OSError, BadQuery) as error:
         if not may_give_up:
             raise
-        is_memory = isinstance(error, MemoryError)
-        raise NeedsStages(LACKS_MEMORY if is_memory else str(error)) from None
+        if isinstance(error, MemoryError):
+            raise Shortage(LACKS_MEMORY) from None
+        raise _StatementFailed(str(error)) from None
 
 
 class _Tables:
@@ -156,6 +157,6 @@ class _Tables:
             for rows in evaluation.sent(exchange):
                 spools.add(exchange, rows)
                 if spools.sizes[exchange] > UNSCANNED_BYTES_MAX and self._interface.may_give_up:
-                    raise NeedsStages(f"{GIVES_UP}DuckDB cannot scan {table.label} directly")
+                    raise Shortage(f"DuckDB cannot scan {table.label} directly")
         self._buffer_bytes = max(0, self._buffer_bytes - spools.sizes.get(exchange, 0))
         return spools.read(exchange)

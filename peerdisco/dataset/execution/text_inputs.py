@@ -9,7 +9,6 @@ unsplit read.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from typing import Any
 
 from peerdisco.client.cluster import Cluster
@@ -24,19 +23,12 @@ from peerdisco.dataset.plan.python_steps import Function, Read, Tabulate
 from peerdisco.dataset.plan.shortcuts import find_limited_reads
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.dataset.plan.stateful import find_unsplittable_nodes
-from peerdisco.errors import BadQuery, PeerdiscoError
+from peerdisco.errors import BadQuery
 from peerdisco.spec import amounts
 from peerdisco.spec.amounts import BadOption
 from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.messages.task_messages import ErrorKind
 from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
-from peerdisco.spec.writing.written_output import is_folder
-
-RERUN_WARNING = (
-    "peerdisco: job {job} has failed while it read a text file in byte ranges, which may be the "
-    "cause. The query runs again with one task for each file, as with split_size=0. The error "
-    "was: {error:.1000}"
-)
 
 
 def find_text_inputs(plan: PhysicalPlan, options: Mapping[str, Any]) -> dict[str, int | None]:
@@ -94,16 +86,6 @@ def may_be_caused_by_ranges(job: Job, plan: PhysicalPlan, raised: Exception) -> 
         names = {name for name in names if _has_quoting(plan.reads[name])}
     failed = (stage for stage in spec.stages if stage.name == error.stage)
     return any(entry.name in names for stage in failed for entry in stage.inputs)
-
-
-def discard_parts(job: Job, target: str) -> None:
-    """Purge a failed job that a second job replaces, if it may have left parts in a folder.
-
-    An append keeps the uncommitted parts of other jobs, because those jobs may still be running.
-    """
-    if is_folder(target):
-        with suppress(PeerdiscoError):  # The parts only take space, and a later purge removes them.
-            job.purge()
 
 
 def _has_quoting(read: Node) -> bool:

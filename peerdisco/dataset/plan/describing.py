@@ -56,8 +56,6 @@ class Description:
         for name, stage in zip(self.names, self._plan.stages, strict=True):
             resources = "".join(f", {k}={v}" for k, v in (stage.resources or {}).items())
             lines += [f"stage {name}{resources}:", *(f"  {line}" for line in self.lines(stage))]
-        if self._plan.obstacle and not self._plan.statement:
-            lines.append(f"not one statement, because {self._plan.obstacle}")
         return "\n".join(lines)
 
     def lines(self, stage: Stage) -> Iterator[str]:
@@ -91,8 +89,8 @@ class Description:
 
     def _describe_statement(self, spec: StatementSpec) -> str:
         text = "one task runs all steps as one statement"
-        if self._plan.obstacle:
-            return f"{text}, with one thread, because {self._plan.obstacle}"
+        if self._plan.thread_obstacle:
+            return f"{text}, with one thread, because {self._plan.thread_obstacle}"
         return f"{text}, with the free slots of its node" if spec.threads_max > 1 else text
 
     def _describe_pruning(self, read: Operator) -> str:

@@ -1,17 +1,22 @@
-"""Lists the steps that are known not to add rows.
+"""Tells which steps are known not to add rows, and which are expected to multiply them.
 
-The size of such a step's input is a limit for its output. A step that is not listed here, including
-any new kind of step, may produce any number of rows.
+The first is a guarantee on which a task may rely. A step that is not listed, including any new kind
+of step, may produce any number of rows. The second is a guess, which only chooses a plan.
 """
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
+
+from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Limit, Read, RowFunction, Settle, Tabulate, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
-from peerdisco.dataset.plan.reshaping import Drop, Rename
+from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
 from peerdisco.dataset.plan.sampling import DrawByColumns, Fingerprint
 from peerdisco.dataset.plan.sorting import SortByColumns
 from peerdisco.dataset.plan.sql_steps import (
@@ -27,7 +32,12 @@ from peerdisco.dataset.plan.sql_steps import (
     Step,
     Window,
 )
+from peerdisco.dataset.sql.expressions import Expression
 
+JOIN_GROWTH_MAX = 2
+"""A join multiplies its rows if its estimate exceeds this multiple of its larger input."""
+_GENERATOR = re.compile(r'\b(range|generate_series|repeat|(list|array)_resize)"?\(', re.IGNORECASE)
+"""The functions whose results can be far larger than their arguments."""
 _PASSING = (Read, Exchange, Repartition, Union, Tabulate, Settle, Limit)
 _SQL = (
     *(Filter, Project, Arrange, Rename, Drop, Fingerprint, DrawByColumns, Window),
@@ -47,3 +57,33 @@ def never_adds_rows(step: Step) -> bool:
     if isinstance(step, RowFunction):
         return step.method in ("map", "filter")
     return isinstance(step, _PASSING)
+
+
+def find_multiplying_step(query: Node, joined_rows_max: int) -> Step | None:
+    """Return a step that may produce far more data than the query reads, as a cross join does.
+
+    A join counts only if its estimate also exceeds `joined_rows_max`.
+    """
+    estimates = Estimates()
+    for node in walk(query):
+        if isinstance(node.step, Join):
+            larger_input = max(estimates.of(child).rows for child in node.inputs)
+            if estimates.of(node).rows > max(joined_rows_max, JOIN_GROWTH_MAX * larger_input):
+                return node.step
+        elif unnests_generated_lists(node):
+            return node.step
+    return None
+
+
+def unnests_generated_lists(node: Node) -> bool:
+    """Return True if a step unnests values that the query may have generated, as `range` does.
+
+    Other lists have no more items than the input has values.
+    """
+    if not (isinstance(node.step, Unnest) or any(term.unnests for term in _list_terms(node))):
+        return False
+    return any(_GENERATOR.search(term.text) for other in walk(node) for term in _list_terms(other))
+
+
+def _list_terms(node: Node) -> Sequence[Expression]:
+    return node.step.expressions if isinstance(node.step, SqlStep) else ()

@@ -14,22 +14,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, SmallSide
-from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.programs import Program, PrunedScan, Round, hand_over_name
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
 from peerdisco.dataset.plan.repartitioning import Repartition
-from peerdisco.dataset.plan.sql_steps import Project
+from peerdisco.dataset.plan.row_growth import unnests_generated_lists
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.dataset.plan.stateful import find_uncombinable_nodes
 from peerdisco.spec.messages.stage_messages import StageInput
 
 HANDED_STAGES_MIN = 3
 """A hand-over takes two tasks, so it saves nothing unless this many stages remain."""
-JOINED_ROWS_MAX = 10_000_000
-"""A join with a larger estimated result keeps its parallelism, however small its inputs are."""
 
 
 def find_combinable_inputs(plan: PhysicalPlan) -> list[str]:
@@ -50,25 +46,6 @@ def find_limited_reads(plan: PhysicalPlan) -> set[Node]:
     """Return the sources that a limit may stop reading before their end."""
     limits = (n for n in walk(plan.root) if isinstance(n.step, Limit) and not n.step.is_final)
     return {read for limit in limits for read in _sources_in_same_task(limit)}
-
-
-def may_multiply_rows(query: Node) -> bool:
-    """Return True if a query may produce far more rows than it reads, as a cross join does.
-
-    Such a query needs its parallelism, and so does one that asks for it with `repartition`.
-    """
-    estimates = Estimates()
-    for node in walk(query):
-        if isinstance(node.step, Repartition):
-            return True
-        if isinstance(node.step, Join) and estimates.of(node).rows > JOINED_ROWS_MAX:
-            return True
-    return any(map(_unnests, walk(query)))
-
-
-def _unnests(node: Node) -> bool:
-    expressions = node.step.expressions if isinstance(node.step, Project) else ()
-    return any(expression.unnests for expression in expressions)
 
 
 def has_part_per_input(plan: PhysicalPlan) -> bool:
@@ -133,7 +110,8 @@ def allow_hand_overs(plan: PhysicalPlan) -> None:
 def _is_plain_sql(stage: Stage) -> bool:
     nodes = (*stage.program.inputs.values(), *stage.program.operators)
     return not any(
-        isinstance(node.step, Read | Function | Tabulate | Repartition) or _unnests(node)
+        isinstance(node.step, Read | Function | Tabulate | Repartition)
+        or unnests_generated_lists(node)
         for node in nodes
     )
 

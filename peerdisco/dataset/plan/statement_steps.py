@@ -127,11 +127,11 @@ def _check_read(node: Node, step: Read) -> None:
 
 def _check_sql(node: Node, step: SqlStep) -> None:
     if isinstance(step, Unnest):
-        may_multiply = not pa.types.is_struct(find_field(node.inputs[0].schema, step.name).type)
+        unnests_list = not pa.types.is_struct(find_field(node.inputs[0].schema, step.name).type)
     else:
-        may_multiply = any(term.unnests for term in step.expressions) and not _is_rollup(node)
-    if may_multiply:
-        raise Obstacle(f"the step '{step}' may multiply its rows")
+        unnests_list = any(term.unnests for term in step.expressions) and not _is_rollup(node)
+    if unnests_list:
+        raise Obstacle(f"the step '{step}' unnests a list")
     conditions = [step.where] if isinstance(step, Join) and step.where else []
     if any(term.is_random for term in (*step.expressions, *conditions)):
         raise Obstacle(f"the step '{step}' uses random values")

@@ -27,7 +27,7 @@ from peerdisco.machine import MemoryLevel
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.pool import PooledWorker, WorkerPool
 from peerdisco.spec.messages.task_messages import Assignment, ErrorKind, TaskError
-from peerdisco.spec.reports.statements import LACKS_MEMORY
+from peerdisco.spec.reports.statements import LACKS_MEMORY, Shortage
 from peerdisco_common.units import format_size
 
 logger = logging.getLogger(__name__)
@@ -246,7 +246,8 @@ def give_up_statement(error: TaskError, assignment: Assignment) -> TaskError:
     may_give_up = assignment.statement is not None and assignment.statement.may_give_up
     if not (may_give_up and (error.out_of_memory or error.reserve_bytes)):
         return error
-    return TaskError(ErrorKind.USER, LACKS_MEMORY, node=error.node)
+    message = str(Shortage(LACKS_MEMORY))
+    return TaskError(ErrorKind.USER, message, node=error.node, shortage=LACKS_MEMORY)
 
 
 def grant_memory(error: TaskError, assignment: Assignment, memory_bytes: int) -> TaskError:

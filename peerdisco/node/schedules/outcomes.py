@@ -75,8 +75,7 @@ def classify_run(run: JobStatus) -> tuple[RunState, str]:
         return RunState.DONE, ""
     if run.status is JobPhase.KILLED or run.error is None:
         return RunState.KILLED, "the run was killed"
-    message = run.error.message.split("ProgramFailed: ", 1)[-1]
-    return RunState.FAILED, message or "the run failed"
+    return RunState.FAILED, run.error.message or "the run failed"
 
 
 async def _may_be_applied(records: JobRecords, jobs: Jobs, append: TableAppend) -> bool:

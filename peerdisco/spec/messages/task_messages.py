@@ -207,6 +207,7 @@ class TaskError(Message, frozen=True, array_like=True):
         reserve_bytes: If the node killed the task for lack of memory, the amount to reserve for it.
         steps: The numbers of the query's operators that failed. Fused SQL steps fail together.
         advice: The task's own advice about its lack of memory.
+        shortage: If a statement has given up for lack of resources, a clause that says why.
     """
 
     kind: ErrorKind
@@ -226,6 +227,7 @@ class TaskError(Message, frozen=True, array_like=True):
     place: str = ""  # such as "line 3,900 of a.csv", when known
     steps: tuple[int, ...] = ()
     advice: str = ""
+    shortage: str = ""
 
 
 class SideResults(Message, frozen=True, array_like=True):

@@ -10,11 +10,10 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from peerdisco.errors import PeerdiscoError
 from peerdisco.spec.reports.counters import INTERNAL, STEP
 
-GIVES_UP = "the statement gives way to stages, because "
-"""Precedes the reason in the error of a task that lacks the resources for its statement."""
-LACKS_MEMORY = f"{GIVES_UP}it has run out of memory"
+LACKS_MEMORY = "it has run out of memory"
 PERCENT = f"{INTERNAL}percent"
 """The counter in which a running task reports DuckDB's estimate of its progress."""
 THREADS = f"{INTERNAL}threads"
@@ -23,6 +22,17 @@ OPERATORS_MAX = 300
 TEXT_CHARACTERS_MAX = 200
 
 _ROWS = re.compile(r"operator (\d+) reads ([\d,]*): (.*)", re.DOTALL)
+
+
+class Shortage(PeerdiscoError):
+    """A statement's task has given up, because it lacks resources. Its job fails at once."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return f"the statement gives way to stages, because {self.reason}"
 
 
 class OperatorReport(NamedTuple):

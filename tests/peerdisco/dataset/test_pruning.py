@@ -3,7 +3,6 @@
 import math
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from unittest.mock import patch
 
 import pytest
 
@@ -14,11 +13,11 @@ from pyarrow import parquet  # noqa: E402
 
 from peerdisco import BadQuery, from_items, query, read  # noqa: E402
 from peerdisco.dataflow.errors import BadRow  # noqa: E402
-from peerdisco.dataset.execution import direct_scans, planning, row_counts, small_sides  # noqa: E402
+from peerdisco.dataset.execution import direct_scans, row_counts, small_sides, ways  # noqa: E402
 from peerdisco.dataset.plan import joins  # noqa: E402
 from peerdisco.dataset.tables import join_keys  # noqa: E402
 from peerdisco.spec.inputs.pruning import find_mark  # noqa: E402
-from tests.differential.shortcuts import eager_shortcuts, without_pruning  # noqa: E402
+from tests.differential.shortcuts import eager_shortcuts, without_pruning, without_single_task  # noqa: E402
 
 DAYS = [date(2026, 1, 1) + timedelta(number) for number in range(10)]
 ROWS = 1000
@@ -243,7 +242,7 @@ def test_keys_leave_no_tasks_for_other_partitions(by_day, scanned, numbers):
     expected = [(number,) for number in numbers if number < 10]
     scanned(joined, expected)
     assert run(joined)[2][-1].done == len(numbers)
-    with eager_shortcuts(), patch.object(planning, "_fits_one_task", lambda *_: False):
+    with eager_shortcuts(), without_single_task():
         scanned(joined, expected, single_task=True)
 
 
@@ -299,7 +298,7 @@ def test_a_shared_query_gets_the_filters_of_all_its_consumers(
 @pytest.mark.ci
 @pytest.mark.parametrize("broadcast_bytes", [0, 1 << 20])
 def test_the_small_sides_of_a_stage_share_a_task(monkeypatch, tmp_path, sales, broadcast_bytes):
-    monkeypatch.setattr(planning, "_fits_one_task", lambda *_: False)
+    monkeypatch.setattr(ways.SINGLE_TASK, "rules", (lambda _: "of the test",))
     shops = stored(tmp_path / "shops", {"k": range(50)})
     amounts = stored(tmp_path / "amounts", {"amount": range(0, ROWS, 7)})
     joined = sales.join(shops.filter("k > 3"), "k", broadcast=True)

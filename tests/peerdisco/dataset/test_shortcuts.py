@@ -1,7 +1,6 @@
 """Queries give the same results in one task, with grouped files, and with a task for each file."""
 
 import json
-from unittest.mock import patch
 
 import pytest
 
@@ -11,11 +10,11 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from peerdisco import from_items, read
-from peerdisco.dataset.execution import planning, rounds
+from peerdisco.dataset.execution import rounds
 from peerdisco.dataset.plan import joins
 from peerdisco.messages import FileGroups, Input, Split
 from peerdisco.spec.inputs.file_groups import group_files
-from tests.differential.shortcuts import eager_shortcuts
+from tests.differential.shortcuts import eager_shortcuts, without_single_task
 
 SMALL = {"runner": "inline", "single_task": True}
 
@@ -33,7 +32,7 @@ def in_every_way(dataset, **options):
     """Return the schema, rows and bad records, after checking that all ways of running agree."""
     separate = dataset.collect(runner="inline", single_task=False, **options)
     single = dataset.collect(**SMALL, **options)
-    with eager_shortcuts(), patch.object(planning, "_fits_one_task", lambda *_: False):
+    with eager_shortcuts(), without_single_task():
         grouped = dataset.collect(**SMALL, **options)
     assert tasks(single) == [1]
     assert tasks(grouped)[0] < tasks(separate)[0]

@@ -10,7 +10,7 @@ import pytest
 from pyarrow import parquet
 
 import peerdisco
-from peerdisco.dataset.execution import small_queries
+from peerdisco.dataset.execution import ways
 from peerdisco.worker.process.task import EXTRA_OOM_SCORE, OOM_SCORE
 from tests.peerdisco.end_to_end.conftest import CommandLine, Nodes, wait_until
 from tests.peerdisco.end_to_end.datasets.observing import (
@@ -60,7 +60,7 @@ def test_only_queries_without_code_of_the_user_are_small(numbers):
 
 def test_large_inputs_and_large_joins_are_not_small(numbers, monkeypatch):
     assert not is_small(numbers.join(numbers.select(m="n"), how="cross").count)
-    monkeypatch.setattr(small_queries, "QUERY_BYTES_MAX", ROWS)
+    monkeypatch.setattr(ways.EXTRA_SLOT, "column_bytes_max", ROWS)
     assert not is_small(numbers.agg(total="sum(n)").collect)
     assert not is_small(numbers.agg(total="sum(n)").collect, single_task=False)
     assert is_small(numbers.take, 5)

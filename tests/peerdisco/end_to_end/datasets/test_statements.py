@@ -18,7 +18,7 @@ import peerdisco
 from peerdisco import BadQuery, Job, JobError, from_items, read
 from peerdisco.cli.job import show
 from peerdisco.cli.job_insight import plan_of
-from peerdisco.dataset.execution import statement_planning
+from peerdisco.dataset.execution import ways
 from peerdisco.demo.nodes import join_token_of
 from tests.peerdisco.end_to_end.conftest import Nodes, client, forked_daemons, wait_until
 from tests.statements import is_statement
@@ -154,7 +154,7 @@ def test_the_page_shows_the_operators_without_the_values_of_parameters(numbers, 
 
 @pytest.mark.ci
 def test_too_few_slots_lead_to_stages_but_not_in_a_rerun(numbers, cluster, monkeypatch, capfd):
-    monkeypatch.setattr(statement_planning, "THREAD_BYTES", 5 << 19)
+    monkeypatch.setattr(ways.STATEMENT, "column_bytes_max", 5 << 19)
     (first,) = counts(numbers).jobs
     assert is_statement(first)
     occupy(cluster, SLOTS - 1)
@@ -233,14 +233,14 @@ def test_a_real_error_keeps_its_class_and_names_its_step(numbers, cluster, capfd
 
 
 def test_a_small_write_is_a_statement_that_never_gives_up(numbers, cluster, monkeypatch):
-    monkeypatch.setattr(statement_planning, "THREAD_BYTES", 5 << 20)
+    monkeypatch.setattr(ways.STATEMENT, "column_bytes_max", 5 << 20)
     occupy(cluster, SLOTS - 1)
     totals = numbers.group_by("k").agg(total="sum(n)")
     job = totals.write("tag://totals", partition_by="k")
     assert is_statement(job)
     assert list(read("tag://totals", peer=cluster).select("k", "total").collect().rows()) == TOTALS
     assert not is_statement(numbers.filter("n < 5").write("tag://few"))
-    monkeypatch.setattr(statement_planning, "THREAD_BYTES", 5 << 19)
+    monkeypatch.setattr(ways.STATEMENT, "column_bytes_max", 5 << 19)
     assert not is_statement(totals.write("tag://totals", partition_by="k"))
 
 
@@ -260,7 +260,7 @@ def test_resume_keeps_the_kind_of_plan(numbers, cluster, start, monkeypatch, sin
     wait_until(lambda: killed.status().state.is_final, "the job has ended")
     busy.kill()
     if single_task:  # By its size, the query would now have stages.
-        monkeypatch.setattr(statement_planning, "THREAD_BYTES", 1 << 20)
+        monkeypatch.setattr(ways.STATEMENT, "column_bytes_max", 1 << 20)
     with pytest.warns(UserWarning, match="has finished no task"):
         rows = counts(numbers, resume=killed.name)
     assert list(rows.rows()) == TOTALS
@@ -268,7 +268,7 @@ def test_resume_keeps_the_kind_of_plan(numbers, cluster, start, monkeypatch, sin
 
 
 def test_a_tag_of_a_thousand_partitions_is_one_statement(cluster):
-    days = statement_planning.FILES_MAX
+    days = ways.STATEMENT.files_max
     table = pa.table({"day": np.arange(days * 10) % days, "n": np.arange(days * 10)})
     from_items(table, peer=cluster).write("tag://days", partition_by="day")
     chosen = from_items(pa.table({"day": [3, 5]}), peer=cluster)

@@ -1,0 +1,160 @@
+"""Gathers the facts from which `ways.py` chooses how a query runs.
+
+Each fact is gathered when it is first read, and then kept. A query therefore pays only for the
+plans that are considered, and asks the cluster only once.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.local_jobs import LOCAL_JOBS
+from peerdisco.client.resolve import Peer, would_start_node
+from peerdisco.client.steps.current import Steps, read_recorded
+from peerdisco.dataset.execution.planning import Choices, Draft, derive_choices
+from peerdisco.dataset.execution.statement_planning import StatementDraft
+from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.partitions import Partition
+from peerdisco.dataset.plan.python_steps import Function
+from peerdisco.dataset.plan.sql_steps import BY_PLACE
+from peerdisco.host.hardware.allowance import allowed_cores
+from peerdisco.messages import JobSpec
+from peerdisco.spec.table_changes import APPEND
+
+NEUTRAL_OPTIONS = {"partitions": "auto", "single_task": True}
+"""Any other option or value, apart from `owner`, asks for something that only a node provides."""
+_ASKING = "ask what the cluster offers to a query"
+
+
+class Room(NamedTuple):
+    """What a cluster offers to a query. A run records this, so only append fields.
+
+    Attributes:
+        slots: The average number of slots of a node.
+        memory_bytes: The cluster's default memory limit of a task, or 0.
+        skips_inputs, has_timeout: Whether `max_failed_inputs` and `timeout` have defaults.
+    """
+
+    nodes: int = 1
+    slots: int = 1
+    memory_bytes: int = 0
+    is_linux: bool = sys.platform == "linux"
+    skips_inputs: bool = False
+    has_timeout: bool = False
+
+
+@dataclass(frozen=True)
+class QueryFacts:
+    """What is known about one action.
+
+    Attributes:
+        query: The query, with a fixed list of files.
+        options: The job options that the user has passed.
+        resumed: The job that the action resumes.
+        output: The job's output options, if the rows are written to a target.
+        is_reused: Whether the user will run further queries on the result.
+    """
+
+    query: Node
+    peer: Peer
+    cluster: Cluster
+    options: Mapping[str, Any]
+    resumed: JobSpec | None
+    output: Mapping[str, Any]
+    is_reused: bool
+
+    @property
+    def is_inline(self) -> bool:
+        return "runner" in self.options
+
+    @property
+    def target(self) -> str:
+        return str(self.output.get("output", ""))
+
+    @property
+    def is_written(self) -> bool:
+        """Whether the job writes a tag or a folder, and so continues without the client."""
+        return "output" in self.output
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether later jobs read the result, whose parts decide their parallelism."""
+        return self.is_reused or self.is_written
+
+    @property
+    def is_append(self) -> bool:
+        return self.is_written and getattr(self.output.get("output_change"), "mode", "") == APPEND
+
+    @property
+    def resumes_statement(self) -> bool:
+        return self.resumed is not None and self.resumed.stages[0].statement is not None
+
+    @cached_property
+    def calls_function(self) -> bool:
+        return any(isinstance(node.step, Function) for node in walk(self.query))
+
+    @cached_property
+    def lacks_cluster(self) -> bool:
+        """Whether a request would start the embedded node."""
+        return not self.is_inline and would_start_node(self.peer)
+
+    @cached_property
+    def need_for_node(self) -> str:
+        """Why the action cannot do without a node, whatever its query is, or ""."""
+        if self.is_stored:
+            return "its result is stored"
+        for name, value in self.options.items():
+            if name != "owner" and (name, value) not in NEUTRAL_OPTIONS.items():
+                return f"the option {name} needs a node"
+        if LOCAL_JOBS.is_full:
+            return "this process has run too many queries"
+        return "" if self.lacks_cluster else "there is a cluster"
+
+    @cached_property
+    def choices(self) -> Choices:
+        return derive_choices(self.options, None if self.resumes_statement else self.resumed)
+
+    @cached_property
+    def room(self) -> Room:
+        if self.is_inline:
+            return Room()
+        if not self.need_for_node:  # Asking would start the node, which a small query avoids.
+            return Room(slots=allowed_cores())
+        if not Steps.current.may_read(_ASKING):
+            return self._ask_cluster()
+        return read_recorded(_ASKING, (), self._ask_cluster)
+
+    def _ask_cluster(self) -> Room:
+        status = self.cluster.status()
+        nodes = max(1, status.alive)
+        return Room(
+            nodes,
+            slots=max(1, status.slots // nodes),
+            memory_bytes=status.facts.task_memory_bytes,
+            is_linux=all(platform.startswith("linux") for platform in status.facts.platforms),
+            skips_inputs=bool(status.facts.max_failed_inputs),
+            has_timeout=bool(status.facts.task_timeout_s),
+        )
+
+    @cached_property
+    def statement(self) -> StatementDraft:
+        return StatementDraft(self)
+
+    @cached_property
+    def stages(self) -> Draft:
+        return Draft(self.query, self.cluster, self.choices, is_stored=self.is_stored)
+
+    @cached_property
+    def append(self) -> Draft:
+        """The plan of a small append, which keeps the order of the rows in each partition."""
+        step = self.query.step
+        if not (self.is_append and isinstance(step, Partition)):
+            return self.stages
+        ordered = build_node(replace(step, order=[*step.order, BY_PLACE]), *self.query.inputs)
+        return Draft(ordered, self.cluster, self.choices)
