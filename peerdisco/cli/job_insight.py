@@ -17,8 +17,7 @@ from peerdisco_common.units import brief_span, size, span
 if TYPE_CHECKING:
     from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
-    from peerdisco_common.rest.job_details import PlanStepView
-    from peerdisco_common.rest.jobs import JobView
+    from peerdisco_common.rest.jobs import JobView, PlanStepView
     from peerdisco_common.rest.tasks import JobTimeline
 
 STACKS_MAX = 3

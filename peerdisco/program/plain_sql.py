@@ -5,7 +5,8 @@ user's functions, items and subclasses, and all sources that keep connections or
 you list anything, check that it leaves no state behind, or that `worker/process/sharing.py` resets
 that state.
 
-The same list decides which small queries may use the extra slots of a full node.
+A small query may use the extra slot of a full node if it runs only built-in code. Its process need
+not be shared, so that second list is longer.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 from inspect import getattr_static
+from itertools import accumulate
 from typing import Any
 
 from peerdisco.messages import JobSpec
@@ -53,9 +55,9 @@ SAFE = frozenset(
         "pyarrow.lib",
     }
 )
-"""The safe definitions, as `module:name`, or as a module if all its definitions are safe."""
-SAFE_WITH_ITEMS = SAFE | {"peerdisco.dataset.sources.decoding:items"}
-"""Also allows `from_items`, which runs no code of the user if its items have only safe classes."""
+"""The safe definitions, as `module:name`, or as a module or package if all of them are safe."""
+BUILT_IN = SAFE | {"peerdisco.dataset.sources", "peerdisco.functions.readers"}
+"""Also allows all built-in readers, and `from_items` if its items have only these classes."""
 
 
 def is_plain_sql(
@@ -68,7 +70,7 @@ def is_plain_sql(
     names = [_name_of(definition) for definition in contents.definitions.values()]
     if set(_PROCESSES).isdisjoint(names) or functions.keys() - OPTIONS:
         return False
-    if not all(name in safe or name.partition(":")[0] in safe for name in names):
+    if not all(_is_listed(name, safe) for name in names):
         return False
     if spec.output and not is_tag(spec.output):
         return False
@@ -83,6 +85,11 @@ def is_plain_sql(
         for name, urls in zip(spec.input_names, spec.inputs, strict=False)
         for url in urls
     )
+
+
+def _is_listed(name: str, listed: frozenset[str]) -> bool:
+    packages = accumulate(name.partition(":")[0].split("."), "{}.{}".format)
+    return name in listed or not listed.isdisjoint(packages)
 
 
 def _name_of(definition: Any) -> str:

@@ -14,6 +14,7 @@ from typing import Any, Protocol, TypeVar
 from peerdisco.spec.batch_limits import BatchLimits
 from peerdisco.spec.calls.call_limits import CallGrant, CallLimits, CallRequest
 from peerdisco.spec.inputs.findings import Findings
+from peerdisco.spec.reports.statements import OperatorReport
 from peerdisco.spec.shuffle.contributions import Contributed
 
 T = TypeVar("T")
@@ -139,6 +140,7 @@ class TaskFacts:
     retries: int | None = None
     retry_on: tuple[type[Exception], ...] = ()
     batch_limits: BatchLimits = field(default_factory=BatchLimits)
+    operators: list[OperatorReport] = field(default_factory=list)
 
 
 Ask = Callable[[str], Mapping[str, bytes]]

@@ -371,6 +371,7 @@ class _Attempt:
             item_errors=self.task.item_errors,
             counters=self._context.counters,
             findings=self._context.findings,
+            operators=self._context.operators,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:

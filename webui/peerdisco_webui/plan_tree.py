@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from peerdisco_common.rest.job_details import PlanStepView
+from peerdisco_common.rest.jobs import PlanStepView
 
 
 @dataclass(frozen=True, slots=True)

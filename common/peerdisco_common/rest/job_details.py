@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 
+from peerdisco_common.rest.jobs import PlanStepView
 from peerdisco_common.rest.messages import View
 
 
@@ -93,29 +94,6 @@ class OptionView(View, frozen=True, kw_only=True):
 
     name: str
     value: str
-
-
-class PlanStepView(View, frozen=True, kw_only=True):
-    """One step of a query plan, with the statistics that finished tasks have reported for it.
-
-    Attributes:
-        inputs: The positions of the earlier steps that provide its rows, the main input first.
-        rows: The number of rows that it has produced; null if they were not counted.
-        method: For a join, `broadcast`, `shuffle` or `one task`; empty until the join has run.
-        stage: The stage that ran the step, or that is planned to run it; empty if unknown.
-        time_s: Its time in all finished tasks, including the steps that were fused into it.
-        is_fused: Whether its time is part of the time of the step that reads its rows.
-        has_failed: Whether it has failed the job. Fused steps fail together.
-    """
-
-    text: str
-    inputs: tuple[int, ...] = ()
-    rows: int | None = None
-    method: str = ""
-    stage: str = ""
-    time_s: float | None = None
-    is_fused: bool = False
-    has_failed: bool = False
 
 
 class JobDescription(View, frozen=True, kw_only=True):

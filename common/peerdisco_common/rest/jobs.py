@@ -53,6 +53,29 @@ def is_owner(wanted: str, owner: str) -> bool:
     return wanted in ("", owner, owner.partition("@")[0])
 
 
+class PlanStepView(View, frozen=True, kw_only=True):
+    """One step of a query plan, with the statistics that finished tasks have reported for it.
+
+    Attributes:
+        inputs: The positions of the earlier steps that provide its rows, the main input first.
+        rows: The number of rows that it has produced; null if they were not counted.
+        method: For a join, `broadcast`, `shuffle` or `one task`; empty until the join has run.
+        stage: The stage that ran the step, or that is planned to run it; empty if unknown.
+        time_s: Its time in all finished tasks, including the steps that were fused into it.
+        is_fused: Whether its time is part of the time of the step that reads its rows.
+        has_failed: Whether it has failed the job. Fused steps fail together.
+    """
+
+    text: str
+    inputs: tuple[int, ...] = ()
+    rows: int | None = None
+    method: str = ""
+    stage: str = ""
+    time_s: float | None = None
+    is_fused: bool = False
+    has_failed: bool = False
+
+
 class StageView(View, frozen=True, kw_only=True):
     """The progress of one stage of a job, with the number of its tasks in each state.
 
@@ -77,6 +100,7 @@ class StageView(View, frozen=True, kw_only=True):
         decided: The planning decisions made from the completed stage's output sizes.
         repeated: Whether the stage ran a second time, because its tasks reported schema updates.
         step_counts: For a query, the raw counts from which `JobDescription.plan` is computed.
+        operators: For a query that has run as one statement, the steps of that plan.
         rows: The number of rows that the stage's parallel steps receive, or 0 without such steps.
         rows_done: How many of these rows belong to finished tasks.
         rows_per_s: The average rate at which these rows were processed, or 0 if it is unknown.
@@ -109,6 +133,7 @@ class StageView(View, frozen=True, kw_only=True):
     rows_done: int = 0
     rows_per_s: float = 0.0
     percent: int = 0
+    operators: tuple[PlanStepView, ...] = ()
 
     @property
     def total(self) -> int:

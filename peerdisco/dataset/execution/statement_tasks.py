@@ -28,11 +28,11 @@ from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.statements import EMPTY_PROGRAM, RESULT, Statement, Table
 from peerdisco.dataset.sql.engine import Query, Stream, WholeQuery
-from peerdisco.dataset.sql.profiles import list_operators
+from peerdisco.dataset.sql.profiles import Scanned, list_operators
 from peerdisco.dataset.tables.schemas import empty_table
 from peerdisco.errors import BadQuery, PeerdiscoError
 from peerdisco.functions.findings import findings
-from peerdisco.spec.reports.statements import LACKS_MEMORY, THREADS, Shortage, encode_operators
+from peerdisco.spec.reports.statements import LACKS_MEMORY, THREADS, Shortage
 from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.plural import plural
 from peerdisco_common.units import format_size
@@ -84,8 +84,8 @@ class StatementProcess:
             sender = Sender(EMPTY_PROGRAM, interface, session, Spools(0), finish, self.layout)
             rows = ending.enter_context(closing(session.engine.run(query, whole)))
             sender.send(RESULT, rows, partial(empty_table, query.schema))
-        for name, count in encode_operators(list_operators(whole.profile, tables.labels)):
-            add_to_counter(name, count)
+        assert RUNNING.facts is not None
+        RUNNING.facts.operators[:] = list_operators(whole.profile, tables.sources)
 
     def _check_load(self, decoded_bytes: float, interface: Any) -> None:
         is_overloaded = decoded_bytes > interface.threads * self.statement.thread_bytes_max
@@ -114,7 +114,7 @@ class _Tables:
 
     Attributes:
         streams: The buffered sources, by the names under which the statement reads them.
-        labels: The text for each source, by the names that identify it in DuckDB's profile.
+        sources: Each source, by the names that identify it in DuckDB's profile.
         decoded_bytes: The size of the columns that DuckDB will scan.
     """
 
@@ -126,7 +126,7 @@ class _Tables:
         self._scans = WholeScans(session.engine, ending)
         self._buffer_bytes = int(interface.buffer_bytes * SPOOL_FRACTION)
         self.streams: dict[str, Stream] = {}
-        self.labels: dict[str, str] = {}
+        self.sources: dict[str, Scanned] = {}
         self.decoded_bytes = 0.0
 
     def open(self, table: Table) -> str:
@@ -137,10 +137,9 @@ class _Tables:
         if scan is not None:
             files.entries.count_read(scan.rows, scan.size)
             self.decoded_bytes += scan.rows * table.row_bytes
-            self.labels |= dict.fromkeys(scan.links, f"read {table.label}")
+            self.sources |= dict.fromkeys(scan.links, _describe(table, scan.rows))
             return f"{name} AS NOT MATERIALIZED ({scan.text})"
         self.streams[f"{name}_rows"] = Stream(table.rows.schema, self._buffer(table, files))
-        self.labels[name] = f"read {table.label}"
         return f"{name} AS MATERIALIZED (FROM {name}_rows)"  # A stream can be read only once.
 
     def _buffer(self, table: Table, files: SourceFiles) -> Iterator[pa.Table]:
@@ -150,13 +149,21 @@ class _Tables:
         running = walk(table.rows)
         exchange = Operator(RESULT, (table.rows,))
         bindings = Bindings(self._session.engine, running, own_notes, findings)
+        count = 0
         with ExitStack() as ending:
             evaluation = Evaluation(
                 bindings, self._session, running, [exchange], files, self._records, spools, ending
             )
             for rows in evaluation.sent(exchange):
                 spools.add(exchange, rows)
+                count += len(rows)
                 if spools.sizes[exchange] > UNSCANNED_BYTES_MAX and self._interface.may_give_up:
                     raise Shortage(f"DuckDB cannot scan {table.label} directly")
+        self.sources[table.rows.name] = _describe(table, count)
         self._buffer_bytes = max(0, self._buffer_bytes - spools.sizes.get(exchange, 0))
         return spools.read(exchange)
+
+
+def _describe(table: Table, rows: int) -> Scanned:
+    assert table.rows.schema is not None
+    return Scanned(table.label, rows, table.rows.schema.names)

@@ -7,64 +7,104 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
 
-from peerdisco.spec.reports.statements import OPERATORS_MAX, OperatorReport
+from msgspec.structs import replace
+
+from peerdisco.spec.reports.statements import OPERATORS_MAX, OperatorReport, Operators
 from peerdisco.spec.reports.timing import MICROSECONDS
 
 _PASSING = ("PROJECTION", "RESULT_COLLECTOR")
 """These operators only compute columns, so their time counts for the operator that they read."""
 _NAMES = {"ORDER_BY": "sort", "TOP_N": "first rows"}
 _COLUMN = re.compile(r"[A-Za-z_]\w*")
+_SCAN_FILTERS = {
+    "Filters": "filter",
+    "File Filters": "filter by partition",
+    "Dynamic Filters": "early filter of a later join or sort",
+}
+_STRING = re.compile(r"'[^']*'")
+_WORD = re.compile(r"\w+")
+TEXT_CHARACTERS_MAX = 200
 
 Operator = dict[str, Any]
 
 
-def list_operators(profile: str, labels: Mapping[str, str]) -> list[OperatorReport]:
+class Scanned(NamedTuple):
+    """A source of a statement, with the number of rows in the files that the task has opened."""
+
+    name: str
+    rows: int
+    columns: Sequence[str]
+
+
+def list_operators(profile: str, sources: Mapping[str, Scanned]) -> Operators:
     """Return the operators of a JSON profile, with inputs before their consumers.
 
-    `labels` has the text for each source, by the name of one of its files or of its `WITH` query.
-    The list is empty if the profile is too large to show.
+    `sources` has each source by the name of one of its files or of its `WITH` query. The result is
+    empty if the profile is too large to show.
     """
-    tree = _Tree(labels)
+    tree = _Tree(sources)
     try:
         for root in json.loads(profile or "{}").get("operator", [])[:1]:
             tree.add(root)
     except RecursionError:
-        return []
-    return tree.operators if len(tree.operators) <= OPERATORS_MAX else []
+        return ()
+    return tuple(tree.operators) if len(tree.operators) <= OPERATORS_MAX else ()
 
 
 class _Tree:
-    def __init__(self, labels: Mapping[str, str]) -> None:
+    def __init__(self, sources: Mapping[str, Scanned]) -> None:
         self.operators: list[OperatorReport] = []
-        self._labels = labels
+        self._sources = sources
         self._shared: dict[str, int] = {}
         """The operator that computes each materialized `WITH` query, by DuckDB's index."""
 
-    def add(self, operator: Operator, label: str = "") -> int:
+    def add(self, operator: Operator, source: Scanned | None = None) -> int:
         """Add an operator after its inputs, and return the index of the operator with its rows."""
         kind = operator.get("type", "")
         details = operator.get("extra_info", {})
         children = operator.get("children", [])
         names = re.findall(r"[\w-]+", f"{details.get('Filename(s)')} {details.get('CTE Name')}")
-        label = next((self._labels[name] for name in names if name in self._labels), label)
+        source = next(filter(None, map(self._sources.get, names)), source)
         if kind == "CTE":
-            self._shared[details.get("Table Index")] = self.add(children[0], label)
+            self._shared[details.get("Table Index")] = self.add(children[0], source)
             return self.add(children[-1])
-        inputs = [self.add(child, label) for child in children]
+        inputs = [self.add(child, source) for child in children]
         if kind == "CTE_SCAN" and details.get("CTE Index") in self._shared:
             return self._shared[details["CTE Index"]]
         time_us = int(operator.get("timing", 0) * MICROSECONDS)
         if kind in _PASSING and len(inputs) == 1:
             read = self.operators[inputs[0]]
-            self.operators[inputs[0]] = read._replace(time_us=read.time_us + time_us)
+            self.operators[inputs[0]] = replace(read, time_us=read.time_us + time_us)
             return inputs[0]
-        text = label if label and kind == "TABLE_SCAN" else _describe(kind, details)
         rows = operator.get("intermediate_rows", 0)
-        self.operators.append(OperatorReport(text, tuple(inputs), rows, time_us))
+        if not (source and kind == "TABLE_SCAN"):
+            return self._append(_describe(kind, details), inputs, rows, time_us)
+        filters = _describe_scan_filters(details, source)
+        if not filters or rows >= source.rows:
+            return self._append(f"read {source.name}", inputs, rows, time_us)
+        # DuckDB counts the rows of a scan after the filters that it has moved into the scan.
+        scan = self._append(f"read {source.name}", inputs, source.rows, time_us)
+        return self._append(filters, [scan], rows, 0)
+
+    def _append(self, text: str, inputs: Sequence[int], rows: int, time_us: int) -> int:
+        text = text[:TEXT_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
+        self.operators.append(OperatorReport(text, tuple(inputs), rows, max(1, time_us)))
         return len(self.operators) - 1
+
+
+def _describe_scan_filters(details: Mapping[str, Any], source: Scanned) -> str:
+    parts = []
+    for key, text in _SCAN_FILTERS.items():
+        if conditions := details.get(key):
+            conditions = conditions if isinstance(conditions, str) else " ".join(conditions)
+            words = set(_WORD.findall(_STRING.sub("", conditions)))
+            used = (name for name in source.columns if words.issuperset(_WORD.findall(name)))
+            columns = ", ".join(used)
+            parts.append(f"{text} on {columns}" if columns else text)
+    return "; ".join(parts)
 
 
 def _describe(kind: str, details: Mapping[str, Any]) -> str:

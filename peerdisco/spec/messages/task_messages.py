@@ -19,6 +19,7 @@ from peerdisco.spec.messages.bundle_messages import Bundled
 from peerdisco.spec.messages.stage_messages import StatementSpec
 from peerdisco.spec.reports.counters import Counters
 from peerdisco.spec.reports.error_groups import ErrorGroup
+from peerdisco.spec.reports.statements import Operators
 from peerdisco.spec.reports.timing import Timing
 from peerdisco.spec.shuffle.contributions import Contributed
 from peerdisco.spec.shuffle.sides import Side
@@ -270,6 +271,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         stamp: A fingerprint of what the outputs depend on and only the node knows (`StoredTask`).
         made_by: If the outputs were restored instead of computed, the job that computed them.
         failed_items: One byte per item, 1 if it failed, compressed with zlib. Empty if none failed.
+        operators: The operators of a query that has run as one statement.
     """
 
     outputs: tuple[Output, ...]
@@ -292,6 +294,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     counters: Counters = ()
     timing: Timing | None = None
     findings: Findings = ()
+    operators: Operators = ()
 
 
 class StoredTask(Message, frozen=True, array_like=True):

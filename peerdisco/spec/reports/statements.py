@@ -1,17 +1,16 @@
 """What the task of a query that runs as one statement reports. This module is pure.
 
-DuckDB plans its operators in the task, so the job's spec cannot list them. They travel as counters,
-which the job's log and archive already keep.
+DuckDB plans its operators in the task, so the job's spec cannot list them.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Mapping
 
 from peerdisco.errors import PeerdiscoError
-from peerdisco.spec.reports.counters import INTERNAL, STEP
+from peerdisco.spec.reports.counters import INTERNAL
+from peerdisco_common.codec import Message
 
 LACKS_MEMORY = "it has run out of memory"
 PERCENT = f"{INTERNAL}percent"
@@ -19,7 +18,6 @@ PERCENT = f"{INTERNAL}percent"
 THREADS = f"{INTERNAL}threads"
 """The counter in which the task reports how many slots it has received."""
 OPERATORS_MAX = 300
-TEXT_CHARACTERS_MAX = 200
 
 _ROWS = re.compile(r"operator (\d+) reads ([\d,]*): (.*)", re.DOTALL)
 
@@ -35,7 +33,7 @@ class Shortage(PeerdiscoError):
         return f"the statement gives way to stages, because {self.reason}"
 
 
-class OperatorReport(NamedTuple):
+class OperatorReport(Message, frozen=True, array_like=True):
     """One of DuckDB's operators. `inputs` are the indexes of the operators that it reads."""
 
     text: str
@@ -44,17 +42,11 @@ class OperatorReport(NamedTuple):
     time_us: int
 
 
-def encode_operators(operators: Sequence[OperatorReport]) -> Iterator[tuple[str, int]]:
-    """Yield the counters that describe a statement's operators."""
-    for index, operator in enumerate(operators):
-        inputs = ",".join(map(str, operator.inputs))
-        text = operator.text[:TEXT_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
-        yield f"{STEP}operator {index} reads {inputs}: {text}", operator.rows
-        yield f"{STEP}operator {index} time", max(1, operator.time_us)
+Operators = tuple[OperatorReport, ...]
 
 
-def decode_operators(step_counts: Mapping[str, int]) -> list[OperatorReport]:
-    """Return the operators in a stage's `step_counts`, or [] if the stage has run no statement."""
+def migrate_operators(step_counts: Mapping[str, int]) -> list[OperatorReport]:
+    """Return the operators of a job that 0.10.0 has stored, which kept them in counters' names."""
     matches = filter(None, map(_ROWS.fullmatch, step_counts))
     return [
         OperatorReport(

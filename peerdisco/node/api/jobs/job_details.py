@@ -15,7 +15,6 @@ from peerdisco.node.coordination.details.reader import DetailReader
 from peerdisco.spec.messages.stage_messages import PlanStep, StageSpec
 from peerdisco.spec.reports.counters import JOIN_METHODS, ROWS, TIME, sum_counters
 from peerdisco.spec.reports.error_groups import OTHERS, ErrorGroup
-from peerdisco.spec.reports.statements import decode_operators
 from peerdisco.spec.reports.timing import MICROSECONDS
 from peerdisco.spec.variables import MASK_ONLY
 from peerdisco_common.rest.job_details import (
@@ -26,9 +25,8 @@ from peerdisco_common.rest.job_details import (
     InputView,
     JobDescription,
     OptionView,
-    PlanStepView,
 )
-from peerdisco_common.rest.jobs import JobView
+from peerdisco_common.rest.jobs import JobView, PlanStepView
 from peerdisco_common.units import size, span
 from peerdisco_common.urls import BLOB, FILE_VERSION
 from peerdisco_webui.http.parameters import FIRST, page_limit
@@ -147,18 +145,11 @@ class JobDetailsApi:
 
 
 def _describe_plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
+    if job.stages and job.stages[0].operators:
+        yield from job.stages[0].operators
+        return
     counts = sum_counters(pair for stage in job.stages for pair in stage.step_counts.items())
     steps = [step for stage in spec.stages for step in stage.plan]
-    if operators := decode_operators(counts):
-        for operator in operators:
-            yield PlanStepView(
-                text=mask_credentials(operator.text),
-                inputs=operator.inputs,
-                rows=operator.rows,
-                stage=spec.stages[0].name,
-                time_s=operator.time_us / MICROSECONDS,
-            )
-        return
     times = [sum(counts.get(f"{number} {TIME}", 0) for number in step.operators) for step in steps]
     fused = _find_fused(steps, times)
     failed = _find_failed(steps, job)

@@ -11,6 +11,7 @@ from peerdisco.spec.inputs.findings import Findings
 from peerdisco.spec.messages.task_messages import SideResults, TaskError
 from peerdisco.spec.reports.counters import Counters
 from peerdisco.spec.reports.error_groups import ErrorGroup
+from peerdisco.spec.reports.statements import Operators
 from peerdisco.spec.reports.timing import Timing
 from peerdisco_common.codec import Message
 
@@ -59,6 +60,7 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
         is_repeated: True if the stage is running a second time, because its tasks reported schema
             updates.
         rows, rows_done, rows_per_s: The progress of a parallel step; see `StageView`.
+        operators: The operators of a query that has run as one statement.
     """
 
     name: str
@@ -85,6 +87,7 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
     rows: int = 0
     rows_done: int = 0
     rows_per_s: float = 0.0
+    operators: Operators = ()
 
 
 class RunningAttempt(Message, frozen=True, array_like=True):

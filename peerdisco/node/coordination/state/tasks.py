@@ -32,6 +32,7 @@ from peerdisco.spec.messages.task_messages import (
     SideResults,
 )
 from peerdisco.spec.reports.counters import unpack_counters
+from peerdisco.spec.reports.statements import Operators
 from peerdisco.spec.reports.timing import Timing
 from peerdisco_common.urls import SEGMENT
 
@@ -291,6 +292,7 @@ class StageState(msgspec.Struct, array_like=True):
         skipped: The number of tasks with `is_skipped`. It is always 0 for the first stage.
         inflation: The factor by which the sizes in `sums` are multiplied when the next stage's
             tasks are planned, because the outputs are far larger in memory.
+        operators: The operators that the task of a statement has reported.
     """
 
     tasks: list[JobTask]
@@ -313,6 +315,7 @@ class StageState(msgspec.Struct, array_like=True):
     findings: Findings = ()
     skipped: int = 0
     inflation: int = 1
+    operators: Operators = ()
 
     def read_counter(self, totals: Totals, name: str) -> int:
         """Return the sum of one of the stage's counters in `totals`."""

@@ -177,7 +177,7 @@ def _summarize_stage(stage: StageStatus) -> StageStatus:
         for name, count in stage.counters
         if name.startswith(INTERNAL) and not name.startswith(STEP)
     )
-    return replace(stage, counters=counters, timing=None, description="", decided=())
+    return replace(stage, counters=counters, timing=None, description="", decided=(), operators=())
 
 
 def _list_result_sources(state: JobState) -> tuple[ResultSource, ...]:
@@ -249,6 +249,7 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
         rows=rows,
         rows_done=stage.read_counter(every_success.finished, ROWS_TAKEN),
         rows_per_s=estimate_rate(every_success, stage.read_counter(every_success, ROWS_TAKEN)),
+        operators=stage.operators,
     )
 
 

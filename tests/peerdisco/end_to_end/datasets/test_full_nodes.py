@@ -7,7 +7,7 @@ from fractions import Fraction
 
 import pyarrow as pa
 import pytest
-from pyarrow import parquet
+from pyarrow import feather, parquet
 
 import peerdisco
 from peerdisco.dataset.execution import ways
@@ -56,6 +56,41 @@ def test_only_queries_without_code_of_the_user_are_small(numbers):
     assert is_small(numbers.collect)
     assert not is_small(numbers.map(str).collect)
     assert not is_small(peerdisco.from_items([Fraction(1, 2)]).collect)
+
+
+def list_local_sources(folder):
+    """Yield the arguments of `read` for a small file in each format."""
+    from deltalake import write_deltalake
+
+    from tests.iceberg import open_catalog
+
+    table = pa.table({"n": [1, 2], "day": ["2026-01-02", "2026-01-03"]})
+    for suffix in ("csv", "csv.gz", "jsonl", "parquet", "xlsx"):
+        peerdisco.from_items(table).write(folder / f"a.{suffix}", runner="inline")
+        yield folder / f"a.{suffix}", {}
+        yield folder / f"a.{suffix}", {"filename": True, "schema": {"n": float}}
+    (folder / "a.json").write_text('[{"n": 1, "tags": {"a": [1]}}]')
+    (folder / "a.log").write_bytes("café\n".encode("latin-1"))
+    (folder / "a.warc").write_bytes(b"WARC/1.1\r\nContent-Length: 0\r\n\r\n\r\n\r\n")
+    feather.write_feather(table, folder / "a.arrow")
+    write_deltalake(folder / "delta", table, partition_by="day")
+    yield from ((folder / name, {}) for name in ("a.json", "a.warc", "a.arrow", "delta"))
+    yield folder / "a.log", {"encoding": "latin-1"}
+    yield folder / "a.csv", {"format": "files"}
+    yield folder / "a.csv", {"format": "files", "decompress": False}
+    with open_catalog(folder, f"file://{folder}/lake") as catalog:
+        iceberg = catalog.create_table("shop.numbers", table.schema)
+        iceberg.append(table)
+        yield iceberg, {}
+
+
+@pytest.mark.ci
+@pytest.mark.usefixtures("numbers")
+def test_every_built_in_reader_of_local_files_makes_a_small_query(tmp_path):
+    for source, options in list_local_sources(tmp_path):
+        rows = peerdisco.read(source, **options)
+        assert is_small(rows.take, 1), (source, options)
+        assert is_small(rows.count), (source, options)
 
 
 def test_large_inputs_and_large_joins_are_not_small(numbers, monkeypatch):

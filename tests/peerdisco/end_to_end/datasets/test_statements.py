@@ -1,8 +1,10 @@
 """Queries that run as one statement on real nodes: their slots, their failures and their pages."""
 
 import signal
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
+from subprocess import PIPE, Popen
 
 import psutil
 import pytest
@@ -150,6 +152,53 @@ def test_the_page_shows_the_operators_without_the_values_of_parameters(numbers, 
     assert any(text.endswith("numbers.parquet") for text in rows_by_text)
     shown = CliRunner().invoke(show, [job.name], env={"PEERDISCO": node.http}).output
     assert f"inner hash join on k (rows: {ROWS // 4:,})" in shown
+
+
+@pytest.mark.ci
+def test_the_page_shows_the_rows_of_a_scan_before_and_after_its_filters(numbers, cluster):
+    def list_steps(dataset):
+        steps = plan_of(cluster, counts(dataset).jobs[0].status())
+        assert "777" not in str([step.text for step in steps])
+        return [(step.text.rpartition("/")[2], step.rows) for step in steps]
+
+    whole = ("numbers.parquet", ROWS)
+    assert list_steps(numbers.filter("n >= 777"))[:2] == [whole, ("filter on n", ROWS - 777)]
+    assert list_steps(numbers)[:2] == [whole, ("hash group by", 4)]
+    joined = list_steps(numbers.join(from_items(pa.table({"k": [1, 2]}), peer=cluster), "k"))
+    assert joined[:2] == [whole, ("early filter of a later join or sort on k", ROWS // 2)]
+
+
+INTERRUPTED = {
+    "collect": ("slow.collect()", True),
+    "stages": ("slow.collect(single_task=False)", True),
+    "name": ("slow.collect(name='kept')", False),
+    "cache": ("slow.collect(cache=True)", False),
+    "function": ("slow.map(dict).collect()", False),
+    "persist": ("slow.persist()", False),
+    "write": ("slow.write('tag://kept')", False),
+}
+
+
+@pytest.mark.ci("collect", "write")
+@pytest.mark.parametrize("case", INTERRUPTED)
+def test_ctrl_c_kills_only_a_job_whose_result_nobody_can_use(case, url, node, cluster):
+    action, is_killed = INTERRUPTED[case]
+    program = f"""if True:
+        import signal, peerdisco
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        slow = peerdisco.read({url!r}, peer={node.http!r}).group_by().agg(x={SLOW!r})
+        {action}"""
+    with Popen([sys.executable, "-c", program], stderr=PIPE, text=True) as process:
+        try:
+            job = find_job(cluster, "")
+            wait_until(lambda: job.status().stages[0].running, "the query runs")
+            process.send_signal(signal.SIGINT)
+            _, errors = process.communicate()
+        finally:
+            process.kill()
+    assert "KeyboardInterrupt" in errors
+    assert ("continues" if is_killed else "was killed") not in errors
+    assert job.status().state.is_final == is_killed
 
 
 @pytest.mark.ci
