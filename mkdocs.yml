@@ -86,7 +86,7 @@ nav:
       - docs/reference/databases.md
       - docs/reference/dataset-methods.md
       - docs/reference/datasets.md
-      - docs/reference/statements.md
+      - docs/reference/plans.md
       - docs/reference/deployment.md
       - docs/reference/disco-differences.md
       - docs/reference/environment.md

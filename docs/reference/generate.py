@@ -36,6 +36,8 @@ NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
 RETURNED = (Records, peerdisco.Cluster, Schedules, Webhook)
 """Classes whose objects a program gets, but does not construct."""
 DATASETS = "dataset-methods.md"
+PLANS = "plans.md"
+PLANS_TABLE = re.compile(r"(?<=generates this table\. -->\n).*?(?=<!--)", re.DOTALL)
 COMMON_MIN = 15
 """An option that at least this many commands share is described once."""
 MAIN_OPTIONS = (
@@ -110,11 +112,36 @@ def pages() -> dict[str, str]:
         "environment.md": environment,
         "rest-api.md": rest_api,
     }
+    written = {}
     if "read" in dir(peerdisco):  # it needs the extra `data`
         makers[DATASETS] = datasets
-    return {
+        written[PLANS] = plans()
+    return written | {
         name: "\n\n".join(filter(None, [NOTICE, *make()])) + "\n" for name, make in makers.items()
     }
+
+
+def plans() -> str:
+    """The page about how a query runs, with the planner's current table."""
+    from peerdisco.dataset.execution import ways
+
+    shown = [way for way in (*ways.PLANS, *ways.PLACES) if way.rules]
+    sizes = [f"{way.column_bytes_max >> 20:,} MiB" for way in shown]
+    sizes[shown.index(ways.STATEMENT)] += " [for each thread](#sizes)"
+    rows = [
+        ("Decoded Parquet columns", *sizes),
+        ("Inputs in other formats", *(f"{way.other_bytes_max >> 20} MiB" for way in shown)),
+        ("Files of one source", *(f"{way.files_max:,}" if way.files_max else "" for way in shown)),
+        ("Rows of a growing join", *(f"{way.joined_rows_max:,}" for way in shown)),
+        ("**Ruled out if**", *[""] * len(shown)),
+    ]
+    for rule in dict.fromkeys(rule for way in shown for rule in way.rules):
+        summary = " ".join(str(rule.__doc__).split())
+        rows.append((summary, *("✗" * (rule in way.rules) for way in shown)))
+    header = ("Limits", *(way.name.capitalize() for way in shown))
+    lines = (f"| {' | '.join(row)} |" for row in (header, ("---",) * len(header), *rows))
+    text = "\n".join(["", *lines, "", ""])
+    return PLANS_TABLE.sub(lambda _: text, (FOLDER / PLANS).read_text(encoding="utf-8"))
 
 
 def commands() -> Blocks:

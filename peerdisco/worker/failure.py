@@ -32,7 +32,6 @@ from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco.spec.reports.library_notes import import_note
-from peerdisco.spec.reports.statements import Shortage
 from peerdisco.spec.resources import get_asked_memory
 from peerdisco.worker.failed_record import describe_record
 from peerdisco.worker.inputs.ranged_file import InputError
@@ -79,6 +78,7 @@ SIGNATURES = {
 }
 _PUBLIC_ERRORS = ("peerdisco.errors", "peerdisco.client.errors", "peerdisco.disco.error")
 _IS_BAD_RECORD = "_peerdisco_is_bad_record"
+_SHORTAGE = "_peerdisco_shortage"
 _STEPS = "_peerdisco_steps"
 _OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put", "report_finding"})
 """Our functions whose errors are no fault of a record: a setup, and what tasks keep or report."""
@@ -111,6 +111,7 @@ def explain(
     `sources` are the source lines of further functions.
     """
     steps = vars(error).pop(_STEPS, ())
+    shortage = vars(error).pop(_SHORTAGE, "")
     kind = _kind_of(error)
     out_of_memory = isinstance(error, MemoryError)
     message = escape_surrogates(str(error) if _needs_no_type_name(error) else last_line(error))
@@ -132,7 +133,6 @@ def explain(
     elif isinstance(error, TypeError) and message.endswith("object is not iterable"):
         message += "; map and reduce must return or yield pairs (key, value)"
         is_user_exception = False  # the program gets this message instead of the exception
-    shortage = error.reason if isinstance(error, Shortage) else ""
     return TaskError(
         kind,
         mask_credentials(message)[:MESSAGE_CHARACTERS_MAX],
@@ -244,6 +244,12 @@ def blame_record(error: Exception, is_bad_record: bool) -> None:
 def blame_steps(error: Exception, operators: tuple[int, ...]) -> None:
     """Record which operators of a query have raised an exception, unless that is known."""
     vars(error).setdefault(_STEPS, operators)
+
+
+def blame_shortage(error: Exception, reason: str) -> Exception:
+    """Mark and return an exception as a lack of resources, which another plan may avoid."""
+    vars(error)[_SHORTAGE] = reason
+    return error
 
 
 def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) -> bool:

@@ -179,8 +179,7 @@ class ErrorView(View, frozen=True, kw_only=True):
         exception: The serialised exception, from which clients rebuild it; empty if there is none.
         place: The place of the record in its file, such as `line 3,900 of a.csv`, when known.
         steps: For a query, the raw numbers by which `JobDescription.plan` marks the failed steps.
-        shortage: If a query's statement has given up for lack of resources, the reason. The query
-            can then succeed by stages.
+        shortage: If another plan of the query may avoid this error, what the task has lacked.
     """
 
     kind: str

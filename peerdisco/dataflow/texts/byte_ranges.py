@@ -85,11 +85,6 @@ def without_range(name: str) -> str:
     return name[prefix.end() :] if prefix else name
 
 
-def mentions_range(message: str) -> bool:
-    """Return True if a message names a range, whose line numbers are not those of the file."""
-    return _RANGE_NAME.search(message) is not None
-
-
 def _whole_lines(data: bytes) -> bytes:
     return data[: data.rfind(b"\n") + 1]
 

@@ -52,8 +52,9 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings, report_finding
-from peerdisco.functions.task import Task, put
+from peerdisco.functions.task import Task, put, values_with
 from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
+from peerdisco.worker.failure import blame_shortage
 
 SCHEMAS_MAX = 32
 """The number of inferred schemas that each process caches."""
@@ -111,6 +112,15 @@ class Bindings:
     def schema(self, node: Operator) -> pa.Schema | None:
         binding = self.of(node)
         return binding and binding.schema
+
+
+def job_notes(prefix: str) -> tuple[bytes, ...]:
+    """Return the types that all tasks have published under a prefix."""
+    try:
+        return values_with(prefix)
+    except ConnectionError as error:  # The types of many tasks may exceed a size limit together.
+        blame_shortage(error, "it cannot read the types that other tasks have inferred")
+        raise
 
 
 def own_notes(prefix: str) -> tuple[bytes, ...]:

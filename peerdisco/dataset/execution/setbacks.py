@@ -52,7 +52,7 @@ def diagnose(job: Job, plan: PhysicalPlan, raised: Exception, target: str) -> Se
     if not isinstance(failure, JobError) or failure.error is None:  # A killed job has no error.
         return None
     if plan.statement is None:
-        if not may_be_caused_by_ranges(job, plan, raised):
+        if not may_be_caused_by_ranges(job, plan, failure.error):
             return None
         if is_folder(target):  # An append would keep the uncommitted parts of the failed job.
             _purge(job)

@@ -32,8 +32,9 @@ from peerdisco.dataset.sql.profiles import Scanned, list_operators
 from peerdisco.dataset.tables.schemas import empty_table
 from peerdisco.errors import BadQuery, PeerdiscoError
 from peerdisco.functions.findings import findings
-from peerdisco.spec.reports.statements import LACKS_MEMORY, THREADS, Shortage
+from peerdisco.spec.reports.statements import GIVES_UP, LACKS_MEMORY, THREADS
 from peerdisco.spec.running_task import RUNNING
+from peerdisco.worker.failure import blame_shortage
 from peerdisco_common.plural import plural
 from peerdisco_common.units import format_size
 
@@ -90,10 +91,14 @@ class StatementProcess:
     def _check_load(self, decoded_bytes: float, interface: Any) -> None:
         is_overloaded = decoded_bytes > interface.threads * self.statement.thread_bytes_max
         if is_overloaded and interface.may_give_up:
-            raise Shortage(
+            raise _give_up(
                 f"only {plural(interface.threads, 'slot')} of its node could read "
                 f"{format_size(int(decoded_bytes))} of columns"
             )
+
+
+def _give_up(reason: str) -> Exception:
+    return blame_shortage(_StatementFailed(GIVES_UP.format(reason)), reason)
 
 
 @contextmanager
@@ -105,7 +110,7 @@ def _giving_up_on_errors(may_give_up: bool) -> Iterator[None]:
         if not may_give_up:
             raise
         if isinstance(error, MemoryError):
-            raise Shortage(LACKS_MEMORY) from None
+            raise _give_up(LACKS_MEMORY) from None
         raise _StatementFailed(str(error)) from None
 
 
@@ -158,7 +163,7 @@ class _Tables:
                 spools.add(exchange, rows)
                 count += len(rows)
                 if spools.sizes[exchange] > UNSCANNED_BYTES_MAX and self._interface.may_give_up:
-                    raise Shortage(f"DuckDB cannot scan {table.label} directly")
+                    raise _give_up(f"DuckDB cannot scan {table.label} directly")
         self.sources[table.rows.name] = _describe(table, count)
         self._buffer_bytes = max(0, self._buffer_bytes - spools.sizes.get(exchange, 0))
         return spools.read(exchange)

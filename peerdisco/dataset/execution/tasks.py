@@ -17,7 +17,12 @@ from typing import Any
 
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.inference import Bindings, own_notes, request_rerun_for_types
+from peerdisco.dataset.execution.inference import (
+    Bindings,
+    job_notes,
+    own_notes,
+    request_rerun_for_types,
+)
 from peerdisco.dataset.execution.memory_advice import explain_lack_of_memory
 from peerdisco.dataset.execution.pruned_scans import find_published_bounds, open_source
 from peerdisco.dataset.execution.rounds import NamedTables, Rounds, try_hand_over
@@ -33,7 +38,6 @@ from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program, find_rea
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
-from peerdisco.functions.task import values_with
 from peerdisco.spec.inputs.stage_inputs import HAND_OVER
 from peerdisco.spec.messages.task_messages import WHOLE
 from peerdisco.spec.reports.counters import ROWS_TAKEN
@@ -108,7 +112,7 @@ class Process:
         RUNNING.batch_limits.enable(interface.memory_bytes, is_cautious=is_cautious)
         finish = (as_part if self.is_written else as_result) if self.is_last else None
         is_whole_query = bool(self.program.rounds) and not self.program.number
-        notes = own_notes if is_whole_query else values_with
+        notes = own_notes if is_whole_query else job_notes
         bindings = Bindings(session.engine, self.program.graph, notes, findings)
         evaluation = partial(Evaluation, bindings, session)
         name = next(iter(records.source_files.names), "")

@@ -16,19 +16,18 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.text_splitting import TextSplitter, find_cluster_obstacle
 from peerdisco.dataflow.reader_kinds import splits_of
-from peerdisco.dataflow.texts.byte_ranges import mentions_range
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.python_steps import Function, Read, Tabulate
 from peerdisco.dataset.plan.shortcuts import find_limited_reads
+from peerdisco.dataset.plan.sql_steps import SqlStep
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.dataset.plan.stateful import find_unsplittable_nodes
-from peerdisco.errors import BadQuery
 from peerdisco.spec import amounts
 from peerdisco.spec.amounts import BadOption
 from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.messages.task_messages import ErrorKind
-from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
+from peerdisco_common.rest.jobs import ErrorView
 
 
 def find_text_inputs(plan: PhysicalPlan, options: Mapping[str, Any]) -> dict[str, int | None]:
@@ -60,28 +59,22 @@ def describe_text_inputs(
     return remarks
 
 
-def may_be_caused_by_ranges(job: Job, plan: PhysicalPlan, raised: Exception) -> bool:
-    """Return True if a failed job might have succeeded, or failed otherwise, with whole files.
-
-    `raised` is the error that the user would otherwise receive.
-    """
+def may_be_caused_by_ranges(job: Job, plan: PhysicalPlan, error: ErrorView) -> bool:
+    """Return True if a failed job might have succeeded, or failed otherwise, with whole files."""
     from peerdisco.client.jobs.resumed_job import ended_job_spec  # Few actions need it.
 
-    status = job.status()
-    error = status.error
-    if error is None:  # The job was killed.
-        return False
     # A range is read again if its outputs were lost. A second job would then repeat the calls.
-    stages = zip(status.stages, plan.stages, strict=False)
+    stages = zip(job.status().stages, plan.stages, strict=False)
     if any(_calls_function(stage) and view.done for view, stage in stages):
         return False
     spec = ended_job_spec(job.cluster, job.name)
     names = {name for name, _, split in spec.splits if is_text_range(split)}
-    if INFERRED_TYPES in error.message:  # The types of all JSON ranges may exceed a size limit.
+    if error.shortage:  # The types of all JSON ranges may exceed a size limit.
         return bool(names)
     if error.kind not in (ErrorKind.USER, ErrorKind.INPUT):
         return False
-    if isinstance(raised, BadQuery) and not mentions_range(error.message):
+    steps = [node.step for node in walk(plan.root) if node.number in error.steps]
+    if steps and all(isinstance(step, SqlStep) for step in steps):
         # No line number needs correcting, and only a wrong cut could change the rows of the SQL.
         names = {name for name in names if _has_quoting(plan.reads[name])}
     failed = (stage for stage in spec.stages if stage.name == error.stage)

@@ -60,7 +60,7 @@ class Way:
 
 
 def _needs_node(case: Case) -> str:
-    """It is stored, or has an option other than `name` or `owner`."""
+    """There is a cluster, the result is stored, or it has options beyond `name` and `owner`."""
     return case.facts.need_for_node
 
 
@@ -80,7 +80,10 @@ def _is_partitioned_append(case: Case) -> str:
 
 
 def _asks_for_tasks(case: Case) -> str:
-    """It has `single_task=False`, `cache`, `partitions`, `split_size` or a share of failures."""
+    """It has `single_task=False`, `cache`, `partitions`, `split_size` or `max_failed_inputs`.
+
+    A fractional `max_bad_records` counts too.
+    """
     option = case.facts.choices.task_option
     return option and f"the option {option} asks for the usual tasks"
 

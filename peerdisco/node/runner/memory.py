@@ -27,7 +27,7 @@ from peerdisco.machine import MemoryLevel
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.pool import PooledWorker, WorkerPool
 from peerdisco.spec.messages.task_messages import Assignment, ErrorKind, TaskError
-from peerdisco.spec.reports.statements import LACKS_MEMORY, Shortage
+from peerdisco.spec.reports.statements import GIVES_UP, LACKS_MEMORY
 from peerdisco_common.units import format_size
 
 logger = logging.getLogger(__name__)
@@ -246,7 +246,7 @@ def give_up_statement(error: TaskError, assignment: Assignment) -> TaskError:
     may_give_up = assignment.statement is not None and assignment.statement.may_give_up
     if not (may_give_up and (error.out_of_memory or error.reserve_bytes)):
         return error
-    message = str(Shortage(LACKS_MEMORY))
+    message = GIVES_UP.format(LACKS_MEMORY)
     return TaskError(ErrorKind.USER, message, node=error.node, shortage=LACKS_MEMORY)
 
 

@@ -208,7 +208,7 @@ class TaskError(Message, frozen=True, array_like=True):
         reserve_bytes: If the node killed the task for lack of memory, the amount to reserve for it.
         steps: The numbers of the query's operators that failed. Fused SQL steps fail together.
         advice: The task's own advice about its lack of memory.
-        shortage: If a statement has given up for lack of resources, a clause that says why.
+        shortage: If another plan of the query may avoid this error, what the task has lacked.
     """
 
     kind: ErrorKind

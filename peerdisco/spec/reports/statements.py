@@ -8,10 +8,10 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from peerdisco.errors import PeerdiscoError
 from peerdisco.spec.reports.counters import INTERNAL
 from peerdisco_common.codec import Message
 
+GIVES_UP = "the statement gives way to stages, because {}"
 LACKS_MEMORY = "it has run out of memory"
 PERCENT = f"{INTERNAL}percent"
 """The counter in which a running task reports DuckDB's estimate of its progress."""
@@ -20,17 +20,6 @@ THREADS = f"{INTERNAL}threads"
 OPERATORS_MAX = 300
 
 _ROWS = re.compile(r"operator (\d+) reads ([\d,]*): (.*)", re.DOTALL)
-
-
-class Shortage(PeerdiscoError):
-    """A statement's task has given up, because it lacks resources. Its job fails at once."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(reason)
-        self.reason = reason
-
-    def __str__(self) -> str:
-        return f"the statement gives way to stages, because {self.reason}"
 
 
 class OperatorReport(Message, frozen=True, array_like=True):
