@@ -5,9 +5,9 @@ from unittest.mock import patch
 
 def without_statements():
     """Return a context in which queries keep their stages, also within a single task."""
-    from peerdisco.dataset.execution.ways import STATEMENT
+    from peerdisco.dataset.execution.ways import STATEMENT, Rule
 
-    return patch.object(STATEMENT, "rules", (lambda _: "of the test",))
+    return patch.object(STATEMENT, "rules", [Rule("of the test", lambda _: True)])
 
 
 def is_statement(job):

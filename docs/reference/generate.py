@@ -136,7 +136,7 @@ def plans() -> str:
         ("**Ruled out if**", *[""] * len(shown)),
     ]
     for rule in dict.fromkeys(rule for way in shown for rule in way.rules):
-        summary = " ".join(str(rule.__doc__).split())
+        summary = f"{rule.reason[0].upper()}{rule.reason[1:]}."
         rows.append((summary, *("✗" * (rule in way.rules) for way in shown)))
     header = ("Limits", *(way.name.capitalize() for way in shown))
     lines = (f"| {' | '.join(row)} |" for row in (header, ("---",) * len(header), *rows))

@@ -60,19 +60,29 @@ BUILT_IN = SAFE | {"peerdisco.dataset.sources", "peerdisco.functions.readers"}
 """Also allows all built-in readers, and `from_items` if its items have only these classes."""
 
 
-def is_plain_sql(
-    spec: JobSpec, functions: Mapping[str, Any], contents: Contents, safe: frozenset[str] = SAFE
+def is_local_sql(
+    spec: JobSpec,
+    functions: Mapping[str, Any],
+    contents: Contents,
+    listed: frozenset[str] = BUILT_IN,
 ) -> bool:
-    """Return True if a job is a query that has only safe steps, sources and options.
+    """Return True if a job is a query with only listed code, whose data is all in the cluster.
 
     `functions` are the job's options for workers, and `contents` describes their pickle.
     """
     names = [_name_of(definition) for definition in contents.definitions.values()]
     if set(_PROCESSES).isdisjoint(names) or functions.keys() - OPTIONS:
         return False
-    if not all(_is_listed(name, safe) for name in names):
+    if not all(_is_listed(name, listed) for name in names):
         return False
     if spec.output and not is_tag(spec.output):
+        return False
+    return all(url.startswith(SCHEMES) for urls in spec.inputs for url in urls)
+
+
+def is_plain_sql(spec: JobSpec, functions: Mapping[str, Any], contents: Contents) -> bool:
+    """Return True if a job is a query that has only safe steps, sources and options."""
+    if not is_local_sql(spec, functions, contents, SAFE):
         return False
     # Without a reader, a task would unpickle the records that it finds in a file.
     with_reader = {
@@ -81,7 +91,7 @@ def is_plain_sql(
         if options[STAGES][spec.stages[0].name].keys() & {"reader", "input_stream"}
     }
     return all(
-        url.startswith(SCHEMES if name in with_reader else RAW)
+        name in with_reader or url.startswith(RAW)
         for name, urls in zip(spec.input_names, spec.inputs, strict=False)
         for url in urls
     )

@@ -35,4 +35,4 @@ def without_pruning():
 
 def without_single_task():
     """Let a small query keep its stages, with all their other shortcuts."""
-    return patch.object(ways.SINGLE_TASK, "rules", (lambda _: "of the test",))
+    return patch.object(ways.SINGLE_TASK, "rules", [ways.Rule("of the test", lambda _: True)])

@@ -6,6 +6,7 @@ plans that are considered, and asks the cluster only once.
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -17,7 +18,6 @@ from peerdisco.client.local_jobs import LOCAL_JOBS
 from peerdisco.client.resolve import Peer, would_start_node
 from peerdisco.client.steps.current import Steps, read_recorded
 from peerdisco.dataset.execution.planning import Choices, Draft, derive_choices
-from peerdisco.dataset.execution.statement_planning import StatementDraft
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.partitions import Partition
@@ -88,8 +88,16 @@ class QueryFacts:
         return self.is_reused or self.is_written
 
     @property
-    def is_append(self) -> bool:
-        return self.is_written and getattr(self.output.get("output_change"), "mode", "") == APPEND
+    def may_merge_parts(self) -> bool:
+        """Whether the action is an append whose number of tasks the user has not chosen."""
+        if not self.is_written or getattr(self.output.get("output_change"), "mode", "") != APPEND:
+            return False
+        return not any(node.source.has_chosen_tasks for node in walk(self.query) if node.source)
+
+    @property
+    def has_timeout(self) -> bool:
+        timeout = self.options.get("timeout")
+        return self.room.has_timeout if timeout is None else timeout != math.inf
 
     @property
     def resumes_statement(self) -> bool:
@@ -143,10 +151,6 @@ class QueryFacts:
         )
 
     @cached_property
-    def statement(self) -> StatementDraft:
-        return StatementDraft(self)
-
-    @cached_property
     def stages(self) -> Draft:
         return Draft(self.query, self.cluster, self.choices, is_stored=self.is_stored)
 
@@ -154,7 +158,7 @@ class QueryFacts:
     def append(self) -> Draft:
         """The plan of a small append, which keeps the order of the rows in each partition."""
         step = self.query.step
-        if not (self.is_append and isinstance(step, Partition)):
+        if not (self.may_merge_parts and isinstance(step, Partition)):
             return self.stages
         ordered = build_node(replace(step, order=[*step.order, BY_PLACE]), *self.query.inputs)
         return Draft(ordered, self.cluster, self.choices)

@@ -1,8 +1,8 @@
 """The table of the ways in which a query can run, and the choice among them.
 
-Pure: this module only reads the facts that `facts.py` gathers. A choice rests on estimates, so it
-changes no row of a result. `explain()` prints the rules' reasons, and the reference prints the
-table, with the docstring of each rule. Decision 0055 has the reasons for the limits.
+The rules are pure functions of the facts about the action and about its plans. A choice rests on
+estimates, so it must change no row of a result. `explain()` prints the rules' reasons, and the
+reference prints the whole table. Decision 0055 explains the limits.
 """
 
 from __future__ import annotations
@@ -10,21 +10,18 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from peerdisco.dataset.plan.nodes import walk
+from peerdisco.dataset.execution.facts import QueryFacts
+from peerdisco.dataset.execution.planning import Draft
+from peerdisco.dataset.execution.statement_planning import StatementDraft
 from peerdisco.dataset.plan.partitions import Partition
-from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.row_growth import find_multiplying_step
 from peerdisco.dataset.plan.shortcuts import as_single_task
 from peerdisco.dataset.plan.stages import PhysicalPlan
-from peerdisco.dataset.plan.statement_steps import Obstacle, check_steps
+from peerdisco.dataset.plan.statement_steps import Obstacle, find_unlisted
 from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco_common.units import format_size
-
-if TYPE_CHECKING:
-    from peerdisco.dataset.execution.facts import QueryFacts
-    from peerdisco.dataset.execution.planning import Draft
 
 MIB = 1 << 20
 
@@ -37,139 +34,58 @@ class Case(NamedTuple):
     way: Way
 
 
+class Rule(NamedTuple):
+    """A reason against a way. `applies` may return a more specific reason in place of True."""
+
+    reason: str
+    applies: Callable[[Case], bool | str]
+
+
 @dataclass(eq=False)
 class Way:
-    """A row of the table.
+    """A column of the table.
 
     Attributes:
-        name: Completes "The query runs as", or names a benefit that its plan may have.
-        rules: Each returns a clause that follows "because" if it rules out this way, or else "".
-            Cheap rules come first, because a fact is gathered only when a rule reads it.
+        rules: The cheap rules come first, because a fact is gathered only when a rule reads it.
         column_bytes_max: The limit on the decoded Parquet columns that the query reads.
         other_bytes_max: The limit on the inputs in all other formats.
-        files_max: The most files of one source. With None, a sample of the files is measured.
+        files_max: The most files of one source. With 0, a sample of the files is measured.
         joined_rows_max: A join with a smaller estimated result does not count as multiplying.
     """
 
     name: str
-    rules: tuple[Callable[[Case], str], ...] = ()
+    rules: tuple[Rule, ...] = ()
     column_bytes_max: int = 0
     other_bytes_max: int = 0
-    files_max: int | None = None
+    files_max: int = 0
     joined_rows_max: int = 10_000_000
 
 
-def _needs_node(case: Case) -> str:
-    """There is a cluster, the result is stored, or it has options beyond `name` and `owner`."""
-    return case.facts.need_for_node
-
-
-def _is_no_append(case: Case) -> str:
-    """It is not an append, or `from_items` has the option `tasks`."""
-    sources = (node.source for node in walk(case.facts.query) if node.source)
-    is_free = case.facts.is_append and not any(source.has_chosen_tasks for source in sources)
-    return "" if is_free else "it is not an append whose parts may be merged"
-
-
-def _is_partitioned_append(case: Case) -> str:
-    """It is a small append to a partitioned table."""
-    # Neither DuckDB's sort nor the tie-breaker of a statement keeps the order of the rows.
-    is_partitioned = isinstance(case.facts.query.step, Partition)
-    is_small = is_partitioned and not _find_obstacle(case.facts, SMALL_APPEND, case.facts.append)
-    return "it is a small append" if is_small else ""
-
-
-def _asks_for_tasks(case: Case) -> str:
-    """It has `single_task=False`, `cache`, `partitions`, `split_size` or `max_failed_inputs`.
-
-    A fractional `max_bad_records` counts too.
-    """
-    option = case.facts.choices.task_option
-    return option and f"the option {option} asks for the usual tasks"
-
-
-def _cluster_skips_inputs(case: Case) -> str:
-    """The cluster has a default for `max_failed_inputs`."""
-    return "the cluster sets max_failed_inputs" if case.facts.room.skips_inputs else ""
-
-
-def _has_timeout(case: Case) -> str:
-    """It has a `timeout`, or the cluster has a default for it."""
-    timeout = case.facts.options.get("timeout")
-    if timeout is None:
-        return "the cluster sets a timeout for each task" if case.facts.room.has_timeout else ""
-    return "" if timeout == math.inf else "its timeout applies to each task"
-
-
-def _is_not_linux(case: Case) -> str:
-    """A node does not run Linux."""
-    return "" if case.facts.room.is_linux else "DuckDB scans files directly only on Linux"
-
-
-def _resumes_other_plan(case: Case) -> str:
-    """It resumes a job with another kind of plan."""
+def _resumes_other_plan(case: Case) -> bool:
     resumed = case.facts.resumed
     if resumed is None:
-        return ""
+        return False
     was_statement = case.facts.resumes_statement
     was_one_task = resumed.stages[0].grouping is Grouping.GROUP_ALL
-    fits = {
-        STATEMENT: was_statement,
-        SMALL_APPEND: was_one_task and resumed.is_small and not was_statement,
-        SINGLE_TASK: was_one_task,
-    }
-    return "" if fits[case.way] else "the job that it resumes was not"
+    was_append = was_one_task and resumed.is_small and not was_statement
+    return not {STATEMENT: was_statement, SMALL_APPEND: was_append}.get(case.way, was_one_task)
 
 
-def _calls_function(case: Case) -> str:
-    """It calls a Python function."""
-    return "it calls a Python function" if case.facts.calls_function else ""
+def _is_partitioned_append(case: Case) -> bool:
+    # Neither DuckDB's sort nor the tie-breaker of a statement keeps the order of the rows.
+    is_partitioned = isinstance(case.facts.query.step, Partition)
+    return is_partitioned and not _find_obstacle(case.facts, SMALL_APPEND, case.facts.append)
 
 
-def _has_unlisted_part(case: Case) -> str:
-    """A source or a step does not [qualify for a statement](#which-queries-qualify)."""
-    check_steps(case.facts.query)
-    has_parquet = any(node.is_plain_parquet for node in walk(case.facts.query))
-    return "" if has_parquet else "it reads no Parquet files with their stored types"
-
-
-def _multiplies_rows(case: Case) -> str:
-    """It [may multiply its rows](#queries-that-multiply-their-rows)."""
+def _find_growth(case: Case) -> str:
     step = find_multiplying_step(case.draft.optimized, case.way.joined_rows_max)
     return f"the step '{step}' may multiply its rows" if step else ""
 
 
-def _repartitions(case: Case) -> str:
-    """It calls `repartition`, or the planner has spread a growing join."""
-    steps = (node.step for node in walk(case.draft.optimized))
-    step = next((step for step in steps if isinstance(step, Repartition)), None)
-    return f"it has the step '{step}'" if step else ""
-
-
-def _stops_early(case: Case) -> str:
-    """`limit` or `take` can stop reading a source early."""
-    return "a limit may stop reading early" if case.draft.limited_reads else ""
-
-
-def _stores_part_per_input(case: Case) -> str:
-    """`persist` or `write` stores one part for each input."""
-    return "it stores one part for each input" if case.draft.stores_part_per_input else ""
-
-
-def _infers_by_file(case: Case) -> str:
-    """Several steps read a source whose types are inferred file by file."""
-    is_combinable = case.draft.can_combine_files
-    return "" if is_combinable else "the types of a source are inferred file by file"
-
-
-def _reads_remote_data(case: Case) -> str:
-    """It reads anything but items and local files."""
-    return "" if case.draft.is_local else "it reads data that is not on this machine"
-
-
-def _is_too_large(case: Case) -> str:
-    """Its inputs exceed the limits above, or their size is unknown."""
+def _find_excess(case: Case) -> str:
     way = case.way
+    if way is STATEMENT and isinstance(case.draft, StatementDraft):
+        return case.draft.find_excess()
     load = 0.0
     for name, has_columns, size in case.draft.measure(way.files_max):
         if size == math.inf and way.files_max:
@@ -181,28 +97,44 @@ def _is_too_large(case: Case) -> str:
     return ""
 
 
-def _exceeds_threads(case: Case) -> str:
-    """Its columns or its result exceed the [sizes for a statement](#sizes)."""
-    return case.facts.statement.find_excess()
+NEEDS_NODE = Rule(
+    "there is a cluster, the result is stored, or it has options beyond `name` and `owner`",
+    lambda case: case.facts.need_for_node,
+)
+NO_APPEND = Rule(
+    "it is not an append, or `from_items` has `tasks`", lambda case: not case.facts.may_merge_parts
+)
+TASK_OPTION = Rule(
+    "it has `single_task=False`, `cache`, `partitions`, `split_size`, `max_failed_inputs` or a "
+    "fractional `max_bad_records`",
+    lambda case: case.facts.choices.need_for_tasks,
+)
+RESUMES = Rule("the job that it resumes has another kind of plan", _resumes_other_plan)
+FUNCTION = Rule("it calls a Python function", lambda case: case.facts.calls_function)
+UNLISTED = Rule("a source or a step does not qualify", lambda case: find_unlisted(case.facts.query))
+PARTITIONED = Rule("it is a small append to a partitioned table", _is_partitioned_append)
+TIMEOUT = Rule("it has a timeout, which applies to each task", lambda case: case.facts.has_timeout)
+SKIPS = Rule("the cluster sets max_failed_inputs", lambda case: case.facts.room.skips_inputs)
+NOT_LINUX = Rule("a node does not run Linux", lambda case: not case.facts.room.is_linux)
+GROWTH = Rule("it may multiply its rows", _find_growth)
+SPREAD = Rule("it is repartitioned", lambda case: case.draft.is_repartitioned)
+LIMIT = Rule("a limit may stop reading early", lambda case: bool(case.draft.limited_reads))
+UNTYPED = Rule("its types are inferred file by file", lambda case: not case.draft.can_combine_files)
+PARTS = Rule("it stores one part for each input", lambda case: case.draft.stores_part_per_input)
+REMOTE = Rule("it reads data from other machines", lambda case: not case.draft.is_local)
+SIZE = Rule("it exceeds the limits above, or its size is unknown", _find_excess)
 
-
-_ONE_TASK = (_asks_for_tasks, _resumes_other_plan, _calls_function)
-_ALL_FILES = (_multiplies_rows, _repartitions, _stops_early, _infers_by_file)
-
+_ONE_TASK = (TASK_OPTION, RESUMES, FUNCTION)
 STATEMENT = Way(
     "one statement",
-    (
-        *(*_ONE_TASK, _has_unlisted_part, _is_partitioned_append),
-        *(_has_timeout, _cluster_skips_inputs, _is_not_linux),
-        *(_multiplies_rows, _stops_early, _stores_part_per_input, _exceeds_threads),
-    ),
+    (*_ONE_TASK, UNLISTED, PARTITIONED, TIMEOUT, SKIPS, NOT_LINUX, GROWTH, LIMIT, PARTS, SIZE),
     column_bytes_max=1024 * MIB,  # This limit applies to each thread.
     other_bytes_max=32 * MIB,
     files_max=1000,
 )
 SMALL_APPEND = Way(
     "a small append",
-    (_is_no_append, *_ONE_TASK, *_ALL_FILES, _is_too_large, _cluster_skips_inputs),
+    (NO_APPEND, *_ONE_TASK, GROWTH, SPREAD, LIMIT, UNTYPED, SIZE, SKIPS),
     column_bytes_max=4 * MIB,
     other_bytes_max=4 * MIB,
     files_max=256,
@@ -210,7 +142,7 @@ SMALL_APPEND = Way(
 )
 SINGLE_TASK = Way(
     "a single task",
-    (*_ONE_TASK, *_ALL_FILES, _stores_part_per_input, _is_too_large, _cluster_skips_inputs),
+    (*_ONE_TASK, GROWTH, SPREAD, LIMIT, UNTYPED, PARTS, SIZE, SKIPS),
     column_bytes_max=128 * MIB,
     other_bytes_max=4 * MIB,
     files_max=32,
@@ -222,17 +154,14 @@ PLANS = (STATEMENT, SMALL_APPEND, SINGLE_TASK, STAGES, WHOLE_FILES)
 
 IN_PROCESS = Way(
     "in this process",
-    (
-        *(_needs_node, _calls_function, _multiplies_rows, _repartitions),
-        *(_reads_remote_data, _is_too_large),
-    ),
+    (NEEDS_NODE, FUNCTION, GROWTH, SPREAD, REMOTE, SIZE),
     column_bytes_max=512 * MIB,
     other_bytes_max=16 * MIB,
     files_max=32,
 )
 EXTRA_SLOT = Way(
     "in an extra slot",
-    (_calls_function, _multiplies_rows, _is_too_large),
+    (FUNCTION, GROWTH, SIZE),
     column_bytes_max=128 * MIB,
     other_bytes_max=128 * MIB,
 )
@@ -264,7 +193,10 @@ def choose(facts: QueryFacts, failed: Mapping[Way, str]) -> Choice:
     obstacles = dict(failed)
     if facts.is_inline:
         obstacles[EXTRA_SLOT] = ""  # It needs no slot at all.
-    drafts = {STATEMENT: facts.statement, SMALL_APPEND: facts.append}
+    statement = StatementDraft(
+        facts, STATEMENT.column_bytes_max, STATEMENT.other_bytes_max, STATEMENT.files_max
+    )
+    drafts = {STATEMENT: statement, SMALL_APPEND: facts.append}
 
     def admits(way: Way, draft: Draft) -> bool:
         if way not in obstacles and (obstacle := _find_obstacle(facts, way, draft)):
@@ -281,8 +213,10 @@ def choose(facts: QueryFacts, failed: Mapping[Way, str]) -> Choice:
 
 
 def _find_obstacle(facts: QueryFacts, way: Way, draft: Draft) -> str:
-    case = Case(facts, draft, way)
     try:
-        return next(filter(None, (rule(case) for rule in way.rules)), "")
+        for rule in way.rules:
+            if verdict := rule.applies(Case(facts, draft, way)):
+                return verdict if isinstance(verdict, str) else rule.reason
     except Obstacle as error:  # Some obstacles appear only while a statement is planned.
         return str(error)
+    return ""

@@ -103,44 +103,46 @@ def is_table(node: Node) -> bool:
     return isinstance(read.step, Read) and node.is_typed
 
 
-def check_steps(root: Node) -> None:
-    """Raise Obstacle unless all steps of a plan, before optimization, are listed."""
-    for node in walk(root):
-        step = node.step
-        if isinstance(step, Read):
-            _check_read(node, step)
-        elif not (type(step) in STEPS or is_table(node)):
-            raise Obstacle(f"it has the step '{step}'" if str(step) else "it has a Python step")
-        elif node.schema is None or UNKNOWN in node.schema.names:
-            raise Obstacle("its column types are inferred while it runs")
-        elif isinstance(step, SqlStep):
-            _check_sql(node, step)
+def find_unlisted(root: Node) -> str:
+    """Return why a plan, before optimization, has a step or a source that is not listed, or ""."""
+    nodes = walk(root)
+    reason = next(filter(None, map(_describe_unlisted, nodes)), "")
+    has_parquet = any(node.is_plain_parquet for node in nodes)
+    return reason or ("" if has_parquet else "it reads no Parquet files with their stored types")
 
 
-def _check_read(node: Node, step: Read) -> None:
-    assert node.source is not None
-    if step.draws:
-        raise Obstacle(f"it samples {node.source.name}")
-    if step.guess:
-        raise Obstacle(f"the column types of {node.source.name} may change while it is read")
+def _describe_unlisted(node: Node) -> str:
+    step = node.step
+    if isinstance(step, Read):
+        assert node.source is not None
+        if step.draws:
+            return f"it samples {node.source.name}"
+        changing = f"the column types of {node.source.name} may change while it is read"
+        return changing if step.guess else ""
+    if not (type(step) in STEPS or is_table(node)):
+        return f"it has the step '{step}'" if str(step) else "it has a Python step"
+    if node.schema is None or UNKNOWN in node.schema.names:
+        return "its column types are inferred while it runs"
+    return _describe_unlisted_sql(node, step) if isinstance(step, SqlStep) else ""
 
 
-def _check_sql(node: Node, step: SqlStep) -> None:
+def _describe_unlisted_sql(node: Node, step: SqlStep) -> str:
     if isinstance(step, Unnest):
         unnests_list = not pa.types.is_struct(find_field(node.inputs[0].schema, step.name).type)
     else:
         unnests_list = any(term.unnests for term in step.expressions) and not _is_rollup(node)
     if unnests_list:
-        raise Obstacle(f"the step '{step}' unnests a list")
+        return f"the step '{step}' unnests a list"
     conditions = [step.where] if isinstance(step, Join) and step.where else []
     if any(term.is_random for term in (*step.expressions, *conditions)):
-        raise Obstacle(f"the step '{step}' uses random values")
+        return f"the step '{step}' uses random values"
     for call in list_calls(step):
         is_ordered = call.has_order or isinstance(step, Window)
         if call.function in SEQUENCES and not is_ordered:
-            raise Obstacle(f"the aggregate {call.function} has no order by")
+            return f"the aggregate {call.function} has no order by"
         if call.function not in (*EXACT, *SUMS, *ROUNDING, *SEQUENCES, *POSITIONS):
-            raise Obstacle(f"it uses the aggregate {call.function}")
+            return f"it uses the aggregate {call.function}"
+    return ""
 
 
 def _is_rollup(node: Node) -> bool:

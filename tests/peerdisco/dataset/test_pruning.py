@@ -298,7 +298,7 @@ def test_a_shared_query_gets_the_filters_of_all_its_consumers(
 @pytest.mark.ci
 @pytest.mark.parametrize("broadcast_bytes", [0, 1 << 20])
 def test_the_small_sides_of_a_stage_share_a_task(monkeypatch, tmp_path, sales, broadcast_bytes):
-    monkeypatch.setattr(ways.SINGLE_TASK, "rules", (lambda _: "of the test",))
+    monkeypatch.setattr(ways.SINGLE_TASK, "rules", [ways.Rule("of the test", lambda _: True)])
     shops = stored(tmp_path / "shops", {"k": range(50)})
     amounts = stored(tmp_path / "amounts", {"amount": range(0, ROWS, 7)})
     joined = sales.join(shops.filter("k > 3"), "k", broadcast=True)

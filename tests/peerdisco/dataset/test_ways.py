@@ -58,9 +58,9 @@ def test_each_failure_leads_to_the_next_plan(numbers):
 @pytest.mark.parametrize(
     ("given", "way", "reason"),
     [
-        ({"timeout": 60}, SINGLE_TASK, "its timeout"),
-        ({"room": Room(has_timeout=True)}, SINGLE_TASK, "the cluster sets a timeout"),
-        ({"room": Room(is_linux=False)}, SINGLE_TASK, "only on Linux"),
+        ({"timeout": 60}, SINGLE_TASK, "it has a timeout"),
+        ({"room": Room(has_timeout=True)}, SINGLE_TASK, "it has a timeout"),
+        ({"room": Room(is_linux=False)}, SINGLE_TASK, "does not run Linux"),
         ({"room": Room(skips_inputs=True)}, STAGES, "the cluster sets max_failed_inputs"),
         ({"cache": True}, STAGES, "the option cache"),
         ({"max_bad_records": 0.5}, STAGES, "the option max_bad_records"),

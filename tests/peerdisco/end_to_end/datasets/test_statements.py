@@ -165,7 +165,8 @@ def test_the_page_shows_the_rows_of_a_scan_before_and_after_its_filters(numbers,
     assert list_steps(numbers.filter("n >= 777"))[:2] == [whole, ("filter on n", ROWS - 777)]
     assert list_steps(numbers)[:2] == [whole, ("hash group by", 4)]
     joined = list_steps(numbers.join(from_items(pa.table({"k": [1, 2]}), peer=cluster), "k"))
-    assert joined[:2] == [whole, ("early filter of a later join or sort on k", ROWS // 2)]
+    early = ("early filter of a later join or sort on k", ROWS // 2)
+    assert joined[joined.index(whole) + 1] == early
 
 
 INTERRUPTED = {
