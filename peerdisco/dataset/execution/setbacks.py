@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 from peerdisco.client.errors import JobError
 from peerdisco.client.job import Job
-from peerdisco.dataset.execution.text_inputs import may_be_caused_by_ranges
+from peerdisco.dataset.execution.facts import QueryFacts
+from peerdisco.dataset.execution.text_inputs import find_text_inputs, may_be_caused_by_ranges
 from peerdisco.dataset.execution.ways import SINGLE_TASK, SMALL_APPEND, STAGES, STATEMENT, Way
 from peerdisco.dataset.plan.describing import FIRST_STAGE
 from peerdisco.dataset.plan.stages import PhysicalPlan
@@ -45,16 +46,17 @@ class Setback(NamedTuple):
     later_warning: str = ""
 
 
-def diagnose(job: Job, plan: PhysicalPlan, raised: Exception, target: str) -> Setback | None:
+def diagnose(job: Job, plan: PhysicalPlan, raised: Exception, facts: QueryFacts) -> Setback | None:
     """Return how to continue after a job's error, or None if the user must receive that error."""
     # An error of the SQL is raised in place of the JobError.
     failure = raised if isinstance(raised, JobError) else raised.__cause__
     if not isinstance(failure, JobError) or failure.error is None:  # A killed job has no error.
         return None
     if plan.statement is None:
-        if not may_be_caused_by_ranges(job, plan, failure.error):
+        has_ranges = find_text_inputs(plan, facts.options)
+        if not (has_ranges and may_be_caused_by_ranges(job, plan, failure.error)):
             return None
-        if is_folder(target):  # An append would keep the uncommitted parts of the failed job.
+        if is_folder(facts.target):  # An append would keep the uncommitted parts of the failed job.
             _purge(job)
         return Setback((STAGES,), WHOLE_FILES_WARNING.format(job=job.name, error=failure.message))
     if failure.error.stage != FIRST_STAGE:  # The commit of a write has failed.
