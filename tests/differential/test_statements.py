@@ -211,6 +211,18 @@ def test_a_filter_may_exclude_all_files_of_a_table(large):
         assert count_threads(text, large) > 0
 
 
+@pytest.mark.ci
+def test_empty_files_and_row_groups_do_not_prevent_a_statement(tmp_path):
+    rows = pa.table({"shop": ["north", "south"], "amount": [3, 5]})
+    for name, lengths in {"a": [0], "b": [], "c": [0, 2, 0, 1], "d": [0], "e": [2]}.items():
+        with parquet.ParquetWriter(tmp_path / f"{name}.parquet", rows.schema) as writer:
+            for length in lengths:
+                writer.write_table(rows.slice(0, length))
+    totals = read(tmp_path).filter("amount > 2").group_by("shop").agg(total="sum(amount)")
+    assert compare_plans(totals).threads
+    assert collect(totals.sort("shop"))["total"].to_pylist() == [9, 10]
+
+
 def test_files_may_differ_in_unused_columns_and_use_our_names(tmp_path):
     names = ["input0", "step3", "filename", "file_index", "rowid", "left side"]
     common = {name: [number, None, 7] for number, name in enumerate(names)}

@@ -135,14 +135,14 @@ def _scan(
         first, indexes = row_groups(metadata, number, count)
         groups = list(map(metadata.row_group, indexes))
         # DuckDB would use even the bounds that are known to be wrong.
-        chunks = (group.column(index) for group in groups for index in columns)
+        chunks = (group.column(index) for group in groups if group.num_rows for index in columns)
         if not all(has_trusted_bounds(metadata, chunk) for chunk in chunks):
             return None
         starts = accumulate((group.num_rows for group in groups), initial=first)
         needed = [
             range(start, start + group.num_rows)
             for start, index, group in zip(starts, indexes, groups, strict=False)
-            if not bounds or may_hold(bounds, {}, metadata, index, columns)
+            if group.num_rows and (not bounds or may_hold(bounds, {}, metadata, index, columns))
         ]
         rows += sum(map(len, needed))
         size += os.fstat(file.fileno()).st_size // count

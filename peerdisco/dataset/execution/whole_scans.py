@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from decimal import Decimal
 from functools import lru_cache
+from itertools import islice
 from pathlib import Path
 from shutil import rmtree
 from typing import Any, BinaryIO, NamedTuple
@@ -88,8 +89,8 @@ def find_scan_obstacle(source: Source, files: Sequence[File], schema: pa.Schema)
     row_bytes = size / max(1, source.statistics.rows)
     if direct_scans.VECTOR_ROWS * row_bytes > BATCH_BYTES_MAX:
         return "its rows are too wide"
-    for footer in source.statistics.footers[:1]:
-        groups = range(min(1, footer.num_row_groups))
+    for footer in islice((each for each in source.statistics.footers if each.num_rows), 1):
+        groups = _list_groups_with_rows(footer)[:1]
         columns = _find_columns(footer, schema)
         if not _has_trusted_bounds(footer, groups, columns):
             return "its files lack reliable statistics"
@@ -206,7 +207,7 @@ def _check(file: BinaryIO, footer: bytes, schema: pa.Schema) -> _Checked | None:
     if not direct_scans.has_exact_columns(metadata.schema, present):
         return None
     columns = _find_columns(metadata, present)
-    groups = [n for n in range(metadata.num_row_groups) if metadata.row_group(n).num_rows]
+    groups = _list_groups_with_rows(metadata)
     if not _has_trusted_bounds(metadata, groups, columns):
         return None
     if not direct_scans.can_decode(metadata, groups, columns):
@@ -214,6 +215,11 @@ def _check(file: BinaryIO, footer: bytes, schema: pa.Schema) -> _Checked | None:
     if not direct_scans.fits_memory(file, metadata, groups, columns):
         return None
     return _Checked(stored, metadata.num_rows, RUNNING.batch_limits.widest_row)
+
+
+def _list_groups_with_rows(metadata: Any) -> list[int]:
+    """Return the row groups that have rows. An empty row group has no statistics to check."""
+    return [n for n in range(metadata.num_row_groups) if metadata.row_group(n).num_rows]
 
 
 def _find_columns(metadata: Any, schema: pa.Schema) -> list[int]:

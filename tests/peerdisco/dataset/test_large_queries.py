@@ -112,6 +112,17 @@ def test_splits_are_scanned_exactly_once(tmp_path, scans):
     assert len(scans) > 3
 
 
+@pytest.mark.ci
+def test_empty_row_groups_do_not_prevent_a_direct_scan(tmp_path, scans):
+    table = pa.table({"n": [1, 2, 3]})
+    with parquet.ParquetWriter(tmp_path / "t", table.schema) as writer:
+        for length in (0, 3, 0, 2):
+            writer.write_table(table.slice(0, length))
+    rows = read((tmp_path / "t").as_uri(), "parquet").filter("n > 1").collect(runner="inline")
+    assert [row["n"] for row in rows] == [2, 3, 2]
+    assert scans
+
+
 @pytest.mark.quick
 def test_files_with_other_columns_are_left_to_arrow(tmp_path):
     for number in range(8):
