@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -17,15 +18,16 @@ import pyarrow as pa
 from peerdisco.dataset.plan.hints import about_parsed_dates
 from peerdisco.dataset.query.grammar import check_syntax, refuse
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
-from peerdisco.dataset.sql.depth import load_tree
-from peerdisco.dataset.sql.engine import planning_engine, quoted
+from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import (
     Sql,
     Tree,
     document_to_sql,
+    parse_document,
     replace_nodes,
     substitute_parameter,
 )
+from peerdisco.dataset.sql.long_lists import shorten_lists
 from peerdisco.dataset.sql.types import from_duckdb_name, to_duckdb_schema
 from peerdisco.dataset.tables.schemas import empty_table, visible_schema
 from peerdisco.errors import BadQuery
@@ -90,19 +92,19 @@ def split_statements(text: str) -> list[str]:
     """Split a script into its statements, raising BadQuery for a syntax error."""
     if "\0" in text:
         raise BadQuery("the query contains a NUL character: write chr(0), or pass a parameter")
-    if len(_serialize(text).get("statements", ())) == 1:
+    if len(parse_document(text).get("statements", ())) == 1:
         return [text]
     return [statement.query for statement in _extract_statements(text)]
 
 
 def is_query(text: str) -> bool:
     """Return True if a text has the syntax of a SELECT statement."""
-    return not _serialize(text)["error"]
+    return not parse_document(text)["error"]
 
 
 def parse_statement(text: str) -> Statement:
     """Parse one SELECT statement, raising BadQuery if it is invalid or unsupported."""
-    parsed = _serialize(text)
+    parsed = parse_document(text)
     if parsed["error"]:
         kinds = (statement.type.name for statement in _extract_statements(text))
         refuse(
@@ -113,10 +115,6 @@ def parse_statement(text: str) -> Statement:
     (tree,) = parsed["statements"]
     check_syntax(tree)
     return Statement(text, tree)
-
-
-def _serialize(text: str) -> Tree:
-    return load_tree(planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0])
 
 
 def _extract_statements(text: str) -> list[duckdb.Statement]:
@@ -147,7 +145,7 @@ def bind_statement(
             duckdb.connect(config=_SETTINGS) if is_private else _database(os.getpid()).cursor()
         ) as cursor:
             _create_namespace(cursor, namespace, parameters)
-            result = cursor.sql(_with_values(query, parameters))
+            result = _bind(cursor, _with_values(query, parameters))
             names = map(from_duckdb_name, result.columns)
             return list(map(ResultColumn, names, map(str, result.types)))
     except duckdb.Error as error:
@@ -156,6 +154,16 @@ def bind_statement(
         if any(parameter_names(statement.tree) for statement in statements):
             message = message.partition("\nLINE ")[0]  # It would show values that may be secret.
         raise BadQuery(message.strip() + about_parsed_dates(message)) from None
+
+
+def _bind(cursor: duckdb.DuckDBPyConnection, text: str) -> duckdb.DuckDBPyRelation:
+    """Bind a query without most items of its long lists, unless a name or an error shows them."""
+    if (short := shorten_lists(text)) != text:
+        with suppress(duckdb.Error):
+            result = cursor.sql(short)
+            if not any("," in name for name in result.columns):
+                return result
+    return cursor.sql(text)
 
 
 def _create_namespace(

@@ -6,7 +6,7 @@ import re
 
 from peerdisco.errors import BadQuery
 
-_QUOTED_OR_COMMENT = re.compile(
+QUOTED_OR_COMMENT = re.compile(
     r"""\b[eE]'(?:\\.|''|[^'\\])*'|'[^']*'|"[^"]*"|(\$\w*\$).*?\1|--[^\n]*|/\*.*?\*/""", re.DOTALL
 )
 _JOINED_NUMBERS = re.compile(r"(?<![\w.$/-])\d++(?:[-/.]\d++)++(?![eE_])")
@@ -36,7 +36,7 @@ def check_dates_are_quoted(text: str) -> None:
 
 def remove_quoted_text(text: str) -> str:
     """Replace the strings, quoted names and comments in SQL with spaces."""
-    return _QUOTED_OR_COMMENT.sub(" ", text)
+    return QUOTED_OR_COMMENT.sub(" ", text)
 
 
 def _is_date(match: re.Match[str]) -> bool:

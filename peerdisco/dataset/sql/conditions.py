@@ -27,6 +27,7 @@ from peerdisco.dataset.sql.expressions import (
     walk_tree,
 )
 from peerdisco.dataset.sql.functions import Fails, find_properties
+from peerdisco.dataset.sql.long_lists import count_items
 from peerdisco.dataset.tables.schemas import find_field, lowercase_names
 from peerdisco.errors import BadQuery
 
@@ -122,7 +123,8 @@ def count_listed_values(condition: Expression) -> int:
     """Return the length of the list in a condition like `x in (1, 2)`, or 0 for other forms."""
     tree = parse_tree(condition.text)
     is_list = tree["type"] == "COMPARE_IN" and names_a_column(tree["children"][0])
-    return len(tree["children"]) - 1 if is_list else 0
+    items = tree["children"][1:] if is_list else ()
+    return sum(count_items(item.get("literal", {}).get("text", "")) for item in items)
 
 
 def _part(whole: Expression, tree: Tree, shown: str) -> Expression:

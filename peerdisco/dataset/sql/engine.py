@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import math
 import os
+import re
 import threading
 from collections.abc import Generator, Hashable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -17,6 +18,8 @@ import duckdb
 import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
 
+from peerdisco.dataset.sql.list_lookups import ListLookups
+from peerdisco.dataset.sql.long_lists import shorten_lists
 from peerdisco.dataset.sql.types import (
     CODED_TEXT,
     TYPES_MAX,
@@ -61,6 +64,9 @@ HASHED_ROW_BYTES = 48
 
 _NOT_SPILLED = "failed to offload data block"
 """The text by which a DuckDB out-of-memory error reveals that the disk is full."""
+_NOT_ALLOCATED = re.compile("bad_alloc|executing the UDF: (Arrow)?MemoryError")
+_INTERRUPTED = "Invalid Input Error: Python exception occurred while executing the UDF: Keyboard"
+"""DuckDB reports an exception in a function of `list_lookups.py` only by its name."""
 _Columns = list[tuple[pa.Field, DuckDBPyType]]
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
@@ -72,7 +78,7 @@ _SCAN_OPTIMIZERS = "filter_pushdown join_filter_pushdown"
 """
 _UNSAFE_OPTIMIZERS = (
     "statistics_propagation",
-    "in_clause",  # It turns a filter into a join, which loses the order of the rows.
+    "in_clause",  # Its join loses the order of the rows. `list_lookups.py` replaces it.
     # These replace a window's sort, which breaks the ties of its rows.
     *("top_n_window_elimination", "window_self_join", "window_rewriter"),
 )
@@ -229,6 +235,7 @@ class Engine:
         self._known_columns: BoundedDict[Hashable, _Columns] = BoundedDict(STATEMENTS_MAX)
         self._arrow_types: BoundedDict[str, pa.DataType] = BoundedDict(TYPES_MAX)
         self._database = duckdb.connect(config=settings)
+        self._lookups = ListLookups(self._database)
         known = self._database.execute("FROM duckdb_optimizers()").fetchall()
         self._optimizers = [name for (name,) in known]
         self._enabled = ""
@@ -274,7 +281,7 @@ class Engine:
 
     def _columns(self, text: str, schemas: Mapping[str, pa.Schema]) -> _Columns:
         with self._cursor_with_views(schemas) as cursor:
-            relation = cursor.sql(text)
+            relation = cursor.sql(shorten_lists(text))
             kinds = relation.types
             names = relation.columns
             arrow_types = [self._arrow_types.get(str(kind)) for kind in kinds]
@@ -319,10 +326,10 @@ class Engine:
             readers[name] = _reader(schema, chain(first, tables), failures)
         rows = RUNNING.batch_limits.fit_result_rows(rows)
         try:
-            with self._cursor_for(query, whole) as cursor:
+            with self._cursor_for(query, whole) as cursor, ExitStack() as ending:
                 for name, reader in readers.items():
                     cursor.register(name, _OpaqueStream(reader))
-                result = cursor.sql(query.text)
+                result = cursor.sql(ending.enter_context(self._lookups.using(query.text, cursor)))
                 sql_types = result.types
                 suspects = _list_new_nanoseconds(query, sql_types)
                 for batch in result.to_arrow_reader(rows):
@@ -390,6 +397,8 @@ class Engine:
         except (duckdb.Error, OSError) as error:  # Arrow wraps any error in a stream in an OSError.
             # Drop the excerpt of our generated SQL.
             message = str(error).partition("\nLINE ")[0].strip()
+            if message.startswith(_INTERRUPTED):
+                raise KeyboardInterrupt from None
             if _NOT_SPILLED in message or (
                 message.startswith("IO Error") and says_no_space(message)
             ):
@@ -399,7 +408,7 @@ class Engine:
                     "temporary files of this query. Free some space, or give the query more "
                     "partitions= or memory=",
                 ) from None
-            if message.startswith("Out of Memory") or "bad_alloc" in message:
+            if message.startswith("Out of Memory") or _NOT_ALLOCATED.search(message):
                 lack = MemoryError(message.partition("\n")[0])
                 ask_for_memory(lack, int(GROWTH_FACTOR * MAPPED_FACTOR * self._limit_bytes))
                 raise lack from None

@@ -11,7 +11,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from typing import Any, NamedTuple
 
 import duckdb
@@ -19,6 +19,7 @@ import duckdb
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
 from peerdisco.dataset.sql.depth import PRINTED_LEVELS_MAX, cut_tree, is_deeper, load_tree
 from peerdisco.dataset.sql.engine import planning_engine, quoted
+from peerdisco.dataset.sql.long_lists import fold_lists, unfold_lists
 from peerdisco.dataset.sql.variances import VARIANCES
 from peerdisco.errors import BadQuery
 
@@ -48,6 +49,7 @@ _CLOCK_FUNCTIONS = (
 _STATEMENT = re.compile(
     r"(\s|--[^\n]*|/\*.*?\*/)*+(select|with|from|create|describe|show)\b", re.IGNORECASE | re.DOTALL
 )
+_FAILED = re.compile(r'{"error": ?true')
 _RANDOM = ("random", "uuid", "uuidv4", "uuidv7", "gen_random_uuid")
 _BY_ORDER = ("arg_min", "arg_max", "min_by", "max_by")
 DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean", *VARIANCES)
@@ -412,7 +414,7 @@ def names_a_column(node: Tree) -> bool:
 
 
 def _parse_statement(text: str, shown: str) -> Tree:
-    tree: Tree = load_tree(_serialized(text))
+    tree = parse_document(text)
     if tree["error"] or len(tree["statements"]) != 1 or "\0" in text:
         raise BadQuery(
             f"{shown!r} is not a SQL expression: {tree.get('error_message', 'it has more')}. "
@@ -422,9 +424,18 @@ def _parse_statement(text: str, shown: str) -> Tree:
     return tree
 
 
+def parse_document(text: str) -> Tree:
+    """Return the result of `json_serialize_sql`, in which long lists are folded."""
+    return load_tree(_serialized(text))
+
+
 @lru_cache(CACHED_MAX)
 def _serialized(text: str) -> str:
-    return str(planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0])
+    serialize = partial(planning_engine().rows, "SELECT json_serialize_sql(?)")
+    folded = fold_lists(text)
+    document = str(serialize(folded)[0][0])
+    # An error must describe the text as it was written.
+    return str(serialize(text)[0][0]) if folded != text and _FAILED.match(document) else document
 
 
 @cache
@@ -472,7 +483,7 @@ def document_to_sql(document: Tree) -> str:
 
 @lru_cache(CACHED_MAX)
 def _deserialized(document: str) -> str:
-    return str(planning_engine().rows("SELECT json_deserialize_sql(?)", document)[0][0])
+    return unfold_lists(planning_engine().rows("SELECT json_deserialize_sql(?)", document)[0][0])
 
 
 def walk_tree(part: Any) -> Iterator[Tree]:
