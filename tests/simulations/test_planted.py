@@ -12,6 +12,7 @@ from peerdisco_sim.campaign.execute import check, execute
 from peerdisco_sim.planted import BUGS, CANARY
 from peerdisco_sim.planted.command import canary, planted
 from peerdisco_sim.planted.search import LIKELY_SEEDS, SEEDS_MAX
+from peerdisco_sim.run.schedule import Schedule, WorkloadSpec
 
 pytestmark = pytest.mark.ci
 
@@ -119,3 +120,10 @@ def test_small_queries_neither_overload_a_node_nor_starve_its_batch_job():
     outcome = execute(BUGS["extra-tasks-repay-each-other"].schedule(1))
     assert not outcome.failures
     assert outcome.marks["job.extra"]
+
+
+def test_statements_receive_granted_and_extra_slots_and_displace_each_other():
+    workloads = (WorkloadSpec("statements", {"clients_per_node": 6}),)
+    outcome = execute(Schedule(seed=1, nodes=1, duration_s=120.0, workloads=workloads))
+    assert not outcome.failures
+    assert all(outcome.marks.get(f"job.{mark}") for mark in ("granted", "extra", "displaced"))

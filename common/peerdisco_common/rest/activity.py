@@ -14,6 +14,7 @@ class RunningTask(View, frozen=True, kw_only=True):
     Attributes:
         stage: The number of the attempt's stage, from 0.
         gpus: The numbers of the GPUs that the attempt holds.
+        slots: The slots that the attempt keeps busy, including any granted to a statement.
     """
 
     job: str
@@ -25,6 +26,7 @@ class RunningTask(View, frozen=True, kw_only=True):
     records_in: int = 0
     records_out: int = 0
     gpus: tuple[int, ...] = ()
+    slots: int = 0
 
 
 class EnvironmentView(View, frozen=True, kw_only=True):

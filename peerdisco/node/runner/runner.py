@@ -80,7 +80,7 @@ from peerdisco.spec.messages.task_messages import (
     TaskError,
 )
 from peerdisco.spec.reports.timing import Phase, Stopwatch
-from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
+from peerdisco.spec.resources import task_variables
 from peerdisco.spec.shuffle.contributions import INFERRED_TYPES, MARK
 from peerdisco.spec.variables import MissingSecret
 from peerdisco.worker.messages import (
@@ -240,7 +240,6 @@ class Runner:
         self.installer = machine.installer
         self.ended = (0, 0, 0)
         self.totals = ByteTotals()
-        self._busy_s = 0.0
 
     @property
     def slots(self) -> int:
@@ -310,6 +309,7 @@ class Runner:
             outcome = await self._run_once(assignment, devices, crashes)
             if len(crashes) == known or len(crashes) > CRASHES_MAX:
                 return outcome
+            self._services.lend(assignment, ())  # The crashed process may have lent its slots.
 
     async def _run_once(
         self, assignment: Assignment, devices: tuple[int, ...], crashes: list[MarkedCall]
@@ -356,7 +356,7 @@ class Runner:
                 garbage = [target]
             raise
         finally:
-            self._busy_s += self._slot_seconds(self._running.pop(number))
+            del self._running[number]
             self._discard([*garbage, spool.directory] if spool.is_used else garbage)
 
     def _count_outcome(self, outcome: Outcome) -> None:
@@ -370,30 +370,6 @@ class Runner:
     def running(self) -> list[Running]:
         """Return the running attempts, oldest first."""
         return list(self._running.values())
-
-    def taken(self) -> Reserved:
-        """Return the resources that running attempts have reserved.
-
-        Slots that are lent to other jobs are not counted.
-        """
-        tasks = (
-            (running.assignment.resources, running.devices) for running in self._running.values()
-        )
-        busy = sum(map(self._busy_slots, self._running.values()))
-        return taken_by(tasks, self.capacity)._replace(slots=busy)
-
-    def busy_s(self) -> float:
-        """Return the total busy time of all slots since this node started, in seconds."""
-        return self._busy_s + sum(map(self._slot_seconds, self._running.values()))
-
-    def _slot_seconds(self, running: Running) -> float:
-        since = max(running.started_at, running.counted_at)
-        return self._busy_slots(running) * (asyncio.get_running_loop().time() - since)
-
-    def _busy_slots(self, running: Running) -> int:
-        task = running.assignment
-        slots = max(reserved(task.resources, self.capacity).slots, task.threads)
-        return slots if running.uses_slots else 0
 
     def printed(self, job: str) -> dict[int, tuple[str, ...]]:
         """Return the lines that a job's attempts printed since the last call, by attempt number."""
@@ -757,27 +733,11 @@ class Runner:
             staging.dependencies.side_results.note(key, version)
         return found
 
-    def set_throttled(self, assignment: Assignment, *, is_throttled: bool) -> None:
-        """Record whether an attempt is idle because a rate or concurrency limit blocks its calls.
-
-        While the attempt is blocked, its slots do not count as busy.
-        """
-        for running in self._running.values():
-            task = running.assignment
-            if (task.job, task.attempt) == (assignment.job, assignment.attempt):
-                self._count_busy_time(running)
-                running.is_throttled = is_throttled
-
-    def _count_busy_time(self, running: Running) -> None:
-        self._busy_s += self._slot_seconds(running)
-        running.counted_at = asyncio.get_running_loop().time()
-
     def _lend(self, running: Running, jobs: tuple[str, ...]) -> None:
         """Let other jobs use an attempt's slots while the attempt waits for `jobs`.
 
         If `jobs` is empty, the attempt takes its slots back.
         """
-        self._count_busy_time(running)
         running.is_waiting = bool(jobs)
         self._services.lend(running.assignment, jobs)
 

@@ -104,10 +104,7 @@ class Running:
         has_files: Whether the directory of the attempt's outputs may exist.
         devices: The numbers of the attempt's GPUs.
         check: If set, the worker performs this check instead of running the task.
-        is_waiting: Whether the attempt waits for a job, so that its slots are not busy.
-        is_throttled: Whether the attempt waits because its function calls are throttled, so that
-            its slots are not busy.
-        counted_at: The time up to which the attempt has been added to the node's busy time.
+        is_waiting: Whether the attempt waits for a job, and has lent its slots.
         stopwatch: Times the phases of the attempt that the node performs. All time in the worker
             process is counted as loading.
         counters, timing: The counters and timings from the worker's last message. `timing` also
@@ -130,17 +127,10 @@ class Running:
     devices: tuple[int, ...] = ()
     check: Check | None = None
     is_waiting: bool = False
-    is_throttled: bool = False
-    counted_at: float = 0.0
     counters: Counters = ()
     timing: Timing | None = None
     variables: ProcessVariables = NO_VARIABLES
     crashes: list[MarkedCall] = field(default_factory=list)
-
-    @property
-    def uses_slots(self) -> bool:
-        """Whether the attempt keeps any of the node's slots busy."""
-        return not (self.is_waiting or self.is_throttled or self.assignment.resources.is_run)
 
     def report(self, progress: Progress) -> None:
         self.records_in = progress.records_in

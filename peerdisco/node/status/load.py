@@ -48,14 +48,11 @@ The number is -1 if the groups have lost their majority.
 
 
 class TaskCounts(Protocol):
-    """Reports the ended attempts and the reserved resources of this node's task runner."""
+    """Reports the ended attempts of this node's task runner."""
 
     @property
     def ended(self) -> tuple[int, int, int]:
         """How many task attempts have succeeded, failed transiently, and failed permanently."""
-
-    def taken(self) -> Reserved:
-        """Return the resources that the running attempts have reserved."""
 
 
 class PolledLoad(NamedTuple):
@@ -79,6 +76,7 @@ class Loads:
         membership: Membership,
         datagrams: Datagrams,
         runner: TaskCounts,
+        taken: Callable[[], Reserved],
         storage: Storage,
         weakest: Callable[[], Weakest],
         needs_zone: Callable[[], bool] = bool,
@@ -90,6 +88,7 @@ class Loads:
         self._membership = membership
         self._datagrams = datagrams
         self._runner = runner
+        self._taken = taken
         self._storage = storage
         self._weakest = weakest
         self._polled_at = -math.inf
@@ -113,7 +112,7 @@ class Loads:
             if weakest[0] < min(before[0], self._storage.layout.failures_tolerated):
                 await asyncio.sleep(FORMATION_S)
                 weakest = self._weakest()
-            taken = self._runner.taken()
+            taken = self._taken()
             since = self._storage.layout.since
             is_drained = await health.is_drained()
             free_bytes = (await health.space()).free
@@ -152,7 +151,7 @@ class Loads:
     def _update_own_use(self) -> NodeUse:
         """Refresh and return this node's current slot, memory and GPU usage and attempt counts."""
         report = self._reports[self._me]
-        taken = self._runner.taken()
+        taken = self._taken()
         use = replace(
             report.use,
             slots_busy=taken.slots,

@@ -16,7 +16,7 @@ from peerdisco.machine import LogLine, Machine
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner import Runner
 from peerdisco.node.status.history import Sampler, SamplesWanted
-from peerdisco.node.status.usage import CoordinatedJobs, Usage, UsageReader
+from peerdisco.node.status.usage import CoordinatedJobs, SlotLedger, Usage, UsageReader
 from peerdisco_common.codec import Message, decode, encode
 from peerdisco_common.rest.activity import (
     EnvironmentView,
@@ -58,12 +58,14 @@ class Reports:
         machine: Machine,
         peers: Peers,
         runner: Runner,
+        ledger: SlotLedger,
         jobs: CoordinatedJobs,
         usage: UsageReader,
         own_view: Callable[[], MembershipView],
     ) -> None:
         self._machine = machine
         self._runner = runner
+        self._ledger = ledger
         self._jobs = jobs
         self._usage = usage
         self._own_view = own_view
@@ -85,6 +87,7 @@ class Reports:
         usage = await self._usage.snapshot()
         now = asyncio.get_running_loop().time()
         running = self._runner.running()
+        slots = self._ledger.count_busy_by_attempt()
         tasks = (
             RunningTask(
                 job=attempt.assignment.job,
@@ -96,6 +99,7 @@ class Reports:
                 records_in=attempt.records_in,
                 records_out=attempt.records_out,
                 gpus=attempt.devices,
+                slots=slots.get((attempt.assignment.job, attempt.assignment.attempt), 0),
             )
             for attempt in running[:TASKS_MAX]
         )

@@ -87,6 +87,16 @@ class CoordinatedJobs(Protocol):
         """Return how many tasks of these jobs wait for a slot."""
 
 
+class SlotLedger(Protocol):
+    """Reports how busy this node's slots are; see `coordination/agent/ledger.py`."""
+
+    busy_slots: int
+
+    def busy_s(self) -> float: ...
+
+    def count_busy_by_attempt(self) -> dict[tuple[str, int], int]: ...
+
+
 class UsageReader:
     """Reads the `Usage` of this node from its components."""
 
@@ -94,12 +104,14 @@ class UsageReader:
         self,
         machine: Machine,
         runner: Runner,
+        ledger: SlotLedger,
         storage: Storage,
         jobs: CoordinatedJobs,
         groups: Groups,
     ) -> None:
         self._machine = machine
         self._runner = runner
+        self._ledger = ledger
         self._health = storage.health
         self._jobs = jobs
         self._groups = groups
@@ -115,8 +127,8 @@ class UsageReader:
             at=self._machine.wall_time(),
             started_at=self._started_at,
             slots=self._runner.slots,
-            slots_busy=self._runner.taken().slots,
-            slots_busy_s=self._runner.busy_s(),
+            slots_busy=self._ledger.busy_slots,
+            slots_busy_s=self._ledger.busy_s(),
             attempts_succeeded=succeeded,
             attempts_failed_transiently=transient,
             attempts_failed_permanently=permanent,

@@ -363,7 +363,7 @@ YIELDED = InputsLost((), (-2,))
 RETURNED = InputsLost((), (-3,))
 """The attempt never began, since its node was busy for too long."""
 EVICTED = InputsLost((), (-4,))
-"""The attempt ran in an extra slot, and was killed to free memory for its node's other tasks."""
+"""The attempt ran in an extra slot, and was killed to free that slot or memory for other tasks."""
 HANDED_BACK = (RETURNED, EVICTED)
 """The outcomes after which a task is queued again as if it had never been assigned."""
 Outcome = Finished | Failed | InputsLost

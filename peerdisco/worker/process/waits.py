@@ -1,7 +1,7 @@
 """`WAITS`: tracks the jobs that this process has submitted and is now waiting for.
 
 The client notes them. A task's process tells its node, which lends the task's slots to these jobs
-(`coordination/agent/loans.py`). In any other process, also in a child of a task, it does nothing.
+(`coordination/agent/ledger.py`). In any other process, also in a child of a task, it does nothing.
 """
 
 from __future__ import annotations

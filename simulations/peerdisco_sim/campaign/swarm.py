@@ -82,11 +82,13 @@ SCHEDULER_HIT_EVERY_S = 6.0
 """The mean seconds between the extra clock jumps, partitions and power cuts of `schedules` runs."""
 SHARING_SHARE = 0.06
 """The probability that `sharing` replaces the first workload, if no earlier substitute did."""
+STATEMENTS_SHARE = 0.15
+"""The same for `statements`, which is drawn after `sharing`."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
-    *("holds", "notifications", "repeats", "sharing", "duties"),
+    *("holds", "notifications", "repeats", "sharing", "statements", "duties"),
 )
 """Workloads that the generator never picks directly, and only substitutes for other workloads."""
 EPHEMERAL_SHARE = 0.15
@@ -482,8 +484,10 @@ def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> S
     is_scheduled = stream(seed, "swarm", "schedules").random() < SCHEDULES_SHARE
     if is_scheduled and "schedules" in workloads:
         return with_schedules(schedule)
-    is_shared = stream(seed, "swarm", "sharing").random() < SHARING_SHARE
-    return _with_first(schedule, ("sharing",)) if is_shared and "sharing" in workloads else schedule
+    for name, share in (("sharing", SHARING_SHARE), ("statements", STATEMENTS_SHARE)):
+        if stream(seed, "swarm", name).random() < share and name in workloads:
+            return _with_first(schedule, (name,))
+    return schedule
 
 
 def with_schedules(schedule: Schedule) -> Schedule:

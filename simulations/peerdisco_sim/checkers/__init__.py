@@ -19,6 +19,7 @@ from peerdisco_sim.checkers.fullness import FullnessChecker
 from peerdisco_sim.checkers.health import HealthChecker
 from peerdisco_sim.checkers.hygiene import HygieneChecker
 from peerdisco_sim.checkers.jobs import JobChecker
+from peerdisco_sim.checkers.ledger import LedgerChecker
 from peerdisco_sim.checkers.lookups import LookupChecker
 from peerdisco_sim.checkers.membership import MembershipChecker
 from peerdisco_sim.checkers.progress import ProgressChecker
@@ -43,6 +44,7 @@ CHECKERS: Mapping[str, Callable[[], Checker]] = {
     "jobs": JobChecker,
     "purges": PurgeChecker,
     "resources": ResourceChecker,
+    "ledger": LedgerChecker,
     "ephemeral": EphemeralChecker,
     "traffic": TrafficChecker,
     "hygiene": HygieneChecker,

@@ -330,8 +330,13 @@ class JobChecker:
         attempt = assignment.attempt
         key = (assignment.stage, assignment.task)
         # `checkers/resources.py` checks the tasks in extra slots.
-        ordinary = (one for one in node.runner._running.values() if not one.assignment.is_extra)
-        working = sum(running.uses_slots for running in ordinary)
+        holders = node.coordination.agent.ledger.holders.values()
+        throttled = {(holder.claim.name, holder.attempt) for holder in holders if holder.given_up}
+        tasks = (one.assignment for one in node.runner.running() if not one.is_waiting)
+        working = sum(
+            not (task.is_extra or task.resources.is_run or (task.job, task.attempt) in throttled)
+            for task in tasks
+        )
         busy = 0 if assignment.resources.is_run or assignment.is_extra else working + 1
         self.marks["job.extra"] += assignment.is_extra
         slots = node.runner.slots

@@ -63,6 +63,8 @@ MARKS: Mapping[str, str] = {
     "job.outran": "a job was ready before tasks had made their lost outputs again",
     "job.late": "an attempt that was abandoned succeeded after all",
     "job.extra": "a task of a small query started on a full node",
+    "job.displaced": "a long query lost its extra slot to another query",
+    "job.granted": "a statement received further slots",
     "job.killed": "a job was killed",
     "job.failed": "a job failed because of its own code",
     "items.slice_over": "a task ran out of time, and left items of its batch to others",

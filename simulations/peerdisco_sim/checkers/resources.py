@@ -61,17 +61,18 @@ class ResourceChecker:
                 self._arena.fail("J11 label missing", f"{label}: {_describe_tasks([new])}", name)
 
     def _check_count(self, name: str, node: Node, tasks: Sequence[RunTask]) -> None:
-        """Check that the busy slots that a node reports include its tasks in extra slots."""
-        reported = node.runner.taken().slots
-        if any(task.assignment.is_extra for task in tasks) and reported < _count_slots(tasks):
+        """Check that the busy slots that a node reports include its extra and granted slots."""
+        reported = node.coordination.agent.ledger.taken().slots
+        has_added = any(task.assignment.is_extra or task.assignment.statement for task in tasks)
+        if has_added and reported < _count_slots(tasks):
             self._arena.fail(
                 "J10 busy slots missing", f"{reported}: {_describe_tasks(tasks)}", name
             )
 
 
 def _count_slots(tasks: Iterable[RunTask]) -> int:
-    needs = (task.assignment.resources for task in tasks)
-    return sum(need.cpus or 1 for need in needs if not need.is_run)
+    assignments = (task.assignment for task in tasks if not task.assignment.resources.is_run)
+    return sum(max(1, task.resources.cpus, task.threads) for task in assignments)
 
 
 def _task_of(process: SimProcess) -> RunTask | None:

@@ -1,14 +1,15 @@
-"""Planted bugs in the extra slots that full nodes add for small queries."""
+"""Planted bugs in the ledger of a node's slots, its grants and its extra slots."""
 
 from __future__ import annotations
 
+import asyncio
+
 from peerdisco.node.coordination.agent import extra_slots
-from peerdisco.node.coordination.agent.extra_slots import ExtraSlots
+from peerdisco.node.coordination.agent.agent import Agent
+from peerdisco.node.coordination.agent.ledger import Holder, Ledger
 from peerdisco.node.coordination.agent.tracked_job import TrackedJob
-from peerdisco.node.runner.runner import Runner
-from peerdisco.node.runner.running import Running
 from peerdisco.spec.messages.task_messages import Assignment
-from peerdisco_sim.planted.bug import bug, put
+from peerdisco_sim.planted.bug import bug, put, with_work
 from peerdisco_sim.run.schedule import Place, Schedule, WorkloadSpec
 
 
@@ -32,22 +33,65 @@ def unlimited_extra_slots() -> None:
 @bug("J10 busy slots", schedule=_one_full_slot)
 def hidden_extra_tasks() -> None:
     """Plant a bug that leaves the tasks in extra slots out of a node's busy slots."""
-    original = Runner._busy_slots
-
-    def busy_slots(self: Runner, running: Running) -> int:
-        return 0 if running.assignment.is_extra else original(self, running)
-
-    put(Runner, "_busy_slots", busy_slots)
+    put(Holder, "busy_slots", property(lambda holder: 0 if holder.is_extra else holder.slots))
 
 
 @bug("J21", schedule=_one_full_slot)
 def extra_tasks_repay_each_other() -> None:
     """Plant a bug that hands the slot of an ended extra task to the next extra task."""
+    original = Ledger.release
 
-    def note_end(self: ExtraSlots, job: TrackedJob, task: Assignment) -> None:
-        del task
-        started = [other for other in self._owing if self._queue.has_extra_slot(other.name)]
-        if started:
-            self.give_back(job if job in started else started[0])
+    def release(self: Ledger, holder: Holder) -> None:
+        holder.is_extra = False
+        original(self, holder)
 
-    put(ExtraSlots, "note_end", note_end)
+    put(Ledger, "release", release)
+
+
+@bug("J10 more than", schedule=with_work("statements"))
+def grant_not_recorded() -> None:
+    """Plant a bug that gives a statement further slots, but leaves them free for other tasks."""
+    original = Agent._grant
+
+    def grant(self: Agent, holder: Holder, task: Assignment) -> Assignment:
+        task = original(self, holder, task)
+        with self.ledger.changing(holder):
+            holder.granted = 0
+        return task
+
+    put(Agent, "_grant", grant)
+
+
+@bug("J22 slots miscounted", schedule=with_work("statements"))
+def grant_not_returned() -> None:
+    """Plant a bug that frees only the task's own slot when a statement ends."""
+    original = Ledger.release
+
+    def release(self: Ledger, holder: Holder) -> None:
+        holder.granted = 0
+        original(self, holder)
+
+    put(Ledger, "release", release)
+
+
+@bug("J22 slot leaked", schedule=with_work("statements"))
+def killed_task_keeps_its_slots() -> None:
+    """Plant a bug that leaves the attempt of a killed job in the ledger."""
+    original = Ledger.release
+
+    def release(self: Ledger, holder: Holder) -> None:
+        task = asyncio.current_task()
+        if task is None or not task.cancelling():
+            original(self, holder)
+
+    put(Ledger, "release", release)
+
+
+@bug("J10 more than", schedule=with_work("statements"))
+def displaced_task_continues() -> None:
+    """Plant a bug that gives away the extra slot of an overdue task without stopping the task."""
+
+    async def prepare(self: Agent, job: TrackedJob) -> None:
+        self.ledger.extra_requests.discard(job.name)
+
+    put(Agent, "_prepare_extra_slot", prepare)

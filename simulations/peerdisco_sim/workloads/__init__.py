@@ -18,6 +18,8 @@ reuse        pipelines that are cached or resumed, while their inputs and their 
 dirty        jobs with counters and bad records, also cached and resumed
 scans        pipelines whose later stages read inputs, by decisions that may flip
 resources    jobs at the same time, whose stages ask for slots, memory, GPUs and labels
+sharing      small queries on nodes that a batch job has filled
+statements   short and long statements, which compete for granted and extra slots
 libraries    jobs whose libraries or environments some nodes cannot have
 foreign      jobs of a worker in another language
 paused       word counts while an operator pauses and resumes nodes
@@ -64,6 +66,7 @@ from peerdisco_sim.workloads.scans import ScansWork
 from peerdisco_sim.workloads.scattering import scattered
 from peerdisco_sim.workloads.schedules import SchedulesWork
 from peerdisco_sim.workloads.sharing import SharingWork
+from peerdisco_sim.workloads.statements import StatementsWork
 from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.tombstones import TombstonesWork
 from peerdisco_sim.workloads.total_order import total_order
@@ -91,6 +94,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "notifications": NotificationsWork,
     "resources": ResourcesWork,
     "sharing": SharingWork,
+    "statements": StatementsWork,
     "reuse": ReuseWork,
     "dirty": DirtyWork,
     "scans": ScansWork,

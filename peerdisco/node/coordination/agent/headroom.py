@@ -1,4 +1,4 @@
-"""`Headroom`: counts the free slots, memory and GPUs of a node, for `slots.py`.
+"""`Headroom`: counts the free slots, memory and GPUs of a node, for the ledger and `slots.py`.
 
 Fractions of GPUs are counted per device, because two half-free GPUs cannot serve a task that needs
 a whole one. This module is pure.
@@ -7,8 +7,6 @@ a whole one. This module is pure.
 from __future__ import annotations
 
 from dataclasses import dataclass
-
-from msgspec.structs import replace
 
 from peerdisco.messages import GPU, Capacity, Resources
 
@@ -49,20 +47,17 @@ class Headroom:
             count = min(count, self._count_on_gpus(need.gpus))
         return max(0, count)
 
-    def take(self, need: Resources, recent: Devices = ()) -> Devices:
-        """Reserve resources for a task, and return the GPUs chosen for it.
+    def take(self, need: Resources, recent: Devices = ()) -> None:
+        """Reserve resources for a task, which must fit. The GPUs in `recent` are preferred."""
+        self.subtract(need, self.pick(need.gpus, recent) if need.gpus else ())
 
-        The task must fit. The GPUs in `recent` are preferred.
-        """
-        self.slots -= need.slots
-        self.runs -= need.is_run
-        self.memory_bytes -= need.memory_bytes
-        return self.take_gpus(need.gpus, self.pick(need.gpus, recent)) if need.gpus else ()
-
-    def take_exactly(self, need: Resources, devices: Devices) -> None:
-        """Reserve resources for a task whose GPUs have already been chosen."""
-        self.take(replace(need, gpus=0))
-        self.take_gpus(need.gpus, devices)
+    def subtract(self, need: Resources, devices: Devices, tasks: int = 1) -> None:
+        """Reserve a task's resources on the chosen GPUs, or free them if `tasks` is -1."""
+        self.slots -= tasks * need.slots
+        self.runs -= tasks * need.is_run
+        self.memory_bytes -= tasks * need.memory_bytes
+        for number in devices:
+            self.gpus[number] -= tasks * min(need.gpus, GPU)
 
     def pick(self, gpus: int, recent: Devices = ()) -> Devices:
         """Choose the fullest GPUs that have enough room, so that other GPUs stay entirely free.
@@ -76,19 +71,10 @@ class Headroom:
         ]
         return tuple(sorted(fitting[: gpus // share]))
 
-    def take_gpus(self, gpus: int, devices: Devices) -> Devices:
-        """Reserve a task's fraction of each of these devices, and return the devices."""
+    def take_gpus(self, gpus: int, devices: Devices) -> None:
+        """Reserve a task's fraction of each of these devices."""
         for number in devices:
             self.gpus[number] -= min(gpus, GPU)
-        return devices
-
-    def release(self, need: Resources, devices: Devices) -> None:
-        """Free the resources that `take` reserved."""
-        self.slots += need.slots
-        self.runs += need.is_run
-        self.memory_bytes += need.memory_bytes
-        for number in devices:
-            self.gpus[number] += min(need.gpus, GPU)
 
     def hold(self, need: Resources) -> None:
         """Set aside the resource that a task is waiting for, so that later tasks cannot take it.

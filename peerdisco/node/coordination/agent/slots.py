@@ -2,8 +2,7 @@
 
 There are two steps. `Shares` decides which job may request tasks, and tries to request no more than
 will fit. `SlotQueue` then admits the attempts that arrive: it guarantees that running attempts
-never reserve more than the node has, and chooses their GPUs. A full node may add a few slots for
-short jobs (`extra_slots.py`).
+never reserve more than the node has. Both read the node's one table of holders (`ledger.py`).
 
 In both steps, a task that is next in line but does not fit yet *holds* the resource that it is
 waiting for, so that smaller tasks cannot starve it (`Headroom.hold`). A task acquires all its
@@ -13,7 +12,7 @@ Some tasks wait for other jobs, which requires three more rules:
 
 - While a nested job (one submitted by a task) is waiting, `Shares` holds nothing for other jobs.
   They may be waiting for the end of the task that submitted it.
-- A job may borrow the slots of the tasks that wait for it, ahead of its turn (`loans.py`).
+- A job may borrow the slots of the tasks that wait for it, ahead of its turn (`ledger.py`).
 - A run (a whole program) takes no slot, but reserves its memory and GPUs. A task that cannot fit
   until a run ends holds nothing, because the run may be waiting for a job that needs the same
   resources.
@@ -30,105 +29,22 @@ attempts too, and `SlotQueue` alternates between the jobs.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, deque
+from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator, Container, Iterable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 from operator import itemgetter
 
-from peerdisco.messages import GPU, Capacity, Resources
-from peerdisco.node.coordination.agent.headroom import Devices, Headroom
-from peerdisco.node.coordination.agent.loans import Loans, Seat
-from peerdisco.node.coordination.agent.turns import JobTurn
-from peerdisco.node.coordination.scheduling.config import RUNS_MAX, Policy
+from peerdisco.messages import GPU, Resources
+from peerdisco.node.coordination.agent.claims import Rank, SlotClaim
+from peerdisco.node.coordination.agent.headroom import Headroom
+from peerdisco.node.coordination.agent.ledger import Holder, Ledger
+from peerdisco.node.coordination.scheduling.config import Policy
 from peerdisco.node.coordination.scheduling.placement import ONE_SLOT, is_sufficient
 from peerdisco.spec.resources import reserved
 
-Rank = tuple[float, int, int, float, str]
-"""A claim's sort key: `Policy.place`, slots in use, position in `Turns`, submission time, name."""
 STALE_RANKS_MAX = 64
 """How many outdated ranks a line's heap may contain, in addition to one per waiting claim."""
-
-
-@dataclass(slots=True, kw_only=True, eq=False)
-class SlotClaim:
-    """A job's use of this node's slots, and its demand for more.
-
-    A job has one claim for each distinct resource need among its tasks.
-
-    Attributes:
-        submitted: The timestamp of the job's submission.
-        need: The resources that each of these tasks requires.
-        is_nested: Whether the job was submitted by a task, which may be waiting for it.
-        turn: The job's place and time slice in the node's round-robin order. All claims of a job
-            share it.
-        keeps_slot: Whether one task's resources stay reserved for the job's next stage.
-        throttled: How many of the claim's attempts have given up their slots while call limits
-            delay them (`throttled.py`).
-        running: The claim's attempts on this node, with the GPUs of those that have begun.
-        begun: How many of the attempts in `running` have begun.
-        recent: The GPUs that the claim's attempts have used, most recently released first.
-        asking: How many attempts the heartbeat in flight has requested.
-        width: How many attempts are queued for one slot, to run in sequence.
-        is_restoring: Whether the last attempt only restored stored outputs, so that its duration is
-            not typical.
-        has_work: Whether the job's coordinator may have tasks for another slot.
-        may_ask: Whether the claim may request slots now.
-        counted: How many of the claim's tasks `Shares` counts as running at the same time.
-        seated: How many of the `counted` tasks fit on the node. Tasks that have already begun are
-            included even if they do not fit.
-        rank: The claim's sort key among the waiting claims, or None if it is not waiting.
-        ticket: A sequence number that is assigned whenever the claim starts to wait.
-    """
-
-    name: str
-    submitted: float
-    priority: int = 0
-    need: Resources = ONE_SLOT
-    is_nested: bool = False
-    turn: JobTurn = field(default_factory=JobTurn)
-    keeps_slot: bool = False
-    throttled: int = 0
-    running: dict[int, Devices] = field(default_factory=dict)
-    begun: int = 0
-    recent: Devices = ()
-    asking: int = 0
-    width: int = 1
-    is_restoring: bool = False
-    has_work: bool = True
-    may_ask: bool = True
-    counted: int = 0
-    seated: int = 0
-    rank: Rank | None = None
-    ticket: int = 0
-
-    @property
-    def tasks(self) -> int:
-        """The number of tasks for which this job occupies or has requested resources.
-
-        Up to `width` short attempts are queued for one slot, so every `width` attempts count as one
-        task. A remainder of at most half of `width` is not counted. The job can then request more
-        attempts before the slot's queue is empty.
-        """
-        return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
-
-    @property
-    def awaited_slots(self) -> int:
-        """The slots that the job keeps or requests for known work, but does not use yet."""
-        is_expecting = self.has_work or self.keeps_slot or len(self.running) > self.begun
-        return max(0, self.seated - self.begun) * self.need.slots if is_expecting else 0
-
-    def for_need(self, need: Resources) -> SlotClaim:
-        """Return a new `SlotClaim` of this job, for tasks that require the resources `need`."""
-        return SlotClaim(
-            name=self.name,
-            submitted=self.submitted,
-            priority=self.priority,
-            need=need,
-            is_nested=self.is_nested,
-            turn=self.turn,
-        )
 
 
 class _Line:
@@ -194,25 +110,10 @@ class Shares:
     changes.
     """
 
-    def __init__(
-        self,
-        capacity: Capacity,
-        policy: Policy,
-        loans: Loans | None = None,
-        runs_max: int = RUNS_MAX,
-    ) -> None:
-        self._runs_max = runs_max
-        self._runs_taken = 0
-        self._runs_waiting = 0
-        self.throttled_slots = 0
-        """The slots that throttled attempts have given up to other jobs."""
-        self.granted_slots = 0
-        """The slots that the tasks of statements have received in addition to their own."""
-        self.extra_slots = 0
-        """The slots that the node has added for short jobs; see `extra_slots.py`."""
-        self._capacity = capacity
+    def __init__(self, ledger: Ledger, policy: Policy) -> None:
+        self._ledger = ledger
         self._policy = policy
-        self._loans = loans or Loans()
+        self._runs_taken = self._runs_waiting = 0
         self._slots_taken = self._memory_taken = 0
         self._on_gpus: dict[SlotClaim, None] = {}
         self._crowding = 0
@@ -232,12 +133,8 @@ class Shares:
         self._count(claim, 0)
         self._update_line(claim, is_waiting=False)
 
-    def resize(self, capacity: Capacity, claims: Iterable[SlotClaim]) -> None:
-        """Change the node's capacity, and recompute the totals.
-
-        `claims` must contain the slot claims of all jobs on this node.
-        """
-        self._capacity = capacity
+    def recount(self, claims: Iterable[SlotClaim]) -> None:
+        """Recompute the totals from the claims of all jobs, after the node's size has changed."""
         self._slots_taken = self._memory_taken = self._runs_taken = self._crowding = 0
         self._on_gpus.clear()
         for claim in claims:
@@ -266,15 +163,15 @@ class Shares:
         share = -(-free // waiting) if first is claim else free // waiting
         # Throttled attempts add to the free slots, but no job may take more slots than the node
         # has.
-        if self.throttled_slots and claim.need.slots:
-            share = min(share, self._capacity.slots // claim.need.slots - claim.counted)
+        if self._ledger.given_up and claim.need.slots:
+            share = min(share, self._ledger.capacity.slots // claim.need.slots - claim.counted)
         return min(share, 1) if claim.need.is_run else share
 
     def _is_saturated(self, claim: SlotClaim) -> bool:
         """Return True if the job already has as many tasks as would fit on the whole node."""
         if claim.need.is_run:
             return claim.counted > 0
-        return (claim.counted + 1) * claim.need.slots > self._capacity.slots
+        return (claim.counted + 1) * claim.need.slots > self._ledger.capacity.slots
 
     def has_others(self, job: str) -> bool:
         """Return True if any other job is waiting for resources."""
@@ -328,14 +225,14 @@ class Shares:
         free = self._compute_headroom()
         shares = {}
         lines = sorted(self._lines.values(), key=_Line.turn)
-        needs = [reserved(line.first()[1].need, self._capacity) for line in lines]
+        needs = [reserved(line.first()[1].need, self._ledger.capacity) for line in lines]
         for number, (line, need) in enumerate(zip(lines, needs, strict=True)):
             if free.slots <= 0 and not need.is_run:
                 continue
             (place, *_), first = line.first()
             fitting = free.count(need)
             if not fitting:
-                left = self._loans.left_by_runs(self._capacity, self._runs_max)
+                left = self._ledger.left_by_runs()
                 if left.count(need) and (first.is_nested or not self._nested):
                     free.hold(need)
                     self._holding.append(first)
@@ -357,17 +254,20 @@ class Shares:
 
     @property
     def _free_slots(self) -> int:
-        taken = self._slots_taken + self.granted_slots - self._loans.borrowed - self.throttled_slots
-        return self._capacity.slots * (2 if self._crowding else 1) + self.extra_slots - taken
+        """The slots that will be free once all pending attempts have started."""
+        ledger = self._ledger
+        slots = ledger.capacity.slots * (2 if self._crowding else 1) + len(ledger.extra_requests)
+        return slots - self._slots_taken - ledger.surplus
 
     def _compute_headroom(self) -> Headroom:
         """Return the resources that will be free once all pending attempts have started.
 
         An attempt is pending if it is queued or has been requested.
         """
-        memory_bytes = self._capacity.memory_bytes - self._memory_taken
-        runs = self._runs_max - self._runs_taken
-        free = Headroom(self._free_slots, memory_bytes, [GPU] * self._capacity.gpus, runs)
+        capacity = self._ledger.capacity
+        memory_bytes = capacity.memory_bytes - self._memory_taken
+        runs = self._ledger.runs_max - self._runs_taken
+        free = Headroom(self._free_slots, memory_bytes, [GPU] * capacity.gpus, runs)
         coming: list[SlotClaim] = []
         for claim in self._on_gpus:
             begun = [devices for devices in claim.running.values() if devices]
@@ -386,7 +286,7 @@ class Shares:
         if (claim.need.is_run or claim.throttled) and self._is_saturated(claim):
             return False
         return claim.may_ask and (
-            claim.need is ONE_SLOT or is_sufficient(self._capacity, claim.need)
+            claim.need is ONE_SLOT or is_sufficient(self._ledger.capacity, claim.need)
         )
 
     def _count(self, claim: SlotClaim, tasks: int) -> None:
@@ -396,8 +296,8 @@ class Shares:
         """
         if tasks == claim.counted == claim.seated:
             return
-        need = reserved(claim.need, self._capacity)
-        slots = self._capacity.slots
+        need = reserved(claim.need, self._ledger.capacity)
+        slots = self._ledger.capacity.slots
         seated = tasks if need.is_run else min(tasks, max(1, slots // need.slots, claim.begun))
         more = seated - claim.seated
         self._crowding += (tasks > seated) - (claim.counted > claim.seated)
@@ -444,28 +344,15 @@ _Key = tuple[float, SlotClaim]
 class SlotQueue:
     """Queues attempts until their resources are free. Jobs of equal priority take turns."""
 
-    def __init__(self, capacity: Capacity, policy: Policy, runs_max: int = RUNS_MAX) -> None:
-        self._capacity = capacity
-        self._runs_max = runs_max
-        self._free = Headroom.of(capacity, runs_max)
-        self.loans = Loans()
+    def __init__(self, ledger: Ledger, policy: Policy) -> None:
+        self._ledger = ledger
         self._policy = policy
-        self._waiting: dict[_Key, deque[asyncio.Future[Seat | None]]] = {}
-        self._with_extra_slot: set[str] = set()
-        """The jobs whose attempts have added a slot that has not been repaid."""
+        self._waiting: dict[_Key, OrderedDict[int, asyncio.Future[Holder | None]]] = {}
+        """The admission that each queued attempt awaits, by claim and attempt number."""
 
     @property
     def is_empty(self) -> bool:
         return not self._waiting
-
-    @property
-    def is_full(self) -> bool:
-        return self._free.slots <= 0
-
-    @property
-    def free(self) -> Headroom:
-        """A copy of the resources that no running attempt has reserved."""
-        return self._free.copy()
 
     def waits_for_runs(self, need: Resources, only: Container[str] | None = None) -> bool:
         """Return True if a task would fit on this node, but runs occupy the resources it needs.
@@ -473,91 +360,51 @@ class SlotQueue:
         A run is a job that executes a whole program. If `only` is given, only the runs with these
         names are counted.
         """
-        left = self.loans.left_by_runs(self._capacity, self._runs_max, only)
-        return is_sufficient(self._capacity, need) and not left.count(
-            reserved(need, self._capacity)
-        )
-
-    def resize(self, capacity: Capacity) -> None:
-        """Change the slot count. Running attempts continue, so the free count may go negative."""
-        self._free.slots += capacity.slots - self._capacity.slots
-        self._capacity = capacity
-        self._admit()
-
-    def add_slots(self, slots: int) -> None:
-        """Add `slots` to the number of free slots, or subtract if the number is negative.
-
-        An attempt frees its slots in this way while it waits for a rate limit, and a statement
-        takes further slots.
-        """
-        self._free.slots += slots
-        self._admit()
-
-    def has_extra_slot(self, job: str) -> bool:
-        return job in self._with_extra_slot
-
-    def repay(self, job: str) -> None:
-        """Remove the extra slot that a job's attempt has added, if there is one."""
-        if job in self._with_extra_slot:
-            self._with_extra_slot.remove(job)
-            self._free.slots -= 1
-
-    def lend(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
-        """Let the jobs that an attempt is waiting for (`awaited`) borrow the attempt's slots."""
-        self.loans.waits(job, attempt, awaited)
-        self._admit()
+        left = self._ledger.left_by_runs(only)
+        capacity = self._ledger.capacity
+        return is_sufficient(capacity, need) and not left.count(reserved(need, capacity))
 
     def on_loan(self, claim: SlotClaim) -> int:
         """Return how many more of a job's attempts could begin now on borrowed slots.
 
         The slots are borrowed from tasks that are waiting for the job.
         """
-        lent = self.loans.offered(claim.name)
-        if not lent or claim.need.is_run or not is_sufficient(self._capacity, claim.need):
+        lent = len(self._ledger.find_lent_slots(claim.name))
+        if not lent or claim.need.is_run or not is_sufficient(self._ledger.capacity, claim.need):
             return 0
-        free = self._free.copy()
-        need = reserved(claim.need, self._capacity)
+        free = self._ledger.free.copy()
+        need = reserved(claim.need, self._ledger.capacity)
         free.slots = max(0, free.slots) + lent
         return min(free.count(need), -(-lent // need.slots))
 
     @asynccontextmanager
     async def slot(
         self, claim: SlotClaim, attempt: int, wait_s: float = 0.0, *, is_extra: bool = False
-    ) -> AsyncIterator[Devices | None]:
+    ) -> AsyncIterator[Holder | None]:
         """Wait until an attempt fits, and reserve its resources for the duration of the block.
 
-        Yields the attempt's GPUs. If `wait_s` is not zero and expires first, this yields None and
-        reserves nothing. An attempt that `is_extra` adds its own slot, which stays until `repay`.
+        If `wait_s` is not zero and expires first, this yields None and reserves nothing. An attempt
+        that `is_extra` adds its own slot, and does not wait.
         """
-        seat: Seat | None
-        if is_extra:
-            self._with_extra_slot.add(claim.name)
-            self._free.slots += 1
-            seat = self._take(claim)
-        elif claim.need is ONE_SLOT and self._free.slots > 0 and not self._waiting:
-            seat = self._take(claim)
+        holder: Holder | None
+        if is_extra or (claim.need is ONE_SLOT and self._ledger.free.slots > 0 and self.is_empty):
+            holder = self._ledger.take(claim, attempt, is_extra=is_extra)
         else:
-            seat = await self._wait(claim, wait_s)
-        if seat is None:
-            yield None
-            return
-        seat.attempt = attempt
-        claim.begun += 1
+            holder = await self._wait(claim, attempt, wait_s)
         try:
-            yield seat.devices
+            yield holder
         finally:
-            claim.begun -= 1
-            if seat.devices:
-                claim.recent = tuple(dict.fromkeys((*seat.devices, *claim.recent)))
-            self._release(seat)
+            if holder is not None and holder.devices:
+                claim.recent = tuple(dict.fromkeys((*holder.devices, *claim.recent)))
+            self._release(holder)
 
-    async def _wait(self, claim: SlotClaim, wait_s: float) -> Seat | None:
+    async def _wait(self, claim: SlotClaim, attempt: int, wait_s: float) -> Holder | None:
         """Join the queue, and return the reserved resources, or None if `wait_s` expires."""
         loop = asyncio.get_running_loop()
-        admission: asyncio.Future[Seat | None] = loop.create_future()
+        admission: asyncio.Future[Holder | None] = loop.create_future()
         key = self._policy.place(claim.priority, claim.submitted), claim
-        self._waiting.setdefault(key, deque()).append(admission)
-        self._admit()
+        self._waiting.setdefault(key, OrderedDict())[attempt] = admission
+        self.admit()
         timer = (
             loop.call_later(wait_s, _expire, admission) if wait_s and not admission.done() else None
         )
@@ -572,49 +419,40 @@ class SlotQueue:
         finally:
             if timer is not None:
                 timer.cancel()
-            if admission.cancelled() or admission.result() is None:
-                self._leave(key, admission)
+            self._leave(key, attempt)
 
-    def _leave(self, key: _Key, admission: asyncio.Future[Seat | None]) -> None:
-        """Remove a waiting attempt from the queue, and free the resources set aside for it."""
-        attempts = self._waiting.get(key, deque())
-        if admission in attempts:
-            attempts.remove(admission)
+    def _leave(self, key: _Key, attempt: int) -> None:
+        """Remove an attempt if it is still queued, and free the resources set aside for it."""
+        attempts = self._waiting.get(key)
+        if attempts and attempts.pop(attempt, None) is not None:
             if not attempts:
                 del self._waiting[key]
-            self._admit()
+            self.admit()
 
-    def _take(self, claim: SlotClaim) -> Seat:
-        need = reserved(claim.need, self._capacity)
-        seat = Seat(claim.name, need, self._free.take(need, claim.recent))
-        self._free.slots += self.loans.enter(seat)
-        return seat
+    def _release(self, holder: Holder | None) -> None:
+        if holder is not None:
+            self._ledger.release(holder)
+            self.admit()
 
-    def _release(self, seat: Seat | None) -> None:
-        if seat is not None:
-            self._free.release(seat.need, seat.devices)
-            self._free.slots -= self.loans.leave(seat)
-            self._admit()
-
-    def _admit(self) -> None:
-        """Start waiting attempts while they fit.
+    def admit(self) -> None:
+        """Start waiting attempts while they fit. Call this after a change in the ledger.
 
         A job moves to the back of the queue whenever one of its attempts starts.
         """
         while self._waiting and (key := self._find_borrower() or self._find_next()) is not None:
             attempts = self._waiting.pop(key)
-            following = attempts.popleft()
+            attempt, admission = attempts.popitem(last=False)
             if attempts:
                 self._waiting[key] = attempts
-            if not following.done():
-                following.set_result(self._take(key[1]))
+            if not admission.done():
+                admission.set_result(self._ledger.take(key[1], attempt))
 
     def _find_borrower(self) -> _Key | None:
         """Return the first queued job that could start an attempt on a borrowed slot.
 
         A job can borrow a slot from a task that is waiting for that job.
         """
-        keys = self._waiting if self.loans.awaited() else ()
+        keys = self._waiting if self._ledger.list_awaited() else ()
         return next((key for key in keys if self.on_loan(key[1])), None)
 
     def _find_next(self) -> _Key | None:
@@ -622,13 +460,15 @@ class SlotQueue:
 
         Resources that are being saved up for jobs earlier in the queue do not count as free.
         """
-        if self._free.slots <= 0 and not any(claim.need.is_run for _, claim in self._waiting):
+        if self._ledger.free.slots <= 0 and not any(
+            claim.need.is_run for _, claim in self._waiting
+        ):
             return None
-        free = self._free.copy()
+        free = self._ledger.free.copy()
         # The sort is stable, so the longest wait goes first among equal priorities.
         for key in sorted(self._waiting, key=itemgetter(0)):
-            need = reserved(key[1].need, self._capacity)
-            if need is ONE_SLOT or is_sufficient(self._capacity, need):
+            need = reserved(key[1].need, self._ledger.capacity)
+            if need is ONE_SLOT or is_sufficient(self._ledger.capacity, need):
                 if free.count(need):
                     return key
                 if not self.waits_for_runs(need):
@@ -636,6 +476,6 @@ class SlotQueue:
         return None
 
 
-def _expire(waiting: asyncio.Future[Seat | None]) -> None:
+def _expire(waiting: asyncio.Future[Holder | None]) -> None:
     if not waiting.done():
         waiting.set_result(None)

@@ -1,4 +1,4 @@
-"""`ThrottledTasks`: tracks the tasks that are idle because of their job's call limits.
+"""Decides when a task that is idle because of its job's call limits gives up its slots.
 
 Pure: it does no I/O and reads no clock.
 
@@ -8,8 +8,8 @@ map's task can. While it waits, other jobs may use its slots. It keeps its memor
 
 from __future__ import annotations
 
+from peerdisco.node.coordination.agent.ledger import Holder, Ledger
 from peerdisco.spec.calls.call_limits import CallGrant, CallRequest
-from peerdisco.spec.messages.task_messages import Assignment
 
 THROTTLED_PER_SLOT = 3
 """How many throttled tasks may give up each slot. This bounds the number of processes."""
@@ -17,45 +17,20 @@ THROTTLED_S = 2.0
 """How long a task counts as throttled after the limits have last held it back."""
 
 
-def is_held_back(request: CallRequest, grant: CallGrant) -> bool:
+def is_throttled(
+    holder: Holder, ledger: Ledger, request: CallRequest, grant: CallGrant, now: float
+) -> bool:
+    """Note the response to an attempt's request for calls, and return True if it needs no slots."""
+    if _is_held_back(request, grant) and not holder.awaited:
+        holder.held_back_at = now
+        slots_max = THROTTLED_PER_SLOT * ledger.capacity.slots
+        return bool(holder.given_up) or ledger.given_up + holder.claim.need.slots <= slots_max
+    has_recovered = request.is_last or now - holder.held_back_at > THROTTLED_S
+    return bool(holder.given_up) and not has_recovered
+
+
+def _is_held_back(request: CallRequest, grant: CallGrant) -> bool:
     """Return True if a task would start more calls, but the job's limits do not allow them."""
     if not request.waiting or request.in_flight >= max(1, grant.share):
         return False
     return grant.is_paused or grant.interval_s > 0 or not grant.share
-
-
-class ThrottledTasks:
-    """Tracks the attempts on one node that have freed their slots to wait for a rate limit.
-
-    Attributes:
-        slots: The total number of slots that these attempts have freed.
-    """
-
-    def __init__(self) -> None:
-        self.slots = 0
-        self._held_back_at: dict[tuple[str, int], float] = {}
-
-    def add(self, task: Assignment, node_slots: int, now: float) -> bool:
-        """Record that call limits are delaying an attempt.
-
-        Returns True if the attempt gives up its slots as a result.
-        """
-        key = task.job, task.attempt
-        is_new = key not in self._held_back_at
-        if is_new:
-            if self.slots + task.resources.slots > THROTTLED_PER_SLOT * node_slots:
-                return False
-            self.slots += task.resources.slots
-        self._held_back_at[key] = now
-        return is_new
-
-    def has_recovered(self, task: Assignment, now: float) -> bool:
-        """Return True if an attempt that freed its slots is no longer delayed by a rate limit."""
-        return now - self._held_back_at.get((task.job, task.attempt), now) > THROTTLED_S
-
-    def remove(self, task: Assignment) -> bool:
-        """Let an attempt use its slots again, and return True if it was throttled."""
-        if self._held_back_at.pop((task.job, task.attempt), None) is None:
-            return False
-        self.slots -= task.resources.slots
-        return True

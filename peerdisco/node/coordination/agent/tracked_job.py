@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from peerdisco.messages import Resources
+from peerdisco.node.coordination.agent.claims import SlotClaim
 from peerdisco.node.coordination.agent.preparation import Preparation
-from peerdisco.node.coordination.agent.slots import SlotClaim
 from peerdisco.node.coordination.leader_client import Route
 from peerdisco.node.coordination.state.history import PRINTED_MAX
 from peerdisco.node.coordination.state.log_events import Printed
@@ -39,6 +39,7 @@ class TrackedJob:
         claim: The claim that most recently requested slots.
         is_small_query: Copied from the job's first `Offer`.
         asks_for_extra: Whether the heartbeat in flight requests a task for an extra slot.
+        displaced: The attempt that was stopped to free its extra slot, if there is one.
         running: The asyncio tasks of the job's attempts on this node, by attempt number.
         is_unreachable: Whether the last heartbeat failed to reach a coordinator.
         is_paused: Whether the job temporarily requests no slots, for example after a failure.
@@ -69,6 +70,7 @@ class TrackedJob:
     claim: SlotClaim
     is_small_query: bool = False
     asks_for_extra: bool = False
+    displaced: int | None = None
     running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
     is_unreachable: bool = False
     is_paused: bool = False

@@ -32,8 +32,8 @@ class LiveProgress:
     def __init__(self, get_capacities: Callable[[], Mapping[str, Capacity]]) -> None:
         self._get_capacities = get_capacities
         self._live_attempts: dict[str, tuple[LiveAttempt, ...]] = {}
-        self._foreign_attempts: dict[str, int] = {}
-        """For each node that runs attempts of other jobs, their number."""
+        self._foreign_slots: dict[str, int] = {}
+        """For each node that runs attempts of other jobs, the slots that they keep busy."""
         self._alive: Collection[str] = ()
         self._eligibility = ALL_ELIGIBLE
         self._lost_s = 0.0
@@ -43,9 +43,9 @@ class LiveProgress:
 
     def on_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
         self._live_attempts[node] = heartbeat.live
-        self._foreign_attempts.pop(node, None)
+        self._foreign_slots.pop(node, None)
         if heartbeat.others:
-            self._foreign_attempts[node] = heartbeat.others
+            self._foreign_slots[node] = heartbeat.others
 
     def on_turn(
         self, state: JobState, alive: Sequence[str], eligibility: NodeEligibility, wall: float
@@ -65,7 +65,7 @@ class LiveProgress:
         """Return the fraction of this job's usable slots that other jobs currently occupy."""
         unfinished = (number for number, stage in enumerate(state.stages) if not stage.is_done)
         stage = next(unfinished, None)
-        if not self._foreign_attempts or stage is None or state.spec is None or state.ended:
+        if not self._foreign_slots or stage is None or state.spec is None or state.ended:
             return 0.0
         if state.spec.run is not None:  # A run needs no slot.
             return 0.0
@@ -77,7 +77,7 @@ class LiveProgress:
             waiting = state.items.total - state.totals(0).records_in - started
         if max_cores := state.spec.options.max_cores:
             waiting = min(waiting, max_cores - running)
-        foreign = sum(self._foreign_attempts.get(node, 0) for node in self._list_nodes(stage))
+        foreign = self._count_crowded_out(state, stage)
         blocked = min(waiting, foreign)
         return blocked / (blocked + running) if blocked > 0 else 0.0
 
@@ -160,10 +160,17 @@ class LiveProgress:
     def _has_idle_slots(self, state: JobState, stage: int) -> bool:
         if len(state.idle[stage]):
             return False
-        foreign = sum(self._foreign_attempts.get(node, 0) for node in self._list_nodes(stage))
+        foreign = self._count_crowded_out(state, stage)
         running = len(state.stages[stage].tasks) - state.stages[stage].done
         # A few slots are idle at the end of every stage.
         return 2 * running <= self._compute_room(state, stage) - foreign
+
+    def _count_crowded_out(self, state: JobState, stage: int) -> int:
+        """Return how many tasks of a stage would need the slots that other jobs keep busy."""
+        slots = max(1, state.resources(stage).slots)
+        return sum(
+            -(-self._foreign_slots.get(node, 0) // slots) for node in self._list_nodes(stage)
+        )
 
     def _compute_room(self, state: JobState, stage: int) -> int:
         """Return how many tasks of a stage could run at once."""

@@ -310,7 +310,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
         readiness: The node's readiness, or None if it has not received the job's requirements.
         holders: A message for users about what occupies the node's slots, if the job may not fit.
         live: The progress of the running attempts whose workers have reported any.
-        others: The number of attempts of other jobs that are running on the node.
+        others: The number of slots that other jobs keep busy on the node.
         waits_for_runs: True if the job's tasks cannot fit on the node until a run (a job that
             executes a whole program) ends.
         is_deadlocked: True if runs occupy the resources that the job's tasks need, and those runs

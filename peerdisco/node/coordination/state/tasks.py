@@ -481,7 +481,10 @@ def describe_outcome(outcome: Outcome) -> tuple[AttemptState, str]:
     if outcome == RETURNED:
         return AttemptState.STOPPED, "it never began, since its node was busy"
     if outcome == EVICTED:
-        return AttemptState.STOPPED, "it ran in an extra slot, and its node needed the memory"
+        return (
+            AttemptState.STOPPED,
+            "it ran in an extra slot, and its node had to make room",
+        )
     match outcome:
         case Finished():
             return AttemptState.DONE, ""

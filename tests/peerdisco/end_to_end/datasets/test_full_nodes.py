@@ -4,6 +4,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from fractions import Fraction
+from functools import partial
 
 import pyarrow as pa
 import pytest
@@ -129,6 +130,31 @@ def test_an_extra_task_is_counted_and_is_the_kernels_first_choice(daemon, number
             assert "2 of 1 slots busy (1 extra)" in CommandLine()("status", peer=daemon.http).stdout
         finally:
             cluster.kill(next(iter(cluster.all_jobs("slow@"))).name)
+
+
+@pytest.mark.slow
+def test_long_queries_do_not_keep_the_extra_slots_from_a_short_one(numbers, batch):
+    def list_attempts(name):
+        return [
+            one for job in cluster.all_jobs(f"{name}@") for one in cluster.job(job.name).attempts
+        ]
+
+    cluster = peerdisco.connect()
+    with ThreadPoolExecutor(3) as pool:
+        try:
+            for name in ("first", "second", "third"):
+                pool.submit(numbers.agg(total=SLOW).collect, name=name)
+                wait_until(partial(list_attempts, name), f"the {name} query runs")
+            assert list(numbers.agg(total="sum(n)").collect().rows()) == [(sum(range(ROWS)),)]
+            assert list_attempts("first")
+            assert cluster.status().slots_busy <= 3
+            assert not batch.status().stages[0].done
+            batch.kill()
+            cluster.kill(next(iter(cluster.all_jobs("first@"))).name)
+            wait_until(lambda: list_attempts("second") or list_attempts("third"), "one runs again")
+        finally:
+            for job in cluster.jobs(state="active").jobs:
+                cluster.kill(job.name)
 
 
 def test_a_setting_extends_extra_slots_to_a_map(tmp_path):

@@ -1,10 +1,12 @@
 """Queries that run as one statement on real nodes: their slots, their failures and their pages."""
 
+import json
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 from subprocess import PIPE, Popen
+from urllib.request import urlopen
 
 import psutil
 import pytest
@@ -107,7 +109,7 @@ TOTALS = [(k, sum(range(k, ROWS, 4))) for k in range(4)]
     ids=["idle", "max_cores", "shared", "both"],
 )
 def test_a_statement_holds_the_free_slots_and_advances_until_it_is_killed(
-    numbers, cluster, start, others, options, busy
+    node, numbers, cluster, start, others, options, busy
 ):
     if others:
         occupy(cluster, others)
@@ -115,6 +117,9 @@ def test_a_statement_holds_the_free_slots_and_advances_until_it_is_killed(
     job = find_job(cluster, "slow")
     wait_until(lambda: job.status().stages[0].percent, "the statement advances")
     wait_until(lambda: cluster.status().slots_busy == busy, "its slots count as busy")
+    with urlopen(f"http://{node.http}/api/v1/nodes/node") as response:
+        tasks = json.load(response)["activity"]["tasks"]
+    assert sum(task["slots"] for task in tasks) == busy
     job.kill()
     with pytest.raises(JobError, match="killed"):
         action.result()

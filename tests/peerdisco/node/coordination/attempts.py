@@ -74,9 +74,6 @@ class Attempts:
     def has_persistent(self, job):
         return False
 
-    def set_throttled(self, assignment, *, is_throttled):
-        pass
-
     def end_stages(self, job, stages, *, has_ended):
         pass
 

@@ -55,17 +55,23 @@ def loads(network, members):
     """Three nodes; one of a release that only gossips is a member too."""
     membership = SimpleNamespace(members=lambda: members, subscribe=None)
     return {
-        name: Loads(name, membership, network.of(name), runner(), None, None, bool, lambda: 99)
+        name: Loads(
+            name, membership, network.of(name), runner(), taking(0), None, None, bool, lambda: 99
+        )
         for name in NAMES[:3]
     }
 
 
-def runner(slots=0, ended=(0, 0, 0)):
-    return SimpleNamespace(taken=lambda: Reserved(slots, 0, ()), ended=ended)
+def runner(ended=(0, 0, 0)):
+    return SimpleNamespace(ended=ended)
+
+
+def taking(slots):
+    return lambda: Reserved(slots, 0, ())
 
 
 async def test_a_node_shows_how_busy_the_others_are_now(loads):
-    loads["bob"]._runner = runner(slots=2)
+    loads["bob"]._taken = taking(2)
     await loads["ada"].refresh()
     shown = {member.id: loads["ada"].of(member) for member in loads["ada"].members()}
     assert {"ada": 7, "bob": 2, "eve": 0, "old": 7} == {

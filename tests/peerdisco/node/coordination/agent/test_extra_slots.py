@@ -8,6 +8,7 @@ import pytest
 
 from peerdisco.messages import GPU
 from peerdisco.node.coordination import CoordinationConfig
+from peerdisco.node.coordination.agent.extra_slots import OVERDUE_S
 from peerdisco.node.coordination.scheduling.config import Policy
 from peerdisco.node.runner.memory import Intake
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec, StatementSpec
@@ -165,7 +166,9 @@ async def test_a_task_in_a_borrowed_slot_repays_nothing(site):
     assert await starts(site, "nested", is_nested=True, tasks=200)
     names = [f"query{number}" for number in range(6)]
     site.seconds |= dict.fromkeys(names, LONG_S)
-    assert [await starts(site, name) for name in names] == [True] * 2 + [False] * 4
+    for name in names:
+        await starts(site, name)
+    assert most_at_once(site) == 4  # The lender, the borrower and two extra tasks.
 
 
 async def test_a_killed_query_leaves_no_slot_behind(site):
@@ -194,3 +197,66 @@ async def test_an_evicted_task_waits_for_an_ordinary_slot_and_has_not_failed(sit
     await site.ready("query")
     tasks = [(one.task.is_extra, one.task.is_retry) for one in site.of("query")]
     assert tasks == [(True, False), (False, False)]
+
+
+async def start_long_queries(site, count):
+    names = [f"query-long{number}" for number in range(count)]
+    site.seconds |= dict.fromkeys(names, 3 * LONG_S)
+    for name in names:
+        await starts(site, name, retries=0, backups=False)
+    return names
+
+
+@pytest.mark.ci
+async def test_long_queries_make_way_for_a_short_one_and_finish_later(site):
+    await fill(site, tasks=2)
+    names = await start_long_queries(site, 3)
+    await site.submit("query", 1)
+    await site.ready("query")
+    assert not (await site.status("batch")).stages[0].done
+    await asyncio.sleep(2 * LONG_S)
+    await site.ready(*names)
+    were_extra = [[one.task.is_extra for one in site.of(name)] for name in names]
+    assert were_extra == [[True], [True, False], [True, False]]
+    assert most_at_once(site) == 4
+    assert not any(one.task.is_retry for one in site.runs)
+
+
+async def test_no_task_is_displaced_before_it_is_overdue(site):
+    await fill(site)
+    await start_long_queries(site, 2)
+    await site.submit("query", 1)
+    await site.ready("query")
+    assert site.of("query")[0].began >= site.of("query-long1")[0].began + OVERDUE_S
+
+
+async def test_a_long_query_keeps_its_slot_while_the_other_one_serves_short_queries(site):
+    await fill(site)
+    await start_long_queries(site, 1)
+    await asyncio.sleep(OVERDUE_S)
+    names = [f"query{number}" for number in range(6)]
+    await asyncio.gather(*(site.submit(name, 2) for name in names))
+    await site.ready(*names)
+    assert site.of("query-long0")[0] in site.runs[-1].beside
+
+
+@pytest.mark.parametrize("other_node_is_full", [False, True])
+async def test_no_task_is_displaced_for_a_query_that_another_node_runs(site, other_node_is_full):
+    await fill(site, tasks=2 + other_node_is_full)
+    await start_long_queries(site, 2)
+    await site.start("n1", 1)
+    await asyncio.sleep(OVERDUE_S)
+    for number in range(4):
+        await site.submit(f"query{number}", 1)
+        await site.ready(f"query{number}")
+    assert site.world.nodes["n0"].coordination.agent.running() == 4
+
+
+async def test_only_a_query_is_displaced_and_only_by_a_query(site):
+    await fill(site, extra_slots_level=2)
+    site.seconds["map"] = LONG_S
+    assert await starts(site, "map")
+    await start_long_queries(site, 1)
+    await asyncio.sleep(OVERDUE_S)
+    assert (await starts(site, "map2"), await starts(site, "query")) == (False, True)
+    assert [one.task.job for one in site.of("query")[0].beside] == ["batch", "batch", "map"]

@@ -8,7 +8,9 @@ import pytest
 
 from peerdisco.client.jobs.progress import show_new
 from peerdisco.messages import GPU, Capacity
-from peerdisco.node.coordination.agent.slots import SlotClaim, SlotQueue
+from peerdisco.node.coordination.agent.claims import SlotClaim
+from peerdisco.node.coordination.agent.ledger import Ledger
+from peerdisco.node.coordination.agent.slots import SlotQueue
 from peerdisco.node.coordination.scheduling.config import Policy
 from peerdisco.node.coordination.state.history import select_urgent
 from peerdisco.node.coordination.state.status_messages import Event
@@ -111,16 +113,18 @@ async def test_a_lent_slot_is_free_only_when_lender_and_borrower_have_ended(site
 
 @pytest.mark.quick
 async def test_a_queued_attempt_does_not_get_the_slot_of_a_borrower():
-    queue = SlotQueue(Capacity(1), Policy.FAIR)
+    ledger = Ledger(Capacity(1), 0, float)
+    queue = SlotQueue(ledger, Policy.FAIR)
     outer, inner, other = (SlotClaim(name=name, submitted=0) for name in ("a", "b", "c"))
     async with AsyncExitStack() as borrower:
-        async with queue.slot(outer, 1):
-            queue.lend("a", 1, ("b",))
+        async with queue.slot(outer, 1) as lender:
+            with ledger.changing(lender):
+                lender.awaited = ("b",)
             await borrower.enter_async_context(queue.slot(inner, 1))
-        async with queue.slot(other, 1, wait_s=1) as devices:
-            assert devices is None
-    async with queue.slot(other, 2, wait_s=1) as devices:
-        assert () == devices
+        async with queue.slot(other, 1, wait_s=1) as holder:
+            assert holder is None
+    async with queue.slot(other, 2, wait_s=1) as holder:
+        assert holder is not None
 
 
 async def test_a_borrower_leaves_the_free_slots_to_others(site):

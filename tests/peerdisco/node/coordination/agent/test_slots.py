@@ -7,7 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.messages import Capacity
-from peerdisco.node.coordination.agent.slots import Shares, SlotClaim
+from peerdisco.node.coordination.agent.claims import SlotClaim
+from peerdisco.node.coordination.agent.ledger import Ledger
+from peerdisco.node.coordination.agent.slots import Shares
 from peerdisco.node.coordination.scheduling.config import Policy
 
 pytestmark = pytest.mark.ci
@@ -21,14 +23,14 @@ def claims(shares, count):
 
 
 def test_free_slots_are_divided_evenly_with_the_remainder_to_the_first_job():
-    shares = Shares(Capacity(8), Policy.FAIR)
+    shares = Shares(Ledger(Capacity(8), 0, float), Policy.FAIR)
     made = claims(shares, 3)
     assert [shares.free_for(claim) for claim in made] == [3, 2, 2]
     assert shares.next() == made
 
 
 def test_the_job_with_the_fewest_attempts_is_next_when_slots_are_scarce():
-    shares = Shares(Capacity(2), Policy.FAIR)
+    shares = Shares(Ledger(Capacity(2), 0, float), Policy.FAIR)
     made = claims(shares, 3)
     made[0].running[1] = None
     shares.update(made[0])
@@ -39,7 +41,7 @@ def test_the_job_with_the_fewest_attempts_is_next_when_slots_are_scarce():
 
 
 def test_fifo_gives_all_slots_to_the_oldest_job_that_can_use_them():
-    shares = Shares(Capacity(4), Policy.FIRST_COME)
+    shares = Shares(Ledger(Capacity(4), 0, float), Policy.FIRST_COME)
     made = claims(shares, 2)
     assert [shares.free_for(claim) for claim in made] == [4, 0]
     made[0].may_ask = False
@@ -48,7 +50,7 @@ def test_fifo_gives_all_slots_to_the_oldest_job_that_can_use_them():
 
 
 def test_top_priority_jobs_share_the_slots_and_others_get_the_unused_ones():
-    shares = Shares(Capacity(4), Policy.PRIORITY)
+    shares = Shares(Ledger(Capacity(4), 0, float), Policy.PRIORITY)
     made = claims(shares, 4)
     for claim in made[1:3]:
         claim.priority = 5
@@ -65,7 +67,7 @@ def test_top_priority_jobs_share_the_slots_and_others_get_the_unused_ones():
 def test_the_order_stays_right_whatever_changes(seed, policy):
     """The next job is the one that a search through all of them would find."""
     rng = random.Random(seed)
-    shares = Shares(Capacity(1000), policy)
+    shares = Shares(Ledger(Capacity(1000), 0, float), policy)
     made = claims(shares, 10)
     here = dict.fromkeys(range(10))
     for step in range(200):
