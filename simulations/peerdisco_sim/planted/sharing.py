@@ -42,13 +42,13 @@ def extra_tasks_repay_each_other() -> None:
     original = Ledger.release
 
     def release(self: Ledger, holder: Holder) -> None:
-        holder.is_extra = False
+        holder.is_extra = holder.is_owing
         original(self, holder)
 
     put(Ledger, "release", release)
 
 
-@bug("J10 more than", schedule=with_work("statements"))
+@bug("J10", schedule=with_work("statements"))
 def grant_not_recorded() -> None:
     """Plant a bug that gives a statement further slots, but leaves them free for other tasks."""
     original = Agent._grant
