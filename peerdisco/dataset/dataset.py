@@ -660,10 +660,11 @@ class Dataset(DatasetActions):
         """
         clauses = flatten_arguments(order)
         directions = list_directions(descending, len(clauses))
+        parse_order = Terms(self._table).parse_order
         terms = [
             reverse_term(term) if is_reversed else term
             for clause, is_reversed in zip(clauses, directions, strict=True)
-            for term in Terms(self._table).parse_order(clause)
+            for term in parse_order(clause)
         ]
         if not terms:
             raise TypeError("sort needs an order, such as 'n desc'")

@@ -6,6 +6,7 @@ A term that is exactly a column's name means that column, even if it looks like 
 from __future__ import annotations
 
 import re
+from collections import ChainMap
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -95,7 +96,7 @@ class Terms:
 
     @property
     def _names(self) -> Mapping[str, str]:
-        return self._input_names | self._added if self._added else self._input_names
+        return ChainMap(self._added, self._input_names)
 
     @cached_property
     def _input_names(self) -> dict[str, str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 import pyarrow as pa
 
@@ -53,7 +54,10 @@ class Node:
     @property
     def names(self) -> frozenset[str]:
         """The lowercase column names, or an empty set if the schema is unknown."""
-        return lowercase_names(self.schema.names if self.schema is not None else ())
+        if (names := _NAMES.get(self)) is None:
+            names = lowercase_names(self.schema.names if self.schema is not None else ())
+            _NAMES[self] = names
+        return names
 
     @property
     def gives_rows(self) -> bool:
@@ -114,6 +118,8 @@ class Node:
 
 
 N = TypeVar("N", bound=Node)
+_NAMES: WeakKeyDictionary[Node, frozenset[str]] = WeakKeyDictionary()
+"""The names of each node's columns. As an attribute, they would be copied and pickled."""
 
 
 def walk(*roots: N) -> list[N]:

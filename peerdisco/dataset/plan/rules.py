@@ -40,6 +40,7 @@ from peerdisco.dataset.plan.sql_steps import (
 from peerdisco.dataset.plan.staged_aggregates import plan_staged_aggregate
 from peerdisco.dataset.plan.stateful import find_nodes_before_state
 from peerdisco.dataset.plan.totals import broadcast_totals
+from peerdisco.dataset.plan.wide_aggregates import rewrite_wide_aggregates
 from peerdisco.dataset.plan.windows import plan_window_top_k
 from peerdisco.dataset.sources.json_lines import is_json, json_chunks, with_line_reader
 from peerdisco.dataset.sql.conditions import implied_bounds
@@ -252,6 +253,7 @@ RULES: tuple[Callable[[Node], Node], ...] = (
     spread_growing_joins,
     push_down_top_k,
     skip_row_groups,
+    rewrite_wide_aggregates,
     add_partial_aggregation,
     stage_aggregates,
     broadcast_totals,
@@ -268,6 +270,7 @@ _CHANGING_READS = (
     add_semi_joins,
     aggregate_before_joins,
     spread_growing_joins,
+    rewrite_wide_aggregates,
     stage_aggregates,
     broadcast_totals,
     drop_needless_duplicates,

@@ -55,12 +55,12 @@ _SKETCH = "approx_count_distinct"
 _SKETCH_TYPE = 'STRUCT("precision" UTINYINT, registers UTINYINT[])'
 _FURTHER = (*_ORDER_DEPENDENT, *_COUNTING, *_BITWISE, _SKETCH)
 
-_EXACT = (
+EXACT_TYPES = (
     r"(BOOLEAN|U?(TINYINT|SMALLINT|INTEGER|BIGINT)|FLOAT|DOUBLE|DECIMAL\(\d+,\d+\)|VARCHAR|BLOB"
     r"|DATE|TIME|TIMESTAMP(_S|_MS|_NS| WITH TIME ZONE)?)"
 )
 """Matches the SQL types whose values pass between tasks without any change."""
-_TUPLE = rf"TUPLE\({_EXACT}(, {_EXACT})*\)"
+_TUPLE = rf"TUPLE\({EXACT_TYPES}(, {EXACT_TYPES})*\)"
 
 
 class Call(NamedTuple):
@@ -98,12 +98,12 @@ class StagedAggregate(Aggregate):
     def calls(self, engine: Engine, schema: pa.Schema) -> list[tuple[str, str, str]]:
         calls = super().calls(engine, schema)
         counted = (call for call in self.details if call.is_distinct and call.function == "count")
-        checked = dict.fromkeys((call.value for call in counted), f"{_EXACT}|{_TUPLE}")
+        checked = dict.fromkeys((call.value for call in counted), f"{EXACT_TYPES}|{_TUPLE}")
         for call in self.details:
             is_sent = call.is_distinct or call.function in (*_ORDER_DEPENDENT, *_BITWISE)
             if is_sent and call.function != "count":
-                checked |= dict.fromkeys(call.arguments, _EXACT)
-        kinds = _find_types(engine, schema, list(checked))
+                checked |= dict.fromkeys(call.arguments, EXACT_TYPES)
+        kinds = find_types(engine, schema, list(checked))
         return calls if all(map(re.fullmatch, checked.values(), kinds)) else []
 
     def list_parts(self, number: int, function: str, rest: str) -> dict[str, str]:
@@ -164,7 +164,7 @@ class DistinctValues(PartialAggregate):
     def _list_values(self, engine: Engine, schema: pa.Schema) -> dict[str, str]:
         columns = self.whole.value_columns
         values = {}
-        for value, kind in zip(columns, _find_types(engine, schema, list(columns)), strict=True):
+        for value, kind in zip(columns, find_types(engine, schema, list(columns)), strict=True):
             as_bytes = f"if(({value}) IS NULL, NULL, create_sort_key({value}, 'ASC NULLS LAST'))"
             values[columns[value]] = as_bytes if re.fullmatch(_TUPLE, kind) else value
         return values
@@ -221,7 +221,7 @@ def plan_staged_aggregate(step: Aggregate) -> list[Step]:
     is_random = any(expression.is_random for expression in step.expressions)
     if is_random or not trees or not all(map(_can_merge, trees.values())):
         return [step]
-    details = tuple(map(_describe_call, trees.values()))
+    details = tuple(map(describe_call, trees.values()))
     pairs = zip(details, trees, strict=True)
     calls = tuple((call.function, text[text.index("(") :]) for call, text in pairs)
     division = Division(calls, results, is_plain=False)
@@ -242,7 +242,8 @@ def _can_merge(tree: Tree) -> bool:
     return function in DIVISIBLE or (function in _FURTHER and not tree["distinct"])
 
 
-def _describe_call(tree: Tree) -> Call:
+def describe_call(tree: Tree) -> Call:
+    """Return the parts of a parsed aggregate call."""
     return Call(
         tree["function_name"].lower().replace("mean", "avg"),
         tuple(tree_to_sql(argument["expression"]) for argument in tree["arguments"]),
@@ -251,7 +252,8 @@ def _describe_call(tree: Tree) -> Call:
     )
 
 
-def _find_types(engine: Engine, schema: pa.Schema, values: Sequence[str]) -> list[str]:
+def find_types(engine: Engine, schema: pa.Schema, values: Sequence[str]) -> list[str]:
+    """Return the SQL type of each expression, for rows with the given schema."""
     statement = f"SELECT {', '.join(values)} FROM {FIRST}"
     return [str(kind) for _, kind in output_columns(engine, statement, schema)] if values else []
 

@@ -49,9 +49,9 @@ def plan_projection(node: Node, definitions: Results, *, keeps_others: bool) -> 
     new_columns: dict[str, str | Sql] = {}
     new_names: set[str] = set()
     for name, sql in definitions.items():
-        before = windows.columns
+        first_call = len(windows.calls)
         result = column(name) if sql is None else windows.extract(sql)
-        used = new_names & (windows.columns - before)
+        used = new_names & windows.list_columns(first_call)
         if used:
             node = _add_columns_first(node, new_columns, min(used))
             return plan_projection(

@@ -36,9 +36,10 @@ def check_names_are_quoted(text: str, tree: Tree | None, find_names: Names) -> N
     `tree` is the syntax tree of `text`, or None if the text is invalid.
     """
     code = remove_quoted_text(text).lower()
-    for lowercase, name in find_names().items() if _ARITHMETIC.search(code) else ():
-        is_formula = lowercase in code and _FORMULA.fullmatch(name)
+    for lowercase in find_names() if _ARITHMETIC.search(code) else ():
+        is_formula = lowercase in code and _FORMULA.fullmatch(lowercase)
         if is_formula and re.search(rf"(?<![\w.$]){re.escape(lowercase)}(?![\w.])", code):
+            name = find_names()[lowercase]
             raise _refusal(name, "arithmetic", "change the spaces around the operators")
     for number in _find_lone_numbers(tree):
         for name in (number, number.removeprefix("-")):

@@ -61,6 +61,8 @@ LIMIT_BYTES_PER_ROW = 4 << 10
 """The memory to allow per row of a batch, so that a small memory limit gives smaller batches."""
 HASHED_ROW_BYTES = 48
 """The overhead of each row in a hash table."""
+REWRITTEN_DISTINCTS_MAX = 16
+"""DuckDB turns distinct aggregates into joins, but takes seconds to order a hundred of those."""
 
 _NOT_SPILLED = "failed to offload data block"
 """The text by which a DuckDB out-of-memory error reveals that the disk is full."""
@@ -353,8 +355,10 @@ class Engine:
                 self._enable_optimizers(_OPTIMIZERS + further)
                 yield cursor
                 return
-            safe = (name for name in self._optimizers if name not in _UNSAFE_OPTIMIZERS)
-            self._enable_optimizers(" ".join(safe))
+            omitted = set(_UNSAFE_OPTIMIZERS)
+            if query.text.count("(DISTINCT ") > REWRITTEN_DISTINCTS_MAX:
+                omitted.add("distinct_aggregate_rewrite")
+            self._enable_optimizers(" ".join(n for n in self._optimizers if n not in omitted))
             cursor.execute(_WATCHING)
             whole.cursor = cursor
             try:

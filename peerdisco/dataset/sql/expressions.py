@@ -11,11 +11,12 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cache, lru_cache, partial
+from functools import cache, lru_cache
 from typing import Any, NamedTuple
 
 import duckdb
 
+from peerdisco.client.file_cache import FileCache
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
 from peerdisco.dataset.sql.depth import PRINTED_LEVELS_MAX, cut_tree, is_deeper, load_tree
 from peerdisco.dataset.sql.engine import planning_engine, quoted
@@ -30,7 +31,9 @@ JOIN = "join on"
 """Markers in `Use.within` for a column that is used as a sort key or as a join key."""
 
 CACHED_MAX = 512
-"""The number of syntax trees and split aggregates to cache for reuse during planning."""
+"""The number of analyzed aggregates to cache for reuse during planning."""
+_CONVERSIONS = FileCache()
+"""Parsed and printed SQL. The limit is in bytes, so that all expressions of a wide step fit."""
 
 _REFUSED = {
     "WINDOW": "a window belongs in with_columns, select or filter, and not in agg, a key, an order "
@@ -49,7 +52,7 @@ _CLOCK_FUNCTIONS = (
 _STATEMENT = re.compile(
     r"(\s|--[^\n]*|/\*.*?\*/)*+(select|with|from|create|describe|show)\b", re.IGNORECASE | re.DOTALL
 )
-_FAILED = re.compile(r'{"error": ?true')
+_QUOTED_NAME = re.compile(r'"([^"\0]+)"')
 _RANDOM = ("random", "uuid", "uuidv4", "uuidv7", "gen_random_uuid")
 _BY_ORDER = ("arg_min", "arg_max", "min_by", "max_by")
 DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean", *VARIANCES)
@@ -140,7 +143,7 @@ class Division:
         calls: The function name and argument SQL of each distinct aggregate call.
         results: The expressions, with each call replaced by the column `peerdisco: aggregate N`.
         is_plain: Whether the calls are only `count`, `sum`, `min` and `max` of plain columns. If
-            so, partial results can be merged even if tasks inferred different types.
+            so results can be merged even if tasks inferred different types.
     """
 
     calls: tuple[tuple[str, str], ...]
@@ -375,13 +378,14 @@ def substitute_parameter(node: Tree, source: Sql) -> Tree | None:
 def extract_aggregates(results: Iterable[Expression]) -> tuple[dict[str, Tree], tuple[str, ...]]:
     """Return the distinct aggregate calls by their SQL, and the `results` of a `Division`."""
     calls: dict[str, Tree] = {}
+    numbers: dict[str, int] = {}
 
     def reference(node: Tree) -> Tree | None:
         if node.get("function_name", "").lower() not in function_names("aggregate"):
             return None
         text = tree_to_sql(node)
         calls[text] = node
-        return parse_tree(quoted(f"peerdisco: aggregate {list(calls).index(text)}"))
+        return parse_tree(quoted(f"peerdisco: aggregate {numbers.setdefault(text, len(numbers))}"))
 
     texts = tuple(
         tree_to_sql(replace_nodes(parse_tree(result.text), reference)) for result in results
@@ -426,16 +430,18 @@ def _parse_statement(text: str, shown: str) -> Tree:
 
 def parse_document(text: str) -> Tree:
     """Return the result of `json_serialize_sql`, in which long lists are folded."""
-    return load_tree(_serialized(text))
-
-
-@lru_cache(CACHED_MAX)
-def _serialized(text: str) -> str:
-    serialize = partial(planning_engine().rows, "SELECT json_serialize_sql(?)")
-    folded = fold_lists(text)
-    document = str(serialize(folded)[0][0])
+    tree = load_tree(_convert("json_serialize_sql", fold_lists(text)))
     # An error must describe the text as it was written.
-    return str(serialize(text)[0][0]) if folded != text and _FAILED.match(document) else document
+    return load_tree(_convert("json_serialize_sql", text)) if tree["error"] else tree
+
+
+def _convert(function: str, text: str) -> str:
+    """Call one of DuckDB's functions that convert between SQL and syntax trees."""
+    return _CONVERSIONS.get_or_read(
+        (function, text),
+        lambda: str(planning_engine().rows(f"SELECT {function}(?)", text)[0][0]),
+        lambda result: len(text) + len(result),
+    )
 
 
 @cache
@@ -445,6 +451,8 @@ def _frame() -> Tree:
 
 def parse_tree(text: str) -> Tree:
     """Parse a single SQL expression into a syntax tree, raising BadQuery if it is invalid."""
+    if name := _QUOTED_NAME.fullmatch(text):  # Wide steps have many of these.
+        return {"class": "COLUMN_REF", "type": "COLUMN_REF", "alias": "", "column_names": [name[1]]}
     node = _parse_statement(f"SELECT {text}", text)["statements"][0]["node"]
     frame = _frame()["statements"][0]["node"]
     selected = node.get("select_list", [])
@@ -481,9 +489,8 @@ def document_to_sql(document: Tree) -> str:
     return re.sub(f'"{prefix} [0-9]+"', lambda name: tree_to_sql(parts[name[0]]), text)
 
 
-@lru_cache(CACHED_MAX)
 def _deserialized(document: str) -> str:
-    return unfold_lists(planning_engine().rows("SELECT json_deserialize_sql(?)", document)[0][0])
+    return unfold_lists(_convert("json_deserialize_sql", document))
 
 
 def walk_tree(part: Any) -> Iterator[Tree]:

@@ -90,10 +90,11 @@ class Windows:
         self.calls: list[WindowCall] = []
         self.terms: dict[str, Expression] = {}
 
-    @property
-    def columns(self) -> frozenset[str]:
-        """The lowercase names of the columns that the window functions read."""
-        expressions = (*self.terms.values(), *(call.expression for call in self.calls))
+    def list_columns(self, first_call: int) -> frozenset[str]:
+        """Return the lowercase names of the columns that the calls from `first_call` on read."""
+        calls = [call.expression for call in self.calls[first_call:]]
+        names = (name for call in calls for name in call.columns)
+        expressions = (*calls, *(self.terms[name] for name in names if name in self.terms))
         return lowercase_names(name for expression in expressions for name in expression.columns)
 
     def extract(self, source: str | Sql) -> Expression:
