@@ -163,6 +163,8 @@ QUERIES = {
     "negation": f"select id from t where s not in ({NAMES})",
     "null item": f"select id, n in ({EVEN}, null), s not in (null, {NAMES}) from t",
     "or": f"select id from t where n + 1 in ({EVEN}) or upper(s) = 'N4' or s in ({NAMES})",
+    "chain": f"select id from t where id = 7 or n = {EVEN.replace(',', ' or n =')} or s = 'n5'",
+    "negated chain": f"select id from t where not (s = {NAMES.replace(',', ' or s =')})",
     "case": f"select id, case when n in ({EVEN}) then 1 when s in ({NAMES}) then 2 end from t",
     "nested": f"select id from t where (case when s in ({NAMES}) then n + 2 end) in ({EVEN})",
     "aggregate": f"select id % 7, count(*) filter (where s in ({NAMES})) from t group by 1",

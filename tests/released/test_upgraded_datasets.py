@@ -61,6 +61,33 @@ def test_datasets_of_a_release_run_on_an_upgraded_node(source_of, tmp_path):
     assert before == after
 
 
+WIDE = """
+import sys
+from peerdisco import from_items, sql
+
+rows = from_items({"n": range(1000)}, tasks=2, peer=sys.argv[1])
+kept = rows.filter(sql("n in $wanted", wanted=list(range(0, 600, 2))))
+counts = kept.agg(total="sum(n)", **{f"c{n}": f"count(distinct n // {n})" for n in range(1, 41)})
+for single_task in (True, False):
+    (row,) = counts.take(1, single_task=single_task)
+    print(row["total"], row["c1"], row["c40"])
+"""
+
+
+@pytest.mark.slow
+def test_long_lists_and_wide_aggregates_run_on_a_node_of_the_release(source_of, tmp_path):
+    (program := tmp_path / "program.py").write_text(WIDE)
+    node = Node(tmp_path, "node", ("--slots", "2"))
+    try:
+        node.run(source_of(LAST))
+        node.wait_ready()
+        command, variables = [sys.executable, program, node.http], os.environ | environment(ROOT)
+        printed = subprocess.check_output(command, env=variables, cwd=tmp_path, text=True)
+    finally:
+        node.stop()
+    assert printed == "89700 300 15\n" * 2
+
+
 RESUMED = """
 import sys
 from peerdisco import from_items

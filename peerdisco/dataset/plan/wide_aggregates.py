@@ -38,8 +38,11 @@ from peerdisco.dataset.sql.expressions import (
 from peerdisco.dataset.tables.schemas import HIDDEN
 from peerdisco.errors import BadQuery
 
-CALLS_MIN = 64
-"""The number of distinct counts, or of `FILTER` clauses, from which an aggregation is rewritten."""
+CALLS_MIN = 32
+"""The number of distinct counts, or of `FILTER` clauses, from which an aggregation is rewritten.
+
+With twice as many distinct counts, eight threads would exceed DuckDB's default memory limit.
+"""
 
 _PLACE, _VALUE, _COUNT, _COUNTS = (
     HIDDEN + name for name in ("place of value", "value", "distinct count", "distinct counts")

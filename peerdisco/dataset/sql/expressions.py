@@ -20,6 +20,7 @@ from peerdisco.client.file_cache import FileCache
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
 from peerdisco.dataset.sql.depth import PRINTED_LEVELS_MAX, cut_tree, is_deeper, load_tree
 from peerdisco.dataset.sql.engine import planning_engine, quoted
+from peerdisco.dataset.sql.equality_chains import merge_equalities
 from peerdisco.dataset.sql.long_lists import fold_lists, unfold_lists
 from peerdisco.dataset.sql.variances import VARIANCES
 from peerdisco.errors import BadQuery
@@ -239,6 +240,7 @@ def check_expression(
         if problem:
             raise BadQuery(f"cannot use {source.text!r}: {problem}")
     whole = replace_nodes(tree, lambda node: substitute_parameter(node, source))
+    whole = replace_nodes(whole, merge_equalities)
     text = tree_to_sql(replace_nodes(whole, _bind_random_operand) if is_random else whole)
     shown = " ".join(source.text.split())
     uses = tuple(find_uses(tree, (ORDER,) if order else ()))
