@@ -97,8 +97,7 @@ class TaskFacts:
         attempt: The number of the attempt within the job.
         group_label: The partition number that a grouped task processes, or 0 for other tasks.
         inputs: The display name of each input. A chunk's name includes its position in the file.
-        urls: The URL at which clients can read each input, unless the input is a dataset's file in
-            a combined blob.
+        urls: The URL at which clients can read each input, unless the input is in a combined blob.
         side_results: The values that the task has stored with `put` so far.
         input_name: A function that returns the name of the current input, or an empty string.
         asked: The attributes that the job's functions have read. Cached outputs are reused only if

@@ -1,4 +1,4 @@
-"""Joins the small files of a dataset into *combined blobs*, which need far fewer requests.
+"""Joins the small files of a job into *combined blobs*, which need far fewer requests.
 
 A combined blob is a header, followed by the contents that the files would have as single blobs. It
 needs no index, because the job's spec lists the `Slice` of each file.

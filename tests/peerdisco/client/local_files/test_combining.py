@@ -17,11 +17,12 @@ from pyarrow import feather, parquet
 from peerdisco import Command, Job, jobpack, read
 from peerdisco.client import Cluster
 from peerdisco.client.errors import BadInput, JobError
-from peerdisco.client.jobs import small_files
+from peerdisco.client.jobs import packing, small_files
 from peerdisco.client.local_files import combining
 from peerdisco.client.local_files.uploader import Uploader
 from peerdisco.client.storage import chunking as chunking_module
 from peerdisco.client.storage.chunk_contents import Chunking
+from peerdisco.functions import Task, csv_reader
 from peerdisco.messages import Slice, SliceTable
 from peerdisco.node.coordination.inputs import resolving
 from peerdisco.node.coordination.leader import coordinator
@@ -167,9 +168,14 @@ def test_a_rerun_keeps_the_combined_blobs_of_a_purged_job(cluster, files):
 def test_some_jobs_send_single_files(cluster, files, monkeypatch):
     (job,) = read(files, "files").collect(peer=cluster, max_failed_inputs=0.5).jobs
     assert spec_of(cluster, job).slices is None
-    job = Job(peer=cluster).run(input=files, map=lambda line, _: [(line, 1)], group_files=True)
-    job.wait()
-    assert spec_of(cluster, job).slices is None
+    for options in (
+        {},
+        {"group_files": True, "map_reader": lambda file, *_: [file.fileno()]},
+        {"group_files": True, "map_input_stream": [lambda file, *_: [file.fileno()]]},
+    ):
+        job = Job(peer=cluster).run(input=files, map=lambda line, _: [(line, 1)], **options)
+        job.wait()
+        assert spec_of(cluster, job).slices is None
     with monkeypatch.context() as patch:
         patch.setattr(combining, "FILES_MIN", 10**6)
         with pytest.raises(ZeroDivisionError) as failure:
@@ -305,3 +311,69 @@ def test_a_classic_job_groups_files_only_on_request(cluster, tmp_path, monkeypat
     assert count_tasks(group_files=True, max_failed_inputs=0.5) == len(names)
     job = Job(peer=cluster).run(input=names, map=Command("wc -l"), group_files=True)
     assert len(list(job.result())) == len(names) > job.status().stages[0].done
+
+
+@pytest.fixture
+def tables(tmp_path, monkeypatch):
+    """Two files are equal, one is compressed, one is empty, and one is in UTF-16."""
+    monkeypatch.setattr(Cluster, "slots", lambda _: 1)
+    monkeypatch.chdir(tmp_path)
+    contents = {f"{number}.csv": f"n,m\n{number // 2 * 2},x".encode() for number in range(1, 9)}
+    contents |= {"a.csv.gz": gzip.compress(b"n,m\n10,y\n"), "b.csv": b""}
+    contents["c.csv"] = "n,m\r\n11,\xe4\r\n".encode("utf-16")
+    for name, data in contents.items():
+        Path(name).write_bytes(data)
+    return list(contents)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"map": lambda line, _: [(line, Task.inputs)]},
+        {"map": lambda line, _: [(line, 1)], "encoding": "bytes"},
+        {"map": lambda row, _: [(row["n"], row["m"])], "map_reader": csv_reader},
+        {"map": Command('echo "$PEERDISCO_INPUT"; cat')},
+    ],
+    ids=["lines", "bytes", "rows", "command"],
+)
+def test_combined_blobs_do_not_change_a_grouped_job(cluster, tables, options, monkeypatch):
+    combined = Job(peer=cluster).run(input=tables, group_files=True, **options)
+    monkeypatch.setattr(combining, "FILES_MIN", 100)
+    single = Job(peer=cluster).run(input=tables, group_files=True, **options)
+    assert list(combined.result()) == list(single.result()) != []
+    assert spec_of(cluster, combined).slices
+    assert spec_of(cluster, single).slices is None
+
+
+def test_a_grouped_job_names_its_bad_file_and_reuses_its_tasks(cluster, tables, sent, monkeypatch):
+    def run(function, **options):
+        return Job(peer=cluster).run(input=tables, map=function, group_files=True, **options)
+
+    def copy(line, _):
+        yield line, 1
+
+    failed = run(lambda line, _: [(line, 1 // (not line.startswith("11,")))], retries=0)
+    with pytest.raises(JobError, match=r"line 2 of c\.csv"):
+        failed.wait()
+    sent.clear()
+    resumed = run(copy, resume=failed.name)
+    resumed.wait()
+    assert not sent
+    expected = list(run(copy, cache=True).result())
+    assert list(resumed.result()) == expected
+    monkeypatch.setattr(combining, "FILES_MIN", 100)
+    cached = run(copy, cache=True)
+    assert list(cached.result()) == expected
+    assert cached.status().stages[0].reused == cached.status().stages[0].done
+
+
+def test_many_ungrouped_files_cause_a_warning(cluster, tables, monkeypatch):
+    def run(names, **options):
+        Job(peer=cluster).run(input=names, map=lambda line, _: [(line, 1)], **options).wait()
+
+    monkeypatch.setattr(packing, "UNGROUPED_FILES_MAX", 2)
+    with pytest.warns(UserWarning, match="each of 3 small files .* group_files=True"):
+        run(tables[:3])
+    run(tables[:2])
+    run(tables[:3], group_files=True)
+    run(tables[:3], max_failed_inputs=0.5)
