@@ -20,12 +20,13 @@ from peerdisco.spec.running_task import RUNNING
 
 _BLANK = "[\t-\r\x1c- \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000]"
 _SIGN = "[-+\N{MINUS SIGN}]?"
-_WORDS = rf"NA|N/A|n/a|#N/A|null|NULL|None|\\N|(?i:true|false|{_SIGN}(nan|inf|infinity))"
+_I = "[i\u0130\u0131]"  # Python folds the two Turkish letters to i, but Arrow does not.
+_WORDS = rf"NA|N/A|n/a|#N/A|null|NULL|None|\\N|(?i:true|false|{_SIGN}(nan|{_I}nf({_I}n{_I}ty)?))"
 _DIGITS = f"{_SIGN}[.,]?[0-9]([-+.,:/'\u20190-9eEtTzZ]|{_BLANK})*([AaPp][Mm])?"
 _MONTHS = "([0-9]+[- ]+[A-Za-z]+[- ]+|[A-Za-z]+ +[0-9]+, +)[0-9]{4}.*"
-_NO_TEXT = f"{_BLANK}*(|{_WORDS}|{_DIGITS}|{_MONTHS}){_BLANK}*"
+NO_TEXT = f"{_BLANK}*(|{_WORDS}|{_DIGITS}|{_MONTHS}){_BLANK}*"
 """Matches strings that could be misread as null, a number or a time. Valid in Arrow and Python."""
-_IS_NO_TEXT = re.compile(_NO_TEXT)
+_IS_NO_TEXT = re.compile(NO_TEXT)
 _SPECIAL = re.compile(r'[,"\r\n]')
 _SPECIAL_AT_FIRST = re.compile(r'[,;\t|"\r\n]|^\s|\s$')
 """In a header and in a single column, readers look for other delimiters, too."""
@@ -68,7 +69,7 @@ class ExactCsv:
         names = _names(columns)
         return ",".join((self.has_mark and mark_header(names)) or names) + "\n"
 
-    def rows(self, values: Sequence[Sequence[Any]], cells: Sequence[Sequence[str]]) -> str:
+    def rows(self, values: Sequence[Sequence[Any]], cells: Sequence[Sequence[str]]) -> list[str]:
         """Format columns as CSV lines. `cells` contains the text of each of the `values`."""
         if self.is_known and len(cells) == 1 and not self._has_empty_text:
             pairs = zip(values[0], cells[0], strict=True)
@@ -79,7 +80,7 @@ class ExactCsv:
         lines: Iterable[str] = map(",".join, zip(*fields, strict=True))
         if len(cells) == 1 or not self.is_known:
             lines = map(_protect_blank_row, lines)
-        return "\n".join([*lines, ""])
+        return [f"{line}\n" for line in lines]
 
     def _warn_of_empty_text(self) -> None:
         """Warn that a single-column file cannot distinguish empty strings from nulls.
@@ -158,7 +159,7 @@ def _needs_mark(table: Any) -> bool:
     is_blank = True
     for column in table.columns:
         is_blank = compute.and_(is_blank, column.is_null())
-        if _has_empty_text(column) or (column.type == pa.string() and _count(column, _NO_TEXT)):
+        if _has_empty_text(column) or (column.type == pa.string() and _count(column, NO_TEXT)):
             return True
     return bool(compute.any(is_blank).as_py())
 
@@ -176,7 +177,7 @@ def _warn_of_changes(names: Sequence[str], tables: Iterable[Any]) -> None:
                 empty.add(name)
             if column.type == pa.string() and name not in surely_text:
                 count = len(column) - column.null_count
-                if _count(column, _NO_TEXT) < count or _count(column, "0[0-9]+"):
+                if _count(column, NO_TEXT) < count or _count(column, "0[0-9]+"):
                     surely_text.add(name)
                 elif count:
                     like_values.add(name)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import csv
-import io
 import json
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import repeat
+from types import SimpleNamespace
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRecord
@@ -27,6 +27,9 @@ from peerdisco.dataflow.writing.formulas import Formulas
 ROWS_MAX = 2048
 ROWS_BYTES = 4 << 20
 """The most rows of a table, and the most bytes, that become Python objects at a time."""
+ARROW_ROWS_MIN = 1024
+ARROW_ROWS_MAX = 16_384
+"""Arrow formats a table of at least this many rows, and at most this many rows at a time."""
 
 JSON = "json"
 """The format of one array of objects, which only a single file can have."""
@@ -72,18 +75,26 @@ class TextWriter:
                 for record in records
             )
             lines = ["\t".join(map(as_text, row)) for row in rows]
-            self._write(_lines(lines, records), len(records), columns)
+            self._write(self._encode(_lines(lines, records)), len(records), columns)
         else:
             self._add(columns_of(records, columns), columns)
 
     def add_table(self, table: Any) -> None:
-        from peerdisco.dataflow.columns.arrays import values_of
+        if self._form == "text" or table.num_rows < ARROW_ROWS_MIN or not table.num_columns:
+            for values in self._convert(table):
+                self._add(values, table.column_names)
+            return
+        from peerdisco.dataflow.writing.arrow_lines import fill_lines, format_lines
 
-        values = values_in if self.exact else values_of
-        step = max(1, min(ROWS_MAX, table.num_rows * ROWS_BYTES // max(1, table.nbytes)))
-        for start in range(0, max(1, table.num_rows), step):
-            columns = zip(table.column_names, table.slice(start, step).columns, strict=True)
-            self._add([_convert(values, *column) for column in columns], table.column_names)
+        is_known = self.exact is not None and self.exact.is_known
+        for rows in _slice(table, ARROW_ROWS_MAX):
+            lines = format_lines(rows, self._form, quotes_lookalikes=is_known)
+            others: list[bytes] = []
+            if lines.null_count:
+                odd_rows = rows if lines.null_count == len(rows) else rows.filter(lines.is_null())
+                for values in self._convert(odd_rows):
+                    others += map(self._encode, self._format(values, table.column_names))
+            self._write(fill_lines(lines, others), len(rows), table.column_names)
 
     def finish(self) -> None:
         """End the current file."""
@@ -94,38 +105,58 @@ class TextWriter:
     def abandon(self) -> None:
         """Do nothing, since this writer buffers nothing."""
 
+    def _convert(self, table: Any) -> Iterator[list[list[Any]]]:
+        """Yield the columns of a table as Python values, a few rows at a time."""
+        from peerdisco.dataflow.columns.arrays import values_of
+
+        values = values_in if self.exact else values_of
+        for rows in _slice(table, ROWS_MAX):
+            columns = zip(table.column_names, rows.columns, strict=True)
+            yield [_convert_column(values, *column) for column in columns]
+
     def _add(self, values: Sequence[Sequence[Any]], columns: Sequence[str]) -> None:
+        text = "".join(self._format(values, columns))
+        self._write(self._encode(text), len(values[0]), columns)
+
+    def _format(self, values: Sequence[Sequence[Any]], columns: Sequence[str]) -> Iterable[str]:
+        """Return the text of some rows. For CSV and JSON, each item is one row."""
         if self._form == "csv":
             cells = list(map(self._cells, values))
-            text = self.exact.rows(values, cells) if self.exact else _csv(cells)
-        elif self._form in (JSON, "jsonl"):
-            text = "".join(map(_json_line, zip(*values, strict=True), repeat(columns)))
-        else:
-            fields = zip(*(texts_of(column, "None") for column in values), strict=True)
-            text = _lines(map("\t".join, fields), zip(*values, strict=True))
-        self._write(text, len(values[0]), columns)
+            return self.exact.rows(values, cells) if self.exact else _csv(cells)
+        if self._form in (JSON, "jsonl"):
+            return map(_json_line, zip(*values, strict=True), repeat(columns))
+        fields = zip(*(texts_of(column, "None") for column in values), strict=True)
+        return [_lines(map("\t".join, fields), zip(*values, strict=True))]
+
+    def _encode(self, text: str) -> bytes:
+        return text.encode(errors=self.errors)
 
     def _cells(self, values: Sequence[Any]) -> Sequence[str]:
         cells = texts_of(values, "")  # readers of CSV take an empty field for a missing value
         return cells if set(map(type, values)) <= NUMBERS else self._formulas.checked(cells)
 
-    def _write(self, text: str, count: int, columns: Sequence[str]) -> None:
+    def _write(self, data: bytes, count: int, columns: Sequence[str]) -> None:
         if self._file is None or (count and self._size >= self._bytes_max):
             self._file = self._next_file()
             self._size = 0
             self.counts.append(0)
             if self._form == "csv":
                 names = [self._cells([name]) for name in columns]
-                text = (self.exact.header(columns) if self.exact else _csv(names)) + text
+                header = self.exact.header(columns) if self.exact else "".join(_csv(names))
+                data = self._encode(header) + data
         if self._form == JSON and count:
-            text = (",\n" if self.counts[-1] else "[\n") + text[:-1].replace("\n", ",\n")
-        data = text.encode(errors=self.errors)
+            data = (b",\n" if self.counts[-1] else b"[\n") + data[:-1].replace(b"\n", b",\n")
         self._file.write(data)
         self._size += len(data)
         self.counts[-1] += count
 
 
-def _convert(values: Callable[[Any], list[Any]], name: str, column: Any) -> list[Any]:
+def _slice(table: Any, rows_max: int) -> Iterator[Any]:
+    step = max(1, min(rows_max, table.num_rows * ROWS_BYTES // max(1, table.nbytes)))
+    return (table.slice(start, step) for start in range(0, max(1, table.num_rows), step))
+
+
+def _convert_column(values: Callable[[Any], list[Any]], name: str, column: Any) -> list[Any]:
     try:
         return values(column)
     except OverflowError:
@@ -149,19 +180,12 @@ def _lines(given: Iterable[str], records: Iterable[Any]) -> str:
     return text
 
 
-def _csv(cells: Sequence[Sequence[str]]) -> str:
-    text = _csv_rows(zip(*cells, strict=True), "\n")
-    if "\r" not in text:
-        return text
+def _csv(cells: Sequence[Sequence[str]]) -> list[str]:
     # With `\n` as its line end, a writer leaves a `\r` in a field unquoted before Python 3.13.
-    rows = (_csv_rows([row], "\r\n").removesuffix("\r\n") for row in zip(*cells, strict=True))
-    return "\n".join([*rows, ""])
-
-
-def _csv_rows(rows: Iterable[Sequence[str]], end: str) -> str:
-    text = io.StringIO(newline="")
-    csv.writer(text, lineterminator=end).writerows(rows)
-    return text.getvalue()
+    lines: list[str] = []
+    writer = csv.writer(SimpleNamespace(write=lines.append), lineterminator="\r\n")
+    writer.writerows(zip(*cells, strict=True))
+    return [f"{line[:-2]}\n" for line in lines]
 
 
 def _json_line(row: Sequence[Any], columns: Sequence[str]) -> str:
