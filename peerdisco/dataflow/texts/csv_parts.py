@@ -27,6 +27,8 @@ from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 
 BEGINNING_BYTES = 4096
 """How much of a table's start its later chunks store, unless the header ends further down."""
+NUMPY_BYTES_MIN = 1 << 16
+"""A smaller block is not worth importing NumPy."""
 SAMPLE_ROWS = 200
 """Rows from which a dialect is guessed."""
 RARE_DELIMITERS = "^~\x01\x1f"
@@ -125,6 +127,8 @@ class Layout:
         """
         names = data = 0
         for position, (name, *cells) in enumerate(zip(*self._rows, strict=False)):
+            if names and not _kind_of(name):  # Another name would change nothing.
+                continue
             values = [cell for cell in cells if cell.strip() not in _MISSING]
             kind = _kind_of(values[0]) if values else ""
             if not kind or any(_kind_of(value) != kind for value in values):
@@ -167,6 +171,12 @@ class Layout:
         delimiter = self._table.delimiter.encode()
         if block.endswith(b"\n") and _ends_outside_quotes(block, delimiter):
             return len(block)
+        if block.endswith(b"\n") and len(delimiter) == 1 and len(block) >= NUMPY_BYTES_MIN:
+            with suppress(ModuleNotFoundError):  # A client may lack NumPy.
+                from peerdisco.dataflow.texts.csv_row_ends import find_row_starts
+
+                if rows := find_row_starts(block, self._table.delimiter, True):
+                    return rows[2]
         fields = block
         if delimiter != b",":  # 0xFF, which UTF-8 never has, replaces the commas that are data
             fields = block.replace(b",", b"\xff").replace(delimiter, b",")
@@ -226,9 +236,8 @@ def _guess_dialect(text: Sequence[str], dialect: Dialect) -> tuple[str | None, i
     table = TableParser("", (), dialect.quoting)
     best = (0.5, 1, 0)
     guess = (dialect.delimiter or ",", 0)
-    for delimiter in dialect.delimiter or dict.fromkeys(
-        [*DELIMITERS, *RARE_DELIMITERS, *candidates]
-    ):
+    delimiters = dialect.delimiter or dict.fromkeys([*DELIMITERS, *RARE_DELIMITERS, *candidates])
+    for delimiter in filter("".join(text).__contains__, delimiters):
         table.delimiter = delimiter
         table.spaced = 0 < first.count(delimiter) == first.count(delimiter + " ")
         rows = list(_rows(table, text))
@@ -254,6 +263,8 @@ def _count_padded_notes(rows: Sequence[Sequence[str]]) -> int:
     A header may also end with empty cells. Rows with several filled cells therefore count as notes
     only if the row after them has names above numeric columns.
     """
+    if not rows or (rows[0][-1].strip() and len(rows[0]) == max(map(len, rows))):
+        return 0
     filled = [sum(1 for field in fields if field.strip()) for fields in rows]
     widths = [max(n for n, field in enumerate(fields, 1) if field.strip()) for fields in rows]
     usual = max(Counter(reversed(widths)).most_common(1), default=(0, 0))[0]

@@ -209,7 +209,7 @@ def doubt_numbers(column: Column, strings: pa.Array, delimiter: str) -> str:
 
 
 def _find_odd_number(column: Column, values: pa.Array, delimiter: str) -> str:
-    strings = [text for text in values.to_pylist() if not INTEGER.fits(text)]
+    strings = [text for text in values.to_pylist() if "." in text or not INTEGER.fits(text)]
     is_list_like = column.spelling.mark == COMMA and (
         is_list(values) or (delimiter != ";" and all(map(_TWO_NUMBERS.fullmatch, strings)))
     )
@@ -241,6 +241,8 @@ def is_list(values: pa.Array) -> bool:
     Decimal numbers have either a fixed number of fractional digits or no trailing zeros.
     """
     if not all(map(_TWO_NUMBERS.fullmatch, sample_values(values))):
+        return False
+    if not compute.any(compute.match_substring(values, ",")).as_py():
         return False
     matches = list(map(_TWO_NUMBERS.fullmatch, values.to_pylist()))
     fractions = [match[2] for match in matches if match and match[2]]

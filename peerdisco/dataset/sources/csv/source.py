@@ -441,8 +441,9 @@ def detect_dialect(
         layout = Layout(start[:START_BYTES_MAX], Dialect(delimiter, None, quoting))
         delimiter = layout.delimiter if layout.delimiter in DELIMITERS else delimiter
         if skip is None and "header" not in options:
-            top = Layout(start[:START_BYTES_MAX], Dialect(delimiter, 0, quoting))
-            layout = top if layout.notes and top.begins_widest() else layout
+            if layout.notes:
+                top = Layout(start[:START_BYTES_MAX], Dialect(delimiter, 0, quoting))
+                layout = top if top.begins_widest() else layout
             skip = _count_title_lines(name, layout, text, warnings)
     return delimiter, skip or 0
 

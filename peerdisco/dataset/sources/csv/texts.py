@@ -13,12 +13,12 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
-import numpy as np
 import pyarrow as pa
 from pyarrow import compute, csv
 
 from peerdisco.dataflow.reader_kinds import has_quoting
 from peerdisco.dataflow.texts.csv_exact import fields_of, is_marked
+from peerdisco.dataflow.texts.csv_row_ends import find_row_starts
 from peerdisco.dataflow.texts.csv_rows import DELIMITERS, TableParser
 from peerdisco.dataset.sources.csv.totals import TAIL_BYTES
 
@@ -26,7 +26,6 @@ BLOCK_BYTES = 2 << 20
 UNNAMED = "unnamed"
 """The name for a file's only nameless column, which is typically a pandas index."""
 
-_QUOTE, _FEED, _RETURN = b'"\n\r'
 _RAGGED = (
     "; correct the row, or set such rows aside with max_bad_records=. If the header is further "
     "down, pass the number of lines above it as skip=; if it lacks names, pass header=[...]"
@@ -200,7 +199,7 @@ class BlockParser(TableParser):
         has_quotes = has_quoting(self._quoting) and b'"' in data
         if has_quotes and self.tells_quotes and self.is_output:
             return None
-        layout = _find_row_starts(
+        layout = find_row_starts(
             data if data.endswith(b"\n") else data + b"\n", self.delimiter, has_quotes
         )
         if layout is None:
@@ -268,35 +267,6 @@ class BlockParser(TableParser):
         text = pa.scalar(data.removesuffix(b"\n"), pa.string())
         pattern = rf'(?m)^["{self.delimiter}\pZ\pC]*$'
         return bool(compute.match_substring_regex(text, pattern).as_py())
-
-
-def _find_row_starts(
-    data: bytes, delimiter: str, has_quotes: bool
-) -> tuple[Sequence[int], int, int] | None:
-    """Locate the complete CSV rows in `data`.
-
-    Returns the zero-based starting line of each row, and the rows' total line and byte counts.
-    Returns None if a quote is inside a field, or a line ends in a lone carriage return.
-    """
-    codes = np.frombuffer(data, np.uint8)
-    if b"\r" in data and (codes[np.flatnonzero(codes == _RETURN) + 1] != _FEED).any():
-        return None
-    if not has_quotes:
-        count = int(np.count_nonzero(codes == _FEED))
-        return range(count), count, len(data)
-    quotes = np.flatnonzero(codes == _QUOTE)
-    feeds = np.flatnonzero(codes == _FEED)
-    # A line feed ends a row if an even number of quotes precedes it.
-    ends = np.flatnonzero(np.searchsorted(quotes, feeds) & 1 == 0)
-    is_edge = np.zeros(256, bool)
-    is_edge[[_QUOTE, _FEED, _RETURN, ord(delimiter)]] = True
-    # For a quote in the first byte, index -1 wraps around to the final line feed.
-    outside = np.concatenate([codes[quotes[::2] - 1], codes[quotes[1::2] + 1]])
-    if not len(ends) or not is_edge[outside].all():
-        return None
-    count = int(ends[-1]) + 1
-    starts = range(count) if len(ends) == count else [0, *(ends[:-1] + 1).tolist()]
-    return starts, count, int(feeds[count - 1]) + 1
 
 
 class _Lines:
