@@ -73,7 +73,8 @@ def test_the_references_are_up_to_date():
     """If this fails, run `make reference`. Pages without its notice are written by hand."""
     pages = {path.name: text_of(path) for path in generate.FOLDER.glob("*.md")}
     generated = {name: text for name, text in pages.items() if text.startswith(generate.NOTICE)}
-    without_extra = {generate.DATASETS: generated[generate.DATASETS]}
+    generated[generate.PLANS] = pages[generate.PLANS]  # Only its table is generated.
+    without_extra = {name: generated[name] for name in (generate.DATASETS, generate.PLANS)}
     assert without_extra | generate.pages() == generated
 
 
