@@ -30,9 +30,11 @@ from peerdisco.dataset.tables.former_json import settle_results, unify_results
 from peerdisco.dataset.tables.json_shapes import (
     Shape,
     is_too_deep,
+    merge_shapes,
     shape_and_array,
     shape_and_vectors,
 )
+from peerdisco.dataset.tables.nested_json import ParsedColumn
 from peerdisco.dataset.tables.rows import (
     PICKLES,
     Chunk,
@@ -209,18 +211,24 @@ def infer_json_types(
 
 
 def _shapes_and_arrays(node: Operator, chunk: Chunk) -> dict[str, tuple[Shape, Any]]:
-    return {
-        name: (shape_and_vectors if node.stacks_vectors(name) else shape_and_array)(name, values)
-        for name, values in chunk.columns.items()
-    }
+    def describe(name: str, values: Any) -> tuple[Shape, Any]:
+        if isinstance(values, ParsedColumn):  # Its text must travel too, so it has no array yet.
+            return merge_shapes([values.shape]), None
+        return (shape_and_vectors if node.stacks_vectors(name) else shape_and_array)(name, values)
+
+    return {name: describe(name, values) for name, values in chunk.columns.items()}
 
 
 def apply_inferred_schema(table: pa.Table, schema: pa.Schema) -> Iterator[pa.Table]:
     """Cast a table from an earlier stage to the schema inferred from all tasks."""
-    if table.schema == PICKLES:
-        yield from (convert_to_schema(chunk, None, schema) for chunk in unpickle_rows([table]))
-    else:
+    if table.schema != PICKLES:
         yield conformed(table, schema)
+        return
+    for chunk in unpickle_rows([table]):
+        for field in schema:
+            if isinstance(values := chunk.columns.get(field.name), ParsedColumn):
+                chunk.columns[field.name] = values.convert(field.type)
+        yield convert_to_schema(chunk, None, schema)
 
 
 def _prefix(node: Operator) -> str:

@@ -27,6 +27,7 @@ from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.json_documents import DocumentItems
 from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.tables.nested_json import ColumnParser
 from peerdisco.dataset.tables.rows import Chunk, convert_to_schema, rows_to_chunk
 from peerdisco.dataset.tables.schemas import (
     RequiredColumns,
@@ -43,6 +44,7 @@ T = TypeVar("T")
 
 BLOCK_BYTES = 1 << 20
 BLOCK_LINES = 1 << 14
+_NULL = msgspec.Raw(b"null")
 KEYS_MAX = 256
 """The maximum number of distinct keys for selective parsing. Beyond it, lines are fully parsed."""
 
@@ -51,8 +53,8 @@ KEYS_MAX = 256
 def json_chunks(
     fd: BinaryIO, _size: int, url: str, _params: object, *, wanted: RequiredColumns
 ) -> Iterator[Chunk]:
-    """Parse JSON lines, and yield chunks with the Python values of the `wanted` columns."""
-    return _blocks(fd, url, _Parser(wanted).chunk)
+    """Parse JSON lines, and yield chunks with the values of the `wanted` columns."""
+    return _blocks(fd, url, _Parser(wanted, uses_arrow=True).chunk)
 
 
 ALL_CHUNKS = partial(json_chunks, wanted=None)
@@ -170,11 +172,21 @@ def _problem(error: Exception, name: str) -> tuple[str, str]:
 
 
 class _Parser:
-    """A JSON lines parser that skips unwanted values once it has seen which keys occur."""
+    """A JSON lines parser that skips unwanted values once it has seen which keys occur.
+
+    With `uses_arrow`, a nested column may be a `ParsedColumn` in place of a list.
+    """
 
     def __init__(
-        self, wanted: RequiredColumns, parse_float: Callable[[str], Any] | None = None
+        self,
+        wanted: RequiredColumns,
+        parse_float: Callable[[str], Any] | None = None,
+        *,
+        uses_arrow: bool = False,
     ) -> None:
+        self._uses_arrow = uses_arrow
+        self._nested: dict[str, ColumnParser] = {}
+        """The parser of each wanted key that has had an array or an object."""
         self._wanted = wanted
         self._parse_float = parse_float
         self._whole = msgspec.json.Decoder(float_hook=parse_float)
@@ -187,6 +199,15 @@ class _Parser:
 
         Raises ValueError, RecursionError or BadQuery for invalid input.
         """
+        chunk = self._parse(lines)
+        for key, values in chunk.columns.items() if self._uses_arrow else ():
+            is_new = key in self._keys and key not in self._nested
+            if is_new and not types_of(values).isdisjoint((list, dict)):
+                self._nested[key] = ColumnParser(key)
+                self._build_decoder()
+        return chunk
+
+    def _parse(self, lines: list[bytes]) -> Chunk:
         if self._by_keys is not None:
             with suppress(ValueError, TypeError, RecursionError, msgspec.DecodeError):
                 return self._parse_known_keys(self._by_keys, lines)
@@ -207,15 +228,23 @@ class _Parser:
             line.decode()  # Validate the UTF-8, which msgspec does not do for skipped values.
         rows = list(map(decoder.decode, lines))
         wanted = (pair for pair in self._keys.items() if is_wanted(pair[0], self._wanted))
-        return Chunk({key: list(map(attrgetter(name), rows)) for key, name in wanted}, len(rows))
+        columns: dict[str, Any] = {key: list(map(attrgetter(name), rows)) for key, name in wanted}
+        for key, parser in self._nested.items():
+            columns[key] = parser.parse(columns[key])
+        return Chunk(columns, len(rows))
 
     def _add_keys(self, keys: dict[str, None]) -> None:
         if keys.keys() <= self._keys.keys():
             return
         self._keys = {key: f"f{number}" for number, key in enumerate(self._keys | keys)}
+        self._build_decoder()
+
+    def _build_decoder(self) -> None:
         self._by_keys = None
         fields = [
-            (name, Any if is_wanted(key, self._wanted) else msgspec.Raw, None)
+            (name, Any, None)
+            if is_wanted(key, self._wanted) and key not in self._nested
+            else (name, msgspec.Raw, _NULL)
             for key, name in self._keys.items()
         ]
         if len(fields) <= KEYS_MAX:

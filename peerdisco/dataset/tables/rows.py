@@ -210,8 +210,10 @@ def convert_to_schema(
     for field in read:
         with report_invalid_values(field):
             values = batch.columns.get(field.name) or [None] * len(batch)
-            values = resolve_returned(values, field.type)
-            arrays.append(array_as(values, field.type, has_json=has_json))
+            if not isinstance(values, pa.Array):
+                values = resolve_returned(values, field.type)
+                values = array_as(values, field.type, has_json=has_json)
+            arrays.append(values)
     return pa.Table.from_arrays(arrays, schema=read)
 
 
