@@ -126,6 +126,11 @@ def blob_id(url: str) -> str:
     return url.removeprefix(BLOB)
 
 
+def is_blob_id(text: str) -> bool:
+    """Return True if a string has the form of a blob's ID."""
+    return re.fullmatch("b3-[0-9a-f]{64}", text) is not None
+
+
 def tag_url(name: str) -> str:
     """The URL of a tag."""
     return TAG + name

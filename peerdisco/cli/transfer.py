@@ -282,6 +282,7 @@ def cat(
     """
     from peerdisco.client.errors import BadInput
     from peerdisco.client.opening import open_any
+    from peerdisco.client.storage.batches import read_ahead
     from peerdisco.client.storage.parts import skip_repeated_header
     from peerdisco.dataflow.errors import CorruptRecords, NoText
     from peerdisco_common.rest.file_names import file_name, is_file
@@ -289,8 +290,10 @@ def cat(
     del output
     target = sys.stdout.buffer
     lacks_newline = False
-    for number, replicas in enumerate(_entries(files, names, jobs, ignore_missing, prefix)):
-        with open_any(files.cluster, replicas) as file:
+    entries = _entries(files, names, jobs, ignore_missing, prefix)
+    fetched = read_ahead(files.cluster, entries, lambda entry: entry[0] if entry else "")
+    for number, (replicas, contents) in enumerate(fetched):
+        with open_any(files.cluster, replicas, contents) as file:
             if number:
                 skip_repeated_header(replicas, lambda: file)
             text, is_chunk = _text(cast("BinaryIO", file), is_file=is_file(replicas))

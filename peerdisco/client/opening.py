@@ -57,8 +57,13 @@ def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
     )
 
 
-def open_any(cluster: Cluster, replicas: Sequence[str]) -> IO[bytes]:
-    """Open the first replica that can be opened, as a binary file."""
+def open_any(cluster: Cluster, replicas: Sequence[str], contents: bytes | None = None) -> IO[bytes]:
+    """Open the first replica that can be opened, as a binary file.
+
+    Pass the entry's `contents` if `read_ahead` has already downloaded them.
+    """
+    if contents is not None:
+        return io.BytesIO(contents)
     (file,) = _with_failover(replicas, lambda url: nullcontext([open_url(cluster, url)[0]]))
     return file
 

@@ -401,13 +401,36 @@ class BlobView(View, frozen=True, kw_only=True):
 
 
 LISTED_BLOBS_MAX = 100
-"""The maximum number of ids in one request for `GET /api/v1/blobs`."""
+"""The maximum number of blobs in one request for `GET /api/v1/blobs`, or for BATCH_PATH."""
+BATCH_PATH = "/api/v1/blob-batches"
+SMALL_BLOB_BYTES_MAX = 64 << 10
+"""A larger blob is not transferred in a batch."""
 
 
 class BlobList(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/blobs`."""
+    """The response to `GET /api/v1/blobs` and `POST /api/v1/blob-batches`."""
 
     blobs: tuple[BlobView, ...]
+
+
+class BlobBatch(View, frozen=True, kw_only=True):
+    """The request of `POST /api/v1/blob-batches`.
+
+    Attributes:
+        contents: The bytes of each blob, in Base64.
+    """
+
+    contents: tuple[bytes, ...]
+
+
+class FoundBlobs(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/blob-batches`.
+
+    Attributes:
+        contents: The bytes of each blob in Base64, by the blob's ID.
+    """
+
+    contents: dict[str, bytes]
 
 
 PINNED_BLOBS_MAX = 1000

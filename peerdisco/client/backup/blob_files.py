@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import threading
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 
 from peerdisco.client.backup.folders import BLOBS, BackupTarget
 from peerdisco.client.errors import PeerdiscoError
@@ -48,9 +49,14 @@ class BlobLocks:
     def __init__(self) -> None:
         self._locks = [threading.Lock() for _ in range(LOCKS)]
 
-    def of(self, blob: str) -> threading.Lock:
-        """Return the lock for a blob; a few blobs share each lock."""
-        return self._locks[hash(blob) % LOCKS]
+    @contextmanager
+    def hold(self, blobs: Iterable[str]) -> Iterator[None]:
+        """Hold the locks of some blobs; a few blobs share each lock."""
+        with ExitStack() as held:
+            # All threads take their locks in the same order, which prevents a deadlock.
+            for number in sorted({hash(blob) % LOCKS for blob in blobs}):
+                held.enter_context(self._locks[number])
+            yield
 
 
 class WrongContent(PeerdiscoError):

@@ -7,6 +7,7 @@ read again.
 
 from __future__ import annotations
 
+import io
 import tempfile
 import threading
 from collections.abc import Iterator, Mapping
@@ -39,12 +40,24 @@ from peerdisco.client.errors import (
     Unavailable,
 )
 from peerdisco.client.parallel import Pool
+from peerdisco.client.storage.batches import read_ahead
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.messages import TagView
 from peerdisco_common.rest.schedules import ScheduleView
-from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RAW, SCHEDULE_TAG, SEGMENT, TAG, TEXT
+from peerdisco_common.urls import (
+    BLOB,
+    DIR,
+    DISCO,
+    JOB,
+    RAW,
+    SCHEDULE_TAG,
+    SEGMENT,
+    TAG,
+    TEXT,
+    blob_url,
+)
 
 VERSIONS_MAX = 4
 """The maximum number of times that a tag is read if its blobs keep disappearing."""
@@ -188,8 +201,9 @@ class Copier:
         The error is not raised, because the failure of one tag must not abort a backup.
         """
         absent = [blob for blob in blobs if blob not in self._present]
+        fetched = read_ahead(self.files.cluster, absent, blob_url)
         try:
-            for _ in self._blob_pool.map(self._copy, absent):
+            for _ in self._blob_pool.map(self._copy, fetched):
                 pass
         except Unavailable as error:  # in a full outage, the next read of the tag raises
             return f"its data cannot be read now: {error}"
@@ -212,19 +226,23 @@ class Copier:
                 raise
             return None
 
-    def _copy(self, blob: str) -> None:
-        with self._locks.of(blob):
+    def _copy(self, fetched: tuple[str, bytes | None]) -> None:
+        blob, contents = fetched
+        with self._locks.hold([blob]):
             if blob in self._present:
                 return
             try:
-                with self.files.cluster.open_blob(blob) as file:
-                    size = len(file)
-                    self.target.write(
-                        blob_path(blob, size), verify_blocks(blob, self._blocks(file))
-                    )
+                if contents is None:
+                    with self.files.cluster.open_blob(blob) as file:
+                        self._write(blob, file, len(file))
+                else:
+                    self._write(blob, io.BytesIO(contents), len(contents))
             except NotFound:
                 return
-            self._present[blob] = size
+
+    def _write(self, blob: str, file: BinaryIO, size: int) -> None:
+        self.target.write(blob_path(blob, size), verify_blocks(blob, self._blocks(file)))
+        self._present[blob] = size
         self.tally.add(blobs=1)
 
     def _blocks(self, file: BinaryIO) -> Iterator[bytes]:

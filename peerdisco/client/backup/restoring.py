@@ -25,6 +25,7 @@ from peerdisco.client.backup.selection import TagSelection, inner_tag, inner_tag
 from peerdisco.client.ddfs import DDFS, entry_batches
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.parallel import Pool
+from peerdisco.client.storage.batches import plan_uploads, put_batch
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_common.plural import plural
@@ -212,36 +213,39 @@ class TagRestorer:
 
     def _upload(self, tag: SavedTag, *, ask: bool) -> int:
         """Send the blobs that the cluster lacks, and return their number."""
-        return sum(self._blob_pool.map(partial(self._send_once, tag, ask), tag.blobs))
+        # Each blob is looked up alone, so the lookups of a batch would not run in parallel.
+        batches = [[blob] for blob in tag.blobs] if ask else plan_uploads(tag.blobs)
+        return sum(self._blob_pool.map(partial(self._send_once, tag, ask), batches))
 
-    def _send_once(self, tag: SavedTag, ask: bool, blob: str) -> bool:
-        """Upload a blob, unless it was already uploaded for another tag.
+    def _send_once(self, tag: SavedTag, ask: bool, batch: list[str]) -> int:
+        """Upload a batch of blobs, except those that were already uploaded for another tag.
 
         This is common, because copies of a tag share their blobs.
         """
-        with self._locks.of(blob):
-            if _stored_key(tag, blob) in self._stored:
-                return False
-            is_sent = self._send(tag, ask, blob)
-            self._stored.add(_stored_key(tag, blob))
-            return is_sent
+        with self._locks.hold(batch):
+            new = [blob for blob in batch if _stored_key(tag, blob) not in self._stored]
+            missing = [blob for blob in new if not self._is_in_cluster(blob, tag.blobs[blob], ask)]
+            self._send(tag, missing)
+            self._stored.update(_stored_key(tag, blob) for blob in new)
+            return len(missing)
 
-    def _send(self, tag: SavedTag, ask: bool, blob: str) -> bool:
-        cluster = self.files.cluster
-        size = tag.blobs[blob]
-        if (ask or size >= ASK_FIRST_BYTES_MIN) and cluster.has_blob(blob):
-            return False
+    def _is_in_cluster(self, blob: str, size: int, ask: bool) -> bool:
+        return (ask or size >= ASK_FIRST_BYTES_MIN) and self.files.cluster.has_blob(blob)
+
+    def _send(self, tag: SavedTag, blobs: list[str]) -> None:
+        paths = [blob_path(blob, tag.blobs[blob]) for blob in blobs]
         replicas = tag.attributes.get(REPLICAS, "")
-        stored = cluster.put_blob(
-            partial(self.target.open, blob_path(blob, size), self._blob_pool.check),
+        stored = put_batch(
+            self.files.cluster,
+            [partial(self.target.open, path, self._blob_pool.check) for path in paths],
             replicas=int(replicas) if re.fullmatch("[1-7]", replicas) else None,
             tag=tag.name,
             user=tag.owner,
         )
-        if stored.id != blob:
-            raise WrongContent(describe_damage(self.target, blob, size))
-        self.tally.add(blobs=1, size=size)
-        return True
+        for blob, view in zip(blobs, stored, strict=True):
+            if view.id != blob:
+                raise WrongContent(describe_damage(self.target, blob, tag.blobs[blob]))
+            self.tally.add(blobs=1, size=view.size)
 
     def _write_entries(
         self,

@@ -507,6 +507,9 @@ class _LocalUploads(LazyCluster):
                 shutil.copyfileobj(source, target)
         return _LocalBlob(id=path.as_uri(), size=path.stat().st_size)
 
+    def put_blobs(self, contents: Sequence[bytes], **_: Any) -> list[BlobView]:
+        return list(map(self.put_blob, contents))
+
 
 class _LocalBlob(BlobView, frozen=True, kw_only=True):
     @property

@@ -137,6 +137,7 @@ class CombinedBlob:
         self._data = b"".join([HEADER, *contents])
         self._on_read = on_read
         self.blob = identify_blob(io.BytesIO(self._data))
+        self.size = self.blob.size
 
     def open(self, stopped: threading.Event | None = None) -> BinaryIO:
         """Open the blob for an upload. Reading raises Stopped once `stopped` is set."""

@@ -48,6 +48,10 @@ class Piece:
     read: list[Checksums] = field(default_factory=list, compare=False)
     on_read: Callable[[int], None] | None = field(default=None, compare=False)
 
+    @property
+    def size(self) -> int:
+        return self.stop - self.start
+
     def open(self, stopped: Event | None = None) -> BinaryIO:
         """Open the piece as a file of its own; reading raises Stopped once `stopped` is set.
 
@@ -151,7 +155,7 @@ class _Window(RangeFile):
         self._version = piece.version
         self._file = file
         self._start = piece.start
-        self.size = piece.stop - piece.start
+        self.size = piece.size
         self._stopped = stopped
         self._on_read = piece.on_read
         self._checksums = Checksums()

@@ -21,6 +21,7 @@ from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.opening import open_any
 from peerdisco.client.parallel import Pool
 from peerdisco.client.simulating import check_write
+from peerdisco.client.storage.batches import read_ahead
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.formats import ReadOptions, identify
@@ -64,8 +65,9 @@ def download(
     folder.mkdir(parents=True, exist_ok=True)
     as_stored = []
     with Pool() as pool:
+        fetched = read_ahead(cluster, files, _find_only_url)
         written = pool.map(
-            partial(_write, cluster, pool, overwrite), zip(files, paths, strict=True)
+            partial(_write, cluster, pool, overwrite), zip(fetched, paths, strict=True)
         )
         for number, (path, is_text) in enumerate(zip(paths, written, strict=True), 1):
             if not is_text:
@@ -78,6 +80,11 @@ def download(
             "text: read them with `peerdisco.dataflow.read_records`, or the tag with `ddfs xcat`"
         )
     return paths
+
+
+def _find_only_url(file: StoredFile) -> str:
+    """Return the URL of a file that is stored in one piece, or "" for any other file."""
+    return file.entries[0][0] if len(file.entries) == 1 else ""
 
 
 def _split_if_records(file: StoredFile) -> list[StoredFile]:
@@ -183,13 +190,18 @@ def _check_target(path: Path, folder: Path, *, overwrite: bool) -> None:
         raise BadInput(f"{path} exists: choose another folder, or pass --overwrite")
 
 
-def _write(cluster: Cluster, pool: Pool, overwrite: bool, item: tuple[StoredFile, Path]) -> bool:
+def _write(
+    cluster: Cluster,
+    pool: Pool,
+    overwrite: bool,
+    item: tuple[tuple[StoredFile, bytes | None], Path],
+) -> bool:
     """Download one file to its local path.
 
     Returns False if the file holds records instead of text. Records are written in their stored
     format.
     """
-    file, path = item
+    (file, contents), path = item
     path.parent.mkdir(parents=True, exist_ok=True)
     unfinished = path.with_name(f".peerdisco-{secrets.token_hex(8)}.part")
     is_text = True
@@ -197,13 +209,13 @@ def _write(cluster: Cluster, pool: Pool, overwrite: bool, item: tuple[StoredFile
         with unfinished.open("xb") as target:
             try:
                 for entry in file.entries:
-                    _copy(cluster, pool, entry, target, as_text=not is_file(entry))
+                    _copy(cluster, pool, entry, contents, target, as_text=not is_file(entry))
             except NoText as error:
                 if len(file.entries) > 1:  # such chunks cannot be joined
                     raise BadInput(f"{file.name}: {error}") from error
                 target.seek(0)
                 target.truncate()
-                _copy(cluster, pool, file.entries[0], target, as_text=False)
+                _copy(cluster, pool, file.entries[0], contents, target, as_text=False)
                 is_text = False
         _check_target(path, path.parent, overwrite=overwrite)
         unfinished.replace(path)
@@ -215,10 +227,16 @@ def _write(cluster: Cluster, pool: Pool, overwrite: bool, item: tuple[StoredFile
 
 
 def _copy(
-    cluster: Cluster, pool: Pool, entry: Sequence[str], target: IO[bytes], *, as_text: bool
+    cluster: Cluster,
+    pool: Pool,
+    entry: Sequence[str],
+    contents: bytes | None,
+    target: IO[bytes],
+    *,
+    as_text: bool,
 ) -> None:
     # Read only the first URL: other replicas of an entry may name files of this machine.
-    with open_any(cluster, entry[:1]) as blob:
+    with open_any(cluster, entry[:1], contents) as blob:
         content = cast("BinaryIO", blob)
         if as_text:
             form, content = identify(content)

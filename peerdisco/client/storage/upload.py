@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from functools import partial
 from threading import Event
 from typing import BinaryIO, Protocol
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.storage.batches import plan_uploads, put_batch
 from peerdisco.client.waiting import SLICE_S
 from peerdisco_common.rest.messages import BlobView
 
@@ -18,6 +19,10 @@ HASHED_BYTES = 1 << 20
 
 class Contents(Protocol):
     """The contents of a blob, such as a `Piece` of a file."""
+
+    @property
+    def size(self) -> int:
+        """The number of bytes."""
 
     def open(self, stopped: Event | None = None) -> BinaryIO:
         """Open the contents as a file. Reading raises Stopped once `stopped` is set."""
@@ -62,18 +67,27 @@ def upload(
     The first failure is raised and aborts the other uploads; no tag refers to what was stored.
     """
     stopped = Event()
-
-    def put(piece: Contents) -> BlobView:
-        body = partial(piece.open, stopped)
-        return cluster.put_blob(
-            body, replicas=replicas, durability=durability, owner=owner, tag=tag
-        )
-
     listed = list(pieces)
-    if len(listed) <= 1:
-        return [put(piece) for piece in listed]
+    stored: dict[int, BlobView] = {}
+
+    def put(batch: list[int]) -> None:
+        bodies = [partial(listed[number].open, stopped) for number in batch]
+        blobs = put_batch(
+            cluster, bodies, replicas=replicas, durability=durability, owner=owner, tag=tag
+        )
+        stored.update(zip(batch, blobs, strict=True))
+
+    batches = plan_uploads({number: piece.size for number, piece in enumerate(listed)})
+    if len(batches) == 1:
+        put(batches[0])
+    else:
+        _run_in_threads([partial(put, batch) for batch in batches], stopped)
+    return [stored[number] for number in range(len(listed))]
+
+
+def _run_in_threads(uploads: Iterable[Callable[[], None]], stopped: Event) -> None:
     with ThreadPoolExecutor(UPLOADS_MAX, thread_name_prefix="peerdisco-upload") as pool:
-        futures = [pool.submit(put, piece) for piece in listed]
+        futures = list(map(pool.submit, uploads))
         try:
             pending = set(futures)
             while pending:
@@ -84,4 +98,3 @@ def upload(
             stopped.set()
             pool.shutdown(cancel_futures=True)
             raise
-        return [future.result() for future in futures]

@@ -52,6 +52,7 @@ from peerdisco.node.api.jobs.runs import RunsApi
 from peerdisco.node.api.jobs.submissions import Submissions
 from peerdisco.node.api.jobs.tasks import TasksApi
 from peerdisco.node.api.openapi.document import DocumentApi
+from peerdisco.node.api.storage.batches import BatchesApi
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.files import FilesApi
 from peerdisco.node.api.storage.space import SpaceApi
@@ -191,6 +192,7 @@ class Api:
     ) -> None:
         self.blobs: BlobsApi = self._add(BlobsApi(storage, peers.movers, name_of))
         self.tags: TagsApi = TagsApi(storage)
+        self._add(BatchesApi(self.blobs))
         self._add(TagRoutes(self.tags, self.blobs))
         self.files = self._add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
 

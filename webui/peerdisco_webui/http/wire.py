@@ -147,9 +147,9 @@ async def read_body(request: web.Request, limit: int) -> bytes:
     return bytes(body)
 
 
-async def read_items(request: web.Request) -> bytes:
+async def read_items(request: web.Request, limit: int = JSON_BYTES_MAX) -> bytes:
     """Read a JSON body without decoding it. Raises TooLarge if it is too long or too complex."""
-    return check_json_size(await read_body(request, JSON_BYTES_MAX))
+    return check_json_size(await read_body(request, limit))
 
 
 def check_json_size(body: bytes) -> bytes:
@@ -174,12 +174,12 @@ async def offload(size: int, function: Callable[..., T], *arguments: object) -> 
     return await asyncio.get_running_loop().run_in_executor(None, function, *arguments)
 
 
-async def read_json(request: web.Request, kind: type[T]) -> T:
-    """Read a JSON body and decode it as `kind`.
+async def read_json(request: web.Request, kind: type[T], limit: int = JSON_BYTES_MAX) -> T:
+    """Read a JSON body of up to `limit` bytes, and decode it as `kind`.
 
     Raises BadRequest, which names the invalid field.
     """
-    body = await read_items(request)
+    body = await read_items(request, limit)
     try:
         return msgspec.json.decode(body, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

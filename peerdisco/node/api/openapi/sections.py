@@ -27,6 +27,7 @@ from peerdisco.node.api.jobs.outputs import OutputsApi
 from peerdisco.node.api.jobs.rerun import RerunApi
 from peerdisco.node.api.jobs.runs import RunsApi
 from peerdisco.node.api.jobs.tasks import TasksApi
+from peerdisco.node.api.storage.batches import BatchesApi
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.files import FilesApi
 from peerdisco.node.api.storage.space import SpaceApi
@@ -100,7 +101,7 @@ SECTIONS = (
     Section("Outputs", (OutputsApi, CacheApi)),
     Section("Files", (FilesApi, ExportsApi), _FILES),
     Section("Tags", (TagRoutes,), _TAGS),
-    Section("Blobs", (BlobsApi,)),
+    Section("Blobs", (BlobsApi, BatchesApi)),
     Section("Schedules", (SchedulesApi,)),
     Section("Monitoring", (ClusterApi, MetricsApi, ActivityApi, SettingsApi, WebhookApi)),
     Section("Nodes", (NodesApi, RaftApi, RecoveryApi)),

@@ -11,8 +11,9 @@ import io
 import logging
 import re
 from codecs import BOM_UTF8
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
 from urllib.parse import quote
 
 from aiohttp import hdrs, web
@@ -41,6 +42,7 @@ from peerdisco_common.rest.messages import (
     BlobView,
     UploadView,
 )
+from peerdisco_common.urls import is_blob_id
 from peerdisco_dht import TAG_OWNER, Durability, Storage
 from peerdisco_dht.blobs.identity import CHUNK_BYTES
 from peerdisco_dht.blobs.moving import Piece
@@ -66,7 +68,13 @@ OFFSET_MAX = 1 << 60
 READER_TIMEOUT_S = 3600.0
 """A download is aborted if the client reads nothing for this long. Clients may be slow programs."""
 _BLOB_OWNER = Query("owner", "The owner of the blobs. A job's blobs are deleted when it is purged.")
-_BLOB_ID = re.compile("b3-[0-9a-f]{64}")
+UPLOAD_OPTIONS = (
+    _BLOB_OWNER,
+    Query("replicas", "The number of copies that the upload creates.", Count),
+    DURABILITY,
+    Query("tag", "The tag that will list the blob, so that a quota can reject it early."),
+)
+BLOB_IDS = Query("ids", "The IDs of the blobs, separated by commas.")
 _PLAIN_FILENAME = re.compile(r"[A-Za-z0-9 _.,:;=@$+()\-]+")
 _OWNER = re.compile(rf"[A-Za-z0-9_.:@\-]{{0,{OWNER_MAX}}}")
 
@@ -89,10 +97,7 @@ class BlobsApi:
         "POST /api/v1/blobs",
         Access.WRITE,
         parameters=(
-            _BLOB_OWNER,
-            Query("replicas", "The number of copies that the upload creates.", Count),
-            DURABILITY,
-            Query("tag", "The tag that will list the blob, so that a quota can reject it early."),
+            *UPLOAD_OPTIONS,
             Header(UPLOAD_HEADER, "A random name of 16 to 64 characters for a resumable upload."),
             USER,
         ),
@@ -105,22 +110,7 @@ class BlobsApi:
         To make the upload resumable, send the headers `Content-Length` and `X-Peerdisco-Upload`.
         After a lost connection, call `interrupt_upload` and then `resume_upload`.
         """
-        replicas = query_int(request, "replicas", 0, most=COUNT_MAX)
-        owner = _parse_owner(request)
-        durability = query_durability(request)
-        caller = caller_of(request)
-
-        async def put(source: AsyncIterator[Piece]) -> BlobView:
-            return await self.put(
-                source,
-                replicas=replicas or None,
-                durability=durability,
-                owner=owner,
-                tag=request.query.get("tag", ""),
-                size=request.content_length or 0,
-                caller=caller,
-            )
-
+        put = partial(self.prepare_put(request), size=request.content_length or 0)
         name = request.headers.get(UPLOAD_HEADER)
         if name is None:
             async with self.body(request) as body:
@@ -184,14 +174,12 @@ class BlobsApi:
         "list_blobs",
         "GET /api/v1/blobs",
         Access.READ,
-        parameters=(Query("ids", "The IDs of the blobs, separated by commas."),),
+        parameters=(BLOB_IDS,),
         returns=BlobList,
     )
     async def _handle_list(self, request: web.Request) -> web.Response:
         """List the sizes of up to 100 blobs, omitting any missing blob."""
-        ids = request.query.get("ids", "").split(",")
-        if len(ids) > LISTED_BLOBS_MAX:
-            raise BadRequest(f"too many ids: ask for at most {LISTED_BLOBS_MAX} blobs at a time")
+        ids = parse_ids(request)
         found: dict[str, BlobView] = {}
 
         async def look_up(blob: str) -> None:
@@ -231,12 +219,7 @@ class BlobsApi:
             lenient: Whether an invalid range is ignored, as HTTP allows, instead of rejected.
             shown_as: A media type that lets a browser display the blob instead of saving it.
         """
-        blob = await self.stat(blob_id)
-        if not may_write(request):
-            with translate_storage_errors(f"the blob {blob.id}"):
-                is_pack = await has_pack(self._storage, blob.id, blob.size)
-            if is_pack:
-                refuse_read_only(request)
+        blob = await self.stat_readable(request, blob_id)
         check_match(request.headers, blob.id)
         if not_modified(request.headers, blob.id):
             return web.Response(status=304, headers=_build_blob_headers(blob, filename))
@@ -300,6 +283,17 @@ class BlobsApi:
         """Return a context manager that streams a request's body, for storing it as a blob."""
         return aclosing(read_blob_pieces(request, self._movers))
 
+    def prepare_put(self, request: web.Request) -> Callable[..., Awaitable[BlobView]]:
+        """Return `put`, bound to a request's caller and UPLOAD_OPTIONS. Raises BadRequest."""
+        return partial(
+            self.put,
+            replicas=query_int(request, "replicas", 0, most=COUNT_MAX) or None,
+            owner=_parse_owner(request),
+            durability=query_durability(request),
+            tag=request.query.get("tag", ""),
+            caller=caller_of(request),
+        )
+
     async def put(
         self,
         source: AsyncIterator[Piece],
@@ -351,7 +345,7 @@ class BlobsApi:
         writer.close()
         stored = file.getvalue()
         return await self.put(
-            _yield_once(stored),
+            yield_once(stored),
             replicas=None,
             durability=durability,
             tag=tag,
@@ -361,10 +355,20 @@ class BlobsApi:
 
     async def stat(self, blob: str) -> BlobView:
         """Return a blob's size. Raises NotFound if the ID is invalid or the blob does not exist."""
-        if _BLOB_ID.fullmatch(blob) is None:
+        if not is_blob_id(blob):
             raise NotFound(f"invalid blob id {blob!r}: expected b3- and 64 hexadecimal digits")
         with translate_storage_errors(f"the blob {blob}"):
             return BlobView(id=blob, size=await self._storage.blobs.size(blob))
+
+    async def stat_readable(self, request: web.Request, blob_id: str) -> BlobView:
+        """Like `stat`, but also raise Forbidden if the caller must not download the blob."""
+        blob = await self.stat(blob_id)
+        if not may_write(request):
+            with translate_storage_errors(f"the blob {blob.id}"):
+                is_pack = await has_pack(self._storage, blob.id, blob.size)
+            if is_pack:
+                refuse_read_only(request)
+        return blob
 
     async def copies(
         self, blobs: Sequence[str], attributes: Mapping[str, str], *, has_more: bool
@@ -374,7 +378,7 @@ class BlobsApi:
         The tag's `attributes` determine that number. `has_more` states that the tag has further
         blobs, and is only copied into the result.
         """
-        valid = [blob for blob in blobs if _BLOB_ID.fullmatch(blob)]
+        valid = [blob for blob in blobs if is_blob_id(blob)]
         with translate_storage_errors("the blobs"):
             copies = await self._storage.health.copies(valid, attributes)
         return TagCopies(
@@ -396,6 +400,14 @@ class BlobsApi:
                 yield pieces
 
 
+def parse_ids(request: web.Request) -> list[str]:
+    """Return the parameter BLOB_IDS of a request. Raises BadRequest if it has too many IDs."""
+    ids = request.query.get("ids", "").split(",")
+    if len(ids) > LISTED_BLOBS_MAX:
+        raise BadRequest(f"too many ids: ask for at most {LISTED_BLOBS_MAX} blobs at a time")
+    return ids
+
+
 def _parse_owner(request: web.Request) -> str:
     owner = request.query.get("owner", "")
     if _OWNER.fullmatch(owner) is None:
@@ -415,7 +427,8 @@ def _require_utf8(text: bytes) -> bytes:
     return text.removeprefix(BOM_UTF8)
 
 
-async def _yield_once(data: bytes) -> AsyncIterator[bytes]:
+async def yield_once(data: bytes) -> AsyncIterator[bytes]:
+    """Turn bytes into a stream of one piece."""
     yield data
 
 

@@ -23,7 +23,7 @@ from peerdisco.dataflow.texts.csv_parts import Layout
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, START_BYTES_MAX, LinesWriter
 from peerdisco.node.api.failures import translate_storage_errors
-from peerdisco.node.api.storage.blobs import BlobsApi
+from peerdisco.node.api.storage.blobs import BlobsApi, yield_once
 from peerdisco.node.api.storage.chunks import CHUNK_BYTES
 from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco.spec.writing.table_folders import PARQUET
@@ -193,7 +193,7 @@ class FilesApi:
         lines_before = 0
         while (chunk := await chunker.next_chunk()) is not None:
             data, lines = chunk
-            blobs.append(await self._put(_yield_once(data), len(data), tag, caller))
+            blobs.append(await self._put(yield_once(data), len(data), tag, caller))
             parts.append(Part("lines", lines_before + 1, lines_before + lines))
             lines_before += lines
         return tuple(
@@ -341,7 +341,3 @@ async def _peek(body: AsyncIterator[Piece], size: int) -> tuple[bytes, AsyncIter
             yield rest
 
     return head, rejoin()
-
-
-async def _yield_once(data: bytes) -> AsyncIterator[bytes]:
-    yield data

@@ -46,7 +46,7 @@ READABLE = re.compile(
     | (/api/v1)?/schedules(/\{name\})? | /api/v1/jobs/\{name\}/(run|output)
     | /events | /nodes/\{name\} | /api/v1/nodes/\{name\}(/history)?
     | /api/v1/cluster/(history|events|agreement)
-    | /api/v1/raft(/\{name\})? | /api/v1/blobs(/\{id\})?
+    | /api/v1/raft(/\{name\})? | /api/v1/blobs(/\{id\})? | /api/v1/blob-batches
     | /api/v1/jobs(/\{name\}(/(results|events|resumable|batches|timeline|stages/\{stage\}/tasks))?)?
     | /api/v1/tags(/\{name\}(/history|/attributes(/\{key\})?)?)?
     | (/proxy/\{proxied\}/GET)?(
@@ -279,6 +279,10 @@ async def test_a_read_only_token_changes_nothing_and_sees_no_secret_on_any_route
         assert (
             await ask(stranger, cluster.tokens.create(ttl_s=60).client, f"/api/v1/blobs/{blob}")
         )[0] == 200
+    plain = cluster.put_blob(b"plain").id
+    batch = f"/api/v1/blob-batches?ids={','.join([*hidden, plain])}"
+    async with stranger.get(batch, headers={"Authorization": f"Bearer {token}"}) as response:
+        assert list((await response.json())["contents"]) == [plain]
 
 
 def test_a_read_only_program_reads_results_and_data_but_runs_nothing(cluster, contents, tmp_path):

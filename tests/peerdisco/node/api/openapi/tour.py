@@ -74,6 +74,8 @@ def visit_blobs(call):
     call.names.update(blob=blob, upload=UPLOAD)
     call("resume_upload", b"", offset=call("interrupt_upload")["size"])
     call("list_blobs", ids=blob)
+    call("upload_blobs", {"contents": ["YQ==", ""]})
+    call("download_blobs", ids=blob)
     call("pin_blobs", {"ids": [blob]})
     call.each("download_blob relay_connection")
     call("download_blob", headers={"Range": "bytes=1-2"}, status=206)
