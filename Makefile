@@ -118,7 +118,7 @@ planted-bugs: $(QUICK_STAMP) ## Check that `make test` finds the bugs in tests/p
 fuzz: $(DATA_STAMP) $(FUZZ_STAMP) ## Fuzz each parser for MINUTES=10. TARGETS=native selects one.
 	@$(BIN)/python -m tests.fuzz.run --minutes $(MINUTES) --jobs $(JOBS) $(TARGETS)
 
-bench: $(STAMP) ## Run a benchmark, such as NAME=raft. Without NAME, list the benchmarks.
+bench: $(DATA_STAMP) ## Run a benchmark, such as NAME=raft. Without NAME, list the benchmarks.
 	@test -n "$(NAME)" || { echo "make bench NAME=... where NAME is one of:"; \
 	  ls benchmarks | sed -n 's/^\([a-z][a-z_]*\)\.py$$/  \1/p'; exit 2; }
 	@$(BIN)/python benchmarks/$(NAME).py $(ARGS)

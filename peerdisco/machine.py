@@ -805,6 +805,7 @@ class Machine:
     installer: str = ""
     platform: str = ""
     build: str = ""
+    file_view: str = ""
     memo_store: Callable[[str, str], MemoStore] | None = None
     program_environment: Callable[[], Mapping[str, str]] | None = None
     check_tag: Callable[..., None] = lambda *_, **__: None

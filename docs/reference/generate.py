@@ -126,13 +126,18 @@ def plans() -> str:
     from peerdisco.dataset.execution import ways
 
     shown = [way for way in (*ways.PLANS, *ways.PLACES) if way.rules]
-    sizes = [f"{way.column_bytes_max >> 20:,} MiB" for way in shown]
+
+    def list_limits(name: str, text: str, shift: int = 0) -> list[str]:
+        limits = (getattr(way, name) if way.column_bytes_max else 0 for way in shown)
+        return [text.format(limit >> shift) if limit else "" for limit in limits]
+
+    sizes = list_limits("column_bytes_max", "{:,} MiB", 20)
     sizes[shown.index(ways.STATEMENT)] += " [for each thread](#sizes)"
     rows = [
         ("Decoded Parquet columns", *sizes),
-        ("Inputs in other formats", *(f"{way.other_bytes_max >> 20} MiB" for way in shown)),
-        ("Files of one source", *(f"{way.files_max:,}" if way.files_max else "" for way in shown)),
-        ("Rows of a growing join", *(f"{way.joined_rows_max:,}" for way in shown)),
+        ("Inputs in other formats", *list_limits("other_bytes_max", "{:,} MiB", 20)),
+        ("Files of one source", *list_limits("files_max", "{:,}")),
+        ("Rows that any join may return", *list_limits("joined_rows_max", "{:,}")),
         ("**Ruled out if**", *[""] * len(shown)),
     ]
     for rule in dict.fromkeys(rule for way in shown for rule in way.rules):

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from peerdisco.host.environments import HostEnvironments
+from peerdisco.host.hardware.file_view import own_file_view
 from peerdisco.host.hardware.free_memory import memory_levels
 from peerdisco.host.hardware.meter import HostMeter
 from peerdisco.host.hardware.own_platform import own_platform
@@ -92,6 +93,7 @@ def host_machine(
             environments=environments if has_environments else NoEnvironments(TURNED_OFF),
             platform=own_platform(),
             build=own_build(),
+            file_view=own_file_view(),
             installation=HostInstallation(root),
             installer=own_installer(),
             meter=HostMeter(mover_pids),

@@ -241,6 +241,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
             each side of an outage has given the other side up.
         task_timeout_s: The responding node's default for the job option `timeout`, or 0.
         task_memory_bytes: The responding node's default memory limit of a task, or 0.
+        file_view: A hash of the responding node's machine, mounts and user. A client with the same
+            hash need not upload its files.
     """
 
     cluster: str
@@ -286,6 +288,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     other_side: tuple[str, ...] = ()
     task_timeout_s: float = 0.0
     task_memory_bytes: int = 0
+    file_view: str = ""
 
 
 class Level(enum.StrEnum):

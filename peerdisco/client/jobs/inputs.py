@@ -250,6 +250,7 @@ def push_inputs(
     cut: Cut = UNCUT,
     uploader: Uploader | None = None,
     in_place: Mapping[Path, str] = {},
+    never_sent: Container[Path] = (),
     stays_whole: Callable[[Path, int], bool] | None = None,
 ) -> PackInputs:
     """Upload a job's local input files, and return all inputs in their original order.
@@ -269,9 +270,10 @@ def push_inputs(
         uploader: The uploader that all inputs of the job share.
         in_place: The URLs of files that the node can read directly. Such a file is uploaded only
             if it is divided, or is a text file that may still grow.
+        never_sent: The files of `in_place` that are not uploaded even then.
         stays_whole: Returns True if a file must be one chunk, given the smallest size of a chunk.
     """
-    paths = [entry for entry in locations if isinstance(entry, Path)]
+    paths = [entry for entry in locations if isinstance(entry, Path) and entry not in never_sent]
     if paths and split and cut.chunk_bytes is None:
         cut = replace(
             cut, chunk_bytes=_choose_chunk_bytes(cluster, paths, has_rows=rows is not None)

@@ -59,7 +59,11 @@ DETAILS_MAX = 100
 NOT_IN_KEY = frozenset(
     {
         *("input", "inputs", "split_size", "group_files"),  # they are in the keys of the tasks
-        *("sql_inputs", "text_inputs"),  # they only choose how the inputs are divided
+        *(
+            "sql_inputs",
+            "text_inputs",
+            "texts_in_place",
+        ),  # they only choose how the inputs are divided
         "query_times",  # the stages that use one have it in their SQL
         *("output_change", "output_guard"),  # only the commit reads them
         *("retries", "retry_on", "timeout", "max_failed_inputs", "max_bad_records", "backups"),

@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 
 from peerdisco.spec.input_versions import TICK_S, has_change_time, version_of_file
-from peerdisco_common.urls import FILE_VERSION, file_url
+from peerdisco_common.urls import FILE_VERSION, file_path, file_url
 
 NAMES_BYTES_MAX = 8 << 20
 """The limit on the URLs and names of a job's files. Blobs have shorter URLs than deep folders."""
@@ -25,6 +25,14 @@ GROWING_S = 3600.0
 def may_grow(path: Path) -> bool:
     """Return True if a text file was modified so recently that it may be an active log."""
     return time.time_ns() / 1e9 < path.stat().st_mtime + GROWING_S
+
+
+def has_changed(url: str) -> bool:
+    """Return True if a file no longer has the version that its URL from `find_urls` names."""
+    try:
+        return version_of_file(os.stat(file_path(url)), "-") != url.partition(FILE_VERSION)[2]
+    except OSError:
+        return True
 
 
 def find_urls(paths: Iterable[Path]) -> dict[Path, str]:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.local_jobs import LOCAL_JOBS
 from peerdisco.client.resolve import Peer, would_start_node
-from peerdisco.client.steps.current import Steps, read_recorded
+from peerdisco.client.steps.current import Steps, current_run, read_recorded
 from peerdisco.dataset.execution.planning import Choices, Draft, derive_choices
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
@@ -24,8 +24,10 @@ from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import BY_PLACE
 from peerdisco.host.hardware.allowance import allowed_cores
+from peerdisco.host.hardware.file_view import own_file_view
 from peerdisco.messages import JobSpec
 from peerdisco.spec.table_changes import APPEND
+from peerdisco_common.urls import FILE_VERSION
 
 NEUTRAL_OPTIONS = {"partitions": "auto", "single_task": True}
 """Any other option or value, apart from `owner`, asks for something that only a node provides."""
@@ -39,6 +41,7 @@ class Room(NamedTuple):
         slots: The average number of slots of a node.
         memory_bytes: The cluster's default memory limit of a task, or 0.
         skips_inputs, has_timeout: Whether `max_failed_inputs` and `timeout` have defaults.
+        shares_files: Whether the cluster is one node, which probably sees this process's files.
     """
 
     nodes: int = 1
@@ -47,6 +50,7 @@ class Room(NamedTuple):
     is_linux: bool = sys.platform == "linux"
     skips_inputs: bool = False
     has_timeout: bool = False
+    shares_files: bool = False
 
 
 @dataclass(frozen=True)
@@ -103,6 +107,21 @@ class QueryFacts:
     def resumes_statement(self) -> bool:
         return self.resumed is not None and self.resumed.stages[0].statement is not None
 
+    @property
+    def needs_copies(self) -> bool:
+        """Whether the options need copies of local files, even if the node could read them."""
+        # The cache recognizes a copy by its contents. With `max_failed_inputs`, the job would skip
+        # the rest of a file that changes.
+        if self.is_inline or self.options.get("cache") or self.options.get("max_failed_inputs"):
+            return True
+        inputs = self.resumed.inputs if self.resumed else ()
+        return bool(inputs) and not any(FILE_VERSION in url for urls in inputs for url in urls)
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether this program waits for the job, and may replace it with another one."""
+        return not (self.output or current_run())
+
     @cached_property
     def calls_function(self) -> bool:
         return any(isinstance(node.step, Function) for node in walk(self.query))
@@ -133,7 +152,7 @@ class QueryFacts:
         if self.is_inline:
             return Room()
         if not self.need_for_node:  # Asking would start the node, which a small query avoids.
-            return Room(slots=allowed_cores())
+            return Room(slots=allowed_cores(), shares_files=True)
         if not Steps.current.may_read(_ASKING):
             return self._ask_cluster()
         return read_recorded(_ASKING, (), self._ask_cluster)
@@ -148,6 +167,7 @@ class QueryFacts:
             is_linux=all(platform.startswith("linux") for platform in status.facts.platforms),
             skips_inputs=bool(status.facts.max_failed_inputs),
             has_timeout=bool(status.facts.task_timeout_s),
+            shares_files=status.alive == 1 and "" != status.facts.file_view == own_file_view(),
         )
 
     @cached_property

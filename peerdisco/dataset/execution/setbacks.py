@@ -3,6 +3,8 @@
 A statement's task gives up if it lacks memory or slots, or cannot scan a large source. Any other
 error also leads to the stages. DuckDB's optimizer may have evaluated an expression for a row that
 the query excludes, and the stages report a real error with the step that has caused it.
+
+A job that reads local files in place gives way to one that reads uploaded copies.
 """
 
 from __future__ import annotations
@@ -12,14 +14,25 @@ from typing import NamedTuple
 
 from peerdisco.client.errors import JobError
 from peerdisco.client.job import Job
+from peerdisco.client.local_files.in_place import has_changed
 from peerdisco.dataset.execution.facts import QueryFacts
 from peerdisco.dataset.execution.text_inputs import find_text_inputs, may_be_caused_by_ranges
-from peerdisco.dataset.execution.ways import SINGLE_TASK, SMALL_APPEND, STAGES, STATEMENT, Way
+from peerdisco.dataset.execution.ways import (
+    IN_PLACE,
+    SINGLE_TASK,
+    SMALL_APPEND,
+    STAGES,
+    STATEMENT,
+    Choice,
+    Way,
+)
 from peerdisco.dataset.plan.describing import FIRST_STAGE
-from peerdisco.dataset.plan.stages import PhysicalPlan
 from peerdisco.errors import PeerdiscoError
+from peerdisco.spec.messages.task_messages import ErrorKind
 from peerdisco.spec.writing.written_output import is_folder
+from peerdisco_common.rest.jobs import ErrorView
 from peerdisco_common.terminal import escape_line
+from peerdisco_common.urls import FILE_VERSION
 
 STAGES_WARNING = (
     "peerdisco: the query runs by stages instead of as one statement, because {reason:.1000}. "
@@ -46,15 +59,20 @@ class Setback(NamedTuple):
     later_warning: str = ""
 
 
-def diagnose(job: Job, plan: PhysicalPlan, raised: Exception, facts: QueryFacts) -> Setback | None:
+def diagnose(job: Job, choice: Choice, raised: Exception, facts: QueryFacts) -> Setback | None:
     """Return how to continue after a job's error, or None if the user must receive that error."""
     # An error of the SQL is raised in place of the JobError.
     failure = raised if isinstance(raised, JobError) else raised.__cause__
     if not isinstance(failure, JobError) or failure.error is None:  # A killed job has no error.
         return None
+    plan = choice.plan
+    has_ranges = find_text_inputs(plan, facts.options)
+    suspects_ranges = bool(has_ranges) and may_be_caused_by_ranges(job, plan, failure.error)
+    if choice.allows(IN_PLACE) and _may_need_upload(job, failure.error, suspects_ranges):
+        _purge(job)
+        return Setback((IN_PLACE,))
     if plan.statement is None:
-        has_ranges = find_text_inputs(plan, facts.options)
-        if not (has_ranges and may_be_caused_by_ranges(job, plan, failure.error)):
+        if not suspects_ranges:
             return None
         if is_folder(facts.target):  # An append would keep the uncommitted parts of the failed job.
             _purge(job)
@@ -67,6 +85,16 @@ def diagnose(job: Job, plan: PhysicalPlan, raised: Exception, facts: QueryFacts)
         return Setback((STATEMENT, SMALL_APPEND, SINGLE_TASK), warning)
     reason = f"it has failed: {escape_line(failure.message)}"
     return Setback((STATEMENT,), later_warning=STAGES_WARNING.format(reason=reason))
+
+
+def _may_need_upload(job: Job, error: ErrorView, suspects_ranges: bool) -> bool:
+    """Return True if a job has read files in place, and may have failed because of that."""
+    from peerdisco.client.jobs.resumed_job import ended_job_spec  # Few actions need it.
+
+    inputs = ended_job_spec(job.cluster, job.name).inputs
+    urls = [url for replicas in inputs for url in replicas if FILE_VERSION in url]
+    is_unreadable = error.kind == ErrorKind.INPUT
+    return bool(urls) and (suspects_ranges or is_unreadable or any(map(has_changed, urls)))
 
 
 def _purge(job: Job) -> None:

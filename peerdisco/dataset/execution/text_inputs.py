@@ -36,6 +36,15 @@ def find_text_inputs(plan: PhysicalPlan, options: Mapping[str, Any]) -> dict[str
     return {name: size for name, obstacle in _list_text_reads(plan, options) if not obstacle}
 
 
+def list_texts_in_place(plan: PhysicalPlan, options: Mapping[str, Any]) -> list[str]:
+    """Return the text inputs that have enough tasks even if no upload divides them into chunks."""
+    if plan.is_single_task:
+        return list(plan.reads)
+    limited = find_limited_reads(plan)
+    names = (node.name for node in walk(plan.root) if node in limited)
+    return [*names, *find_text_inputs(plan, options)]
+
+
 def describe_text_inputs(
     plan: PhysicalPlan, options: Mapping[str, Any], cluster: Cluster
 ) -> dict[str, str]:

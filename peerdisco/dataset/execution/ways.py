@@ -122,6 +122,14 @@ LIMIT = Rule("a limit may stop reading early", lambda case: bool(case.draft.limi
 UNTYPED = Rule("its types are inferred file by file", lambda case: not case.draft.can_combine_files)
 PARTS = Rule("it stores one part for each input", lambda case: case.draft.stores_part_per_input)
 REMOTE = Rule("it reads data from other machines", lambda case: not case.draft.is_local)
+COPIES = Rule(
+    "it writes to a tag or a folder, belongs to a run, or has `cache` or `max_failed_inputs`",
+    lambda case: case.facts.needs_copies or not case.facts.is_repeatable,
+)
+FAR = Rule(
+    "there are several nodes, or the node has another machine or user",
+    lambda case: not case.facts.room.shares_files,
+)
 SIZE = Rule("it exceeds the limits above, or its size is unknown", _find_excess)
 
 _ONE_TASK = (TASK_OPTION, RESUMES, FUNCTION)
@@ -165,8 +173,9 @@ EXTRA_SLOT = Way(
     column_bytes_max=128 * MIB,
     other_bytes_max=128 * MIB,
 )
-PLACES = (IN_PROCESS, EXTRA_SLOT)
-"""Where any kind of plan may run, apart from the ordinary slots of a node."""
+IN_PLACE = Way("without an upload", (FUNCTION, COPIES, FAR, SKIPS))
+PLACES = (IN_PROCESS, EXTRA_SLOT, IN_PLACE)
+"""How any kind of plan may run, apart from ordinary slots and uploaded files."""
 
 
 class Choice(NamedTuple):
@@ -206,6 +215,7 @@ def choose(facts: QueryFacts, failed: Mapping[Way, str]) -> Choice:
     way = next(way for way in PLANS if admits(way, drafts.get(way, facts.stages)))
     draft = drafts.get(way, facts.stages)
     admits(IN_PROCESS, draft)
+    admits(IN_PLACE, draft)
     if way in (SMALL_APPEND, SINGLE_TASK):  # Their limits are stricter than the extra slot's.
         return Choice(way, as_single_task(draft.lowered), obstacles)
     admits(EXTRA_SLOT, draft)

@@ -137,6 +137,7 @@ class Api:
             join_after_s=layout_group.join_after_s,
             since=feed.since,
             build=machine.build,
+            file_view=machine.file_view,
             job_defaults=coordination.jobs.get_defaults,
             former_address=former_address,
             usable=scheduler.ports.members,

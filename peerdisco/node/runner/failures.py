@@ -21,6 +21,7 @@ from peerdisco.spec.messages.task_messages import (
     Outcome,
     TaskError,
 )
+from peerdisco_common.urls import FILE_VERSION
 
 
 class FailureReporter:
@@ -53,6 +54,8 @@ class FailureReporter:
             producers = tuple(sorted({given.producer for given in unchecked}))
             if producers:
                 return InputsLost(producers)
+            if FILE_VERSION in error.input:  # A version of a file never returns.
+                error = replace(error, shortage="it cannot read a file in place")
         # Files with equal contents have the same URL, so the worker also names the file.
         suspects = [given for given in suspects if given.origin == error.origin] or suspects
         origin = suspects[0].described if suspects else ""
