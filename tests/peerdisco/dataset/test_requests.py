@@ -49,6 +49,7 @@ def test_a_tiny_query_needs_six_round_trips(whole_node, tmp_path, requests, monk
         return put_blob(*arguments, **options)
 
     monkeypatch.setattr(cluster, "put_blob", put_together)
+    monkeypatch.setattr("peerdisco.dataset.execution.facts.own_file_view", lambda: "elsewhere")
     joined = read(tmp_path / "orders.parquet").join(read(tmp_path / "names.csv"), on="id")
     joined.write(str(tmp_path / "out.csv"), peer=cluster, single_task=True)
     assert (tmp_path / "out.csv").read_text() == "id,name\n1,Ada\n"
