@@ -356,8 +356,6 @@ def _entries(
     files: DDFS, names: Iterable[str], jobs: bool, ignore_missing: bool, prefix: bool
 ) -> Iterator[list[str]]:
     """Yield the replica URLs of each blob in the given tags, URLs or jobs."""
-    from peerdisco.cli.job import resolve_job
-    from peerdisco.client.job import Job
     from peerdisco.client.storage.entries import as_stored
     from peerdisco_common.rest.disco_urls import blob_of
 
@@ -366,6 +364,9 @@ def _entries(
         previous_name = latest_name
         latest_name = name
         if jobs:
+            from peerdisco.cli.job import resolve_job
+            from peerdisco.client.job import Job
+
             job = resolve_job(files.cluster, name)
             yield from Job(job, files.cluster).wait(show=False, timeout=0)
         elif previous_name and blob_of(name) == previous_name:

@@ -16,7 +16,6 @@ from urllib.parse import unquote, urlsplit
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, PeerdiscoError
 from peerdisco.client.indexes import over_http
-from peerdisco.util import call_reader
 from peerdisco_common import urls
 from peerdisco_common.local_paths import from_url_path
 from peerdisco_common.rest.disco_urls import blob_of
@@ -73,6 +72,8 @@ def read_any(cluster: Cluster, replicas: Sequence[str], reader: Reader) -> Itera
 
     If a replica fails, continue at the same record in the next.
     """
+    from peerdisco.util import call_reader  # It loads the record formats.
+
     name = str(file_name(replicas) or "")
 
     @contextmanager

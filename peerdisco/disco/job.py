@@ -12,6 +12,7 @@ from typing import Any, Self, cast
 from peerdisco import client
 from peerdisco.client.errors import NotFound, TimedOut
 from peerdisco.client.jobs.future import VERSION_NEVER
+from peerdisco.client.results import ResultUrls
 from peerdisco.client.warnings import warn
 from peerdisco.disco import JOBPACK_VERSION1, JOBPACK_VERSION2, oob, worker
 from peerdisco.disco.comm import get_control, post_control
@@ -268,7 +269,7 @@ class Job(client.Job):
         tag = RESULTS_TAG + self.name
         if _exists(self._native.cluster, tag):
             return [tag_url(tag)]
-        urls = client.results.ResultUrls(job.results, self._native.cluster)
+        urls = ResultUrls(job.results, self._native.cluster)
         for replicas in urls:
             vars(replicas)["job"] = self.name  # for `jobname`: the URL does not name it
         return urls

@@ -43,9 +43,17 @@ def test_the_version_command_loads_only_click():
     assert not loaded & {"aiohttp", "rich", "http.client", "cryptography", "peerdisco.client"}
 
 
+def test_connecting_and_listing_tags_load_no_code_for_jobs_or_records():
+    loaded = loaded_by("from peerdisco import DDFS, connect")
+    assert not loaded & {"peerdisco.client.job", "peerdisco.dataflow"}
+
+
 def test_every_public_name_can_be_imported():
     for name in peerdisco.__all__:
         assert getattr(peerdisco, name) is not None
+    for name in peerdisco.client.__all__:
+        assert getattr(peerdisco.client, name).__name__ == name
+    assert not hasattr(peerdisco.client, "nothing")
     with pytest.raises(AttributeError, match="nothing"):
         _ = peerdisco.nothing
 
