@@ -42,6 +42,7 @@ from peerdisco.dataset.plan.stateful import find_nodes_before_state
 from peerdisco.dataset.plan.totals import broadcast_totals
 from peerdisco.dataset.plan.wide_aggregates import rewrite_wide_aggregates
 from peerdisco.dataset.plan.windows import plan_window_top_k
+from peerdisco.dataset.sources.decoding import without_unused_columns
 from peerdisco.dataset.sources.json_lines import is_json, json_chunks, with_line_reader
 from peerdisco.dataset.sql.conditions import implied_bounds
 from peerdisco.dataset.sql.expressions import split_aggregates
@@ -241,6 +242,19 @@ def read_json_as_columns(root: Node) -> Node:
     return rewrite_plan(root, rewrite)
 
 
+def prune_items(root: Node) -> Node:
+    """Leave the unused columns of a data frame out of the job's pack."""
+
+    def rewrite(node: Node, inputs: Inputs) -> Node:
+        if not isinstance(node.step, Read):
+            return node.over(*inputs)
+        decode = without_unused_columns(node.step.decode, node.wanted)
+        is_same = decode is node.step.decode
+        return node if is_same else replace(node, step=replace(node.step, decode=decode))
+
+    return rewrite_plan(root, rewrite)
+
+
 RULES: tuple[Callable[[Node], Node], ...] = (
     duplicate_scans,
     simplify_counts,
@@ -260,6 +274,7 @@ RULES: tuple[Callable[[Node], Node], ...] = (
     prune_columns,
     drop_needless_duplicates,
     read_json_as_columns,
+    prune_items,
 )
 _CHANGING_READS = (
     duplicate_scans,

@@ -6,7 +6,8 @@ Job packs refer to these functions by name, so they must not be renamed.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import repeat
 from typing import Any, BinaryIO
 
@@ -14,8 +15,12 @@ import pyarrow as pa
 
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.snapshot_records import deep_copy
+from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted
 from peerdisco.functions.bad_records import count_entry_as
 from peerdisco.functions.readers import file_reader
+
+PRUNED_BYTES_MIN = 1 << 20
+"""A smaller table of items travels whole, which costs little."""
 
 
 def as_read(entries: Iterator[Any]) -> Iterator[Any]:
@@ -58,3 +63,13 @@ def items(whole: Sequence[Any], entries: Iterator[str]) -> Iterator[Any]:
         part = whole[slice(*map(int, entry.split("-")))]
         count_entry_as(len(part))
         yield from [part] if isinstance(part, pa.Table) else map(deep_copy, part)
+
+
+def without_unused_columns(decode: Callable[..., Any], wanted: RequiredColumns) -> Any:
+    """Return the decoder of a large table of items with fewer columns, or else the same decoder."""
+    table = decode.args[0] if isinstance(decode, partial) and decode.func is items else None
+    if wanted is None or not isinstance(table, pa.Table) or table.nbytes < PRUNED_BYTES_MIN:
+        return decode
+    used = [index for index, name in enumerate(table.column_names) if is_wanted(name, wanted)]
+    narrowest = min(range(table.num_columns), key=lambda index: table[index].nbytes)
+    return partial(items, table.select(used or [narrowest]))  # One column must count the rows.

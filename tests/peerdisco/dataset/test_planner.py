@@ -2,6 +2,7 @@
 
 from decimal import Decimal
 
+import cloudpickle
 import pytest
 
 pytest.importorskip("duckdb")
@@ -365,3 +366,26 @@ def test_steps_that_only_copy_columns_are_bound_as_duckdb_binds_them(monkeypatch
     bindings = list(map(binding.bind_on_client, nodes))
     monkeypatch.setattr(binding, "has_only_common_types", lambda _: False)
     assert list(map(binding.bind_on_client, nodes)) == bindings
+
+
+@pytest.mark.ci
+def test_only_the_used_columns_of_a_large_frame_travel_with_its_job(monkeypatch):
+    from peerdisco.dataset.execution import running
+
+    sizes = []
+    collect = running.collect_arguments
+
+    def measure(job, arguments):
+        sizes.append(len(cloudpickle.dumps(arguments["pipeline"])))
+        return collect(job, arguments)
+
+    monkeypatch.setattr(running, "collect_arguments", measure)
+    rows = from_items(pa.table({"note": ["x" * 2000] * 1000, "N": range(1000), "k": [0, 1] * 500}))
+    pairs = rows.filter("n < 2").join(rows.select("k", m="n").filter("m > 997"), "k")
+    assert list(pairs.select("n", "m").sort("n").collect(runner="inline").rows()) == [
+        (0, 998),
+        (1, 999),
+    ]
+    assert rows.count(runner="inline") == 1000
+    assert max(sizes) < 200_000
+    assert rows.take(1, runner="inline") == [{"note": "x" * 2000, "N": 0, "k": 0}]
