@@ -16,7 +16,8 @@ daemons and their workers. The last line of output is a JSON object with ratios 
     files_push_x_cp         A push of those files to three daemons, over `cp -r`.
 
 The keys of the table tasks also exist for the `small_` inputs and for `three_` daemons with one
-slot each. The suffix `_wall` marks a ratio of wall times.
+slot each. The suffix `_wall` marks a ratio of wall times. `everyday_parts/files.py` describes the
+keys of the other workloads.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from tempfile import TemporaryDirectory
 
 from common_parts.options import add_list_option
 from common_parts.reference import print_machine
+from everyday_parts import files
 from everyday_parts.inputs import write_inputs
 from everyday_parts.tables import TASKS
 from everyday_parts.timing import RIVALS, Costs, time_tasks
@@ -95,6 +97,9 @@ def main() -> None:
             print(f"\n{rows:,} rows on {daemons} daemon(s), in CPU (wall) seconds")
             ratios = measure_tables(folder, options.tasks, daemons)
             figures |= {prefix + key: ratio for key, ratio in ratios.items()}
+    for size in files.SCALES if "files" in options.only else ():
+        print()
+        figures |= files.measure(size)
     print(json.dumps({key: round(value, 2) for key, value in figures.items()}))
 
 

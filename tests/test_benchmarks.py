@@ -49,6 +49,11 @@ DIFFERENCES = ("full_query_extra_s",)
             ("read_x_copy", "write_x_copy", "worker_mb"),
             marks=pytest.mark.skipif(not postgres.IS_INSTALLED, reason=postgres.MISSING),
         ),
+        (
+            "everyday",
+            "--only tables --size 0.005",
+            ("tables_x_duckdb", "tables_x_polars", "frame_x_duckdb"),
+        ),
         ("arrow_batches", "--size 0.001 --rounds 1", ("inline_x_driver", "cluster_x_driver")),
         ("reuse", "--size 0.0002 --rounds 1", ("first_x_plain", "resumed_x_first")),
         (

@@ -786,7 +786,9 @@ class Dataset(DatasetActions):
                         "drop the results. Keep them with remember= or persist(), or name the "
                         "columns with schema= in the last step that has a function"
                     )
-            return self.filter("false").collect().schema
+            # A sample drops JSON rows before they are converted, and a filter only afterwards.
+            is_source = is_json(self._node.source)
+            return (self.sample(0, seed=0) if is_source else self.filter("false")).collect().schema
         return visible_schema(known) if visible_names(known) else pa.schema([])
 
     @property

@@ -29,6 +29,7 @@ from peerdisco.dataset.sql.engine import Engine
 from peerdisco.dataset.tables.former_json import settle_results, unify_results
 from peerdisco.dataset.tables.json_shapes import (
     Shape,
+    infer_shape,
     is_too_deep,
     merge_shapes,
     shape_and_array,
@@ -177,13 +178,18 @@ def infer_json_types(
     """
     seen: list[Shapes] = []
 
+    def note_shapes(shapes: Shapes) -> None:
+        seen[:] = [_merge_shapes([*seen, shapes])]
+
     def table_of(chunk: Chunk) -> pa.Table:
-        columns = _shapes_and_arrays(node, chunk)
-        seen[:] = [_merge_shapes([*seen, {name: shape for name, (shape, _) in columns.items()}])]
-        if chunk.kept is not None:
-            chunk = chunk.sample()
-            if not chunk:
+        if chunk.kept is None:
+            columns = _shapes_and_arrays(node, chunk)
+            note_shapes({name: shape for name, (shape, _) in columns.items()})
+        else:
+            note_shapes({name: _find_shape(name, values) for name, values in chunk.columns.items()})
+            if not chunk.kept.any():
                 return empty_table(unify_schemas([]))
+            chunk = chunk.sample()
             columns = _shapes_and_arrays(node, chunk)
         arrays = {name: columns[name][1] for name in sorted(columns)}
         if any(array is None for array in arrays.values()):
@@ -210,10 +216,15 @@ def infer_json_types(
         _publish(node, msgspec.msgpack.encode(note))
 
 
+def _find_shape(name: str, values: Any) -> Shape:
+    is_parsed = isinstance(values, ParsedColumn)
+    return merge_shapes([values.shape]) if is_parsed else infer_shape(name, values)
+
+
 def _shapes_and_arrays(node: Operator, chunk: Chunk) -> dict[str, tuple[Shape, Any]]:
     def describe(name: str, values: Any) -> tuple[Shape, Any]:
         if isinstance(values, ParsedColumn):  # Its text must travel too, so it has no array yet.
-            return merge_shapes([values.shape]), None
+            return _find_shape(name, values), None
         return (shape_and_vectors if node.stacks_vectors(name) else shape_and_array)(name, values)
 
     return {name: describe(name, values) for name, values in chunk.columns.items()}

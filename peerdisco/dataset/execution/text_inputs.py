@@ -129,7 +129,7 @@ def _find_obstacle_in_options(options: Mapping[str, Any]) -> str:
 def _find_obstacle_in_plan(plan: PhysicalPlan, name: str) -> str:
     consumers = find_consumers(plan.root)
     read = next(node for node in walk(plan.root) if node.name == name)
-    if isinstance(read.step, Read) and read.step.draws:
+    if isinstance(read.step, Read) and any(draw.numbers for draw in read.step.draws):
         return "a sample depends on line numbers"
     if read in find_limited_reads(plan):
         return "a limit may stop reading early"

@@ -65,6 +65,8 @@ def test_arrow_reads_what_python_reads(tmp_path_factory, files, single_task):
     rows = read(f"{folder}/*.jsonl")
     expected = collect(rows, uses_arrow=False, single_task=single_task)
     assert collect(rows, uses_arrow=True, single_task=single_task) == expected
+    if isinstance(expected, tuple):  # This is how `schema` finds the types.
+        assert collect(rows.sample(0), uses_arrow=True)[0] == expected[0]
 
 
 @pytest.mark.parametrize("pair", ['"x": -0', f'"x": {2**53 + 1}', r'"s": "\udc00"', '"x": 1e999'])
