@@ -201,13 +201,16 @@ class DatasetActions:
         Returns:
             A `Rows` object with at most `count` rows.
         """
+        return self._head(count, Run(self._peer, options))
+
+    def _head(self, count: int, run: Run) -> Rows:
         count = check_integer("count", count, 0)
         check_sort_lasts(self._node, "take", Window)
         warn_if_random_step_repeats(self._table)
         root = add_step(Limit(max(count, 1)), self._node)  # One row is needed to infer the columns.
         if not root.is_typed:
             root = add_schema_step(root, self._table.schema)
-        return compute_head(Run(self._peer, options), root, count)
+        return compute_head(run, root, count)
 
     def show(self, count: int = 10, **options: Any) -> None:
         """Print the first `count` rows as a table, reading as few files as possible.
@@ -227,7 +230,7 @@ class DatasetActions:
         count = check_integer("count", count, 0)
         # Another row would tell whether there are more, but might cost a paid call.
         is_free = not any(node.limits for node in walk(self._node))
-        rows = self.head(count + is_free, **options)
+        rows = self._head(count + is_free, Run(self._peer, options, is_shown=True))
         print(rows._preview(count, may_continue=not is_free))
 
     def to_pandas(self, **options: Any) -> pd.DataFrame:

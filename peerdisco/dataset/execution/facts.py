@@ -21,8 +21,9 @@ from peerdisco.dataset.execution.planning import Choices, Draft, derive_choices
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.partitions import Partition
-from peerdisco.dataset.plan.python_steps import Function
-from peerdisco.dataset.plan.sql_steps import BY_PLACE
+from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Settle, Tabulate
+from peerdisco.dataset.plan.reshaping import Drop, Rename
+from peerdisco.dataset.plan.sql_steps import BY_PLACE, Arrange, Project
 from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco.host.hardware.file_view import own_file_view
 from peerdisco.messages import JobSpec
@@ -31,6 +32,7 @@ from peerdisco_common.urls import FILE_VERSION
 
 NEUTRAL_OPTIONS = {"partitions": "auto", "single_task": True}
 """Any other option or value, apart from `owner`, asks for something that only a node provides."""
+_ROW_BY_ROW = (Read, Tabulate, Settle, Project, Rename, Drop, Arrange, Limit)
 _ASKING = "ask what the cluster offers to a query"
 
 
@@ -63,6 +65,7 @@ class QueryFacts:
         resumed: The job that the action resumes.
         output: The job's output options, if the rows are written to a target.
         is_reused: Whether the user will run further queries on the result.
+        is_shown: Whether the action only prints its rows, so that the user never sees its job.
     """
 
     query: Node
@@ -72,6 +75,7 @@ class QueryFacts:
     resumed: JobSpec | None
     output: Mapping[str, Any]
     is_reused: bool
+    is_shown: bool = False
 
     @property
     def is_inline(self) -> bool:
@@ -131,17 +135,28 @@ class QueryFacts:
         """Whether a request would start the embedded node."""
         return not self.is_inline and would_start_node(self.peer)
 
-    @cached_property
-    def need_for_node(self) -> str:
-        """Why the action cannot do without a node, whatever its query is, or ""."""
+    @property
+    def need_of_action(self) -> str:
+        """Why the action cannot run in this process, whatever its query is, or ""."""
         if self.is_stored:
             return "its result is stored"
         for name, value in self.options.items():
             if name != "owner" and (name, value) not in NEUTRAL_OPTIONS.items():
                 return f"the option {name} needs a node"
-        if LOCAL_JOBS.is_full:
-            return "this process has run too many queries"
-        return "" if self.lacks_cluster else "there is a cluster"
+        return "this process has run too many queries" if LOCAL_JOBS.is_full else ""
+
+    @cached_property
+    def need_for_node(self) -> str:
+        return self.need_of_action or ("" if self.lacks_cluster else "there is a cluster")
+
+    @property
+    def is_preview(self) -> bool:
+        """Whether the action prints the first rows of a source, and needs no other rows."""
+        if not self.is_shown or self.need_of_action or not self.is_repeatable:
+            return False
+        steps = [node.step for node in walk(self.query)]
+        is_sampled = any(isinstance(step, Read) and step.draws for step in steps)
+        return not is_sampled and all(isinstance(step, _ROW_BY_ROW) for step in steps)
 
     @cached_property
     def choices(self) -> Choices:

@@ -122,6 +122,10 @@ LIMIT = Rule("a limit may stop reading early", lambda case: bool(case.draft.limi
 UNTYPED = Rule("its types are inferred file by file", lambda case: not case.draft.can_combine_files)
 PARTS = Rule("it stores one part for each input", lambda case: case.draft.stores_part_per_input)
 REMOTE = Rule("it reads data from other machines", lambda case: not case.draft.is_local)
+NO_PREVIEW = Rule(
+    "it is not `show` without options and outside a run, or it filters or combines rows",
+    lambda case: not case.facts.is_preview,
+)
 COPIES = Rule(
     "it writes to a tag or a folder, belongs to a run, or has `cache` or `max_failed_inputs`",
     lambda case: case.facts.needs_copies or not case.facts.is_repeatable,
@@ -173,8 +177,9 @@ EXTRA_SLOT = Way(
     column_bytes_max=128 * MIB,
     other_bytes_max=128 * MIB,
 )
+PREVIEW = Way("as a preview in this process", (NO_PREVIEW, GROWTH, REMOTE))
 IN_PLACE = Way("without an upload", (FUNCTION, COPIES, FAR, SKIPS))
-PLACES = (IN_PROCESS, EXTRA_SLOT, IN_PLACE)
+PLACES = (IN_PROCESS, PREVIEW, EXTRA_SLOT, IN_PLACE)
 """How any kind of plan may run, apart from ordinary slots and uploaded files."""
 
 
@@ -214,7 +219,8 @@ def choose(facts: QueryFacts, failed: Mapping[Way, str]) -> Choice:
 
     way = next(way for way in PLANS if admits(way, drafts.get(way, facts.stages)))
     draft = drafts.get(way, facts.stages)
-    admits(IN_PROCESS, draft)
+    if not admits(IN_PROCESS, draft) and IN_PROCESS not in failed and admits(PREVIEW, draft):
+        del obstacles[IN_PROCESS]
     admits(IN_PLACE, draft)
     if way in (SMALL_APPEND, SINGLE_TASK):  # Their limits are stricter than the extra slot's.
         return Choice(way, as_single_task(draft.lowered), obstacles)

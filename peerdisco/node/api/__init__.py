@@ -142,7 +142,6 @@ class Api:
             former_address=former_address,
             usable=scheduler.ports.members,
         )
-
         self.cluster = add(cluster)
         self.metrics = add(MetricsApi(cluster, usage, lambda: self.schedules.list()))
         self.settings = add(settings)

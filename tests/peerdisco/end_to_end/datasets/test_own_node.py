@@ -121,3 +121,13 @@ def test_an_error_has_the_line_number_of_the_whole_file(capfd):
     with pytest.raises((JobError, BadQuery), match=f"a.jsonl, line {ROWS + 1}"):
         total(read("a.jsonl"))
     assert "byte ranges" not in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["a.parquet", "a.csv", "a.jsonl"])
+def test_show_needs_no_upload_even_to_another_machine(name, monkeypatch, capsys):
+    monkeypatch.setattr(facts, "own_file_view", lambda: "another machine")
+    rows = write(name)
+    assert not is_in_place(rows.filter("n > 5").show)
+    monkeypatch.setattr(Cluster, "submit", lambda *_: pytest.fail("a job was submitted"))
+    rows.select(double="2 * n").show(2)
+    assert capsys.readouterr().out.split()[:3] == ["double", "0", "2"]
