@@ -1,4 +1,4 @@
-"""Compares datasets with DuckDB, Sail, Dask and Spark, on TPC-H, TPC-DS and everyday workloads.
+"""Compares datasets with DuckDB, Sail, Dask and Spark, on TPC-H, TPC-DS and other queries.
 
     make bench NAME=datasets                                  all parts but `growth`, about an hour
     make bench NAME=datasets ARGS="--size 0.1 --rounds 1"     a quick run
@@ -54,9 +54,6 @@ part with its figures. "A / B" is the cost of A divided by the cost of B.
                                         the same calls with peerdisco.map, in wall time.
     words      words_x_job              A word count as a dataset / as a job with a combiner.
     spill      spill_worker_mb          The peak memory of a worker in query 18 with memory="1G".
-    csv        csv_x_duckdb             peerdisco / DuckDB for a filter and a group-by over 1 GB
-                                        of orders in CSV, without schema=.
-    jsonl      jsonl_x_duckdb           The same ratio for 1 GB of JSON Lines.
     window     window_x_duckdb          peerdisco / DuckDB for the top 3, and for a running total,
                                         of each of a million keys in 30 million rows. The larger
                                         ratio is reported.
@@ -90,7 +87,7 @@ from datasets_parts.daily import compute_expected_checks, make_daily
 from datasets_parts.data import TIMED, generate
 from datasets_parts.events import WINDOWS, make_events
 from datasets_parts.one_month import compute_expected_month
-from datasets_parts.orders import make_orders, make_three_orders
+from datasets_parts.orders import make_three_orders
 from datasets_parts.queries import WORST_ORDER
 from datasets_parts.slow_rows import measure_slow_rows
 from datasets_parts.small_files import (
@@ -124,7 +121,7 @@ TINY_TIMES = 5
 KEYS = ("tpch_equal", "tpch_x_peer", "tpch_x_duckdb", "tpch_x_duckdb_unhinted")
 KEYS += ("tpch_x_dask_unhinted", "tpch_x_sail", "tpch22_x_sail")
 KEYS += ("worst_order_x_best", "tiny_query_x_job", "tiny_query_requests")
-KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb", "window_x_duckdb")
+KEYS += ("words_x_job", "spill_worker_mb", "window_x_duckdb")
 KEYS += ("upsert_x_rewrite", "upsert_random_x_rewrite", "pruned_join_x_filter")
 KEYS += ("tpch_sql_equal", "tpcds_sql_equal", "tpcds_x_sail", "tpcds_worst_x_sail")
 KEYS += ("tpcds_compared", "tpch_growth", "cold_query_cpu_s")
@@ -265,16 +262,6 @@ def measure_spill(options: Any) -> Figures:
     return {"spill_worker_mb": round(usage.peak_mb["worker"])}
 
 
-def measure_csv(options: Any) -> Figures:
-    """Time a query over a CSV file whose column types are inferred."""
-    return _measure_orders(options, "csv")
-
-
-def measure_jsonl(options: Any) -> Figures:
-    """Time a query over a JSON Lines file whose column types are inferred."""
-    return _measure_orders(options, "jsonl")
-
-
 def measure_windows(options: Any) -> Figures:
     """Time a ranking and a running total over many small window partitions."""
     folder = _prepare_input(options, "events", make_events)
@@ -309,14 +296,6 @@ def measure_pruning(options: Any) -> Figures:
             ours.do(work)
         by_join, by_filter = _measure_medians(ours, works, options.rounds, "cpu_s")
     return {"pruned_join_x_filter": round(by_join / by_filter, 2)}
-
-
-def _measure_orders(options: Any, form: str) -> Figures:
-    folder = _prepare_input(options, "orders", make_orders)
-    runs = compare(
-        PACKAGE, folder, {form: ""}, (REFERENCE, OURS), rounds=options.rounds, limit_s=options.limit
-    )
-    return {f"{form}_x_duckdb": compute_ratio(runs, form, [REFERENCE])}
 
 
 def _open_system(name: str, folder: Path, options: Any) -> closing[System]:
@@ -397,8 +376,6 @@ def main() -> None:
         "cold": measure_cold_start,
         "words": measure_word_count,
         "spill": measure_spill,
-        "csv": measure_csv,
-        "jsonl": measure_jsonl,
         "window": measure_windows,
         "upsert": measure_upsert,
         "slow": measure_slow_rows,

@@ -116,7 +116,7 @@ def test_datasets_are_measured():
     # With less, DuckDB may take under one tick of the CPU clock.
     options = "--queries q3 --peers= --size 0.04 --rounds 1"
     keys = "tpch_equal tpch_x_duckdb tpch_x_duckdb_unhinted words_x_job spill_worker_mb"
-    keys += " csv_x_duckdb jsonl_x_duckdb window_x_duckdb tiny_query_x_job upsert_x_rewrite"
+    keys += " window_x_duckdb tiny_query_x_job upsert_x_rewrite"
     keys += " small_files_x_few tiny_query_requests slow_rows_x_map pruned_join_x_filter"
     test_a_benchmark_measures("datasets", options, keys.split())
 

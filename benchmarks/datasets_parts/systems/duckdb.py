@@ -13,7 +13,6 @@ from common_parts.clusters import PROCESSORS
 from common_parts.session import Work
 from datasets_parts.data import cells, count_and_flatten
 from datasets_parts.events import CHECKS, WINDOWS
-from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.statements import STATEMENTS
 from datasets_parts.suites import break_ties, read_saved_queries
 
@@ -30,11 +29,6 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             text = break_ties(text, len(database.sql(text).columns))
         return count_and_flatten(database.execute(text).fetchall())
 
-    def orders(form: str) -> list[Any]:
-        columns = ", ".join([*KEYS, *AGGREGATES.values()])
-        source = f"'{path_of(data, form)}'"
-        return answer(f"from {source} select {columns} where {CONDITION} group by all order by all")
-
     def window(text: str, condition: str) -> list[Any]:
         subquery = f"from '{data}/events-*.parquet' select *, {text} as result qualify {condition}"
         return answer(f"from ({subquery}) select {', '.join(CHECKS.values())}")
@@ -46,6 +40,5 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         yield {
             **{name: partial(whole_query, text) for name, text in read_saved_queries(data).items()},
             **{name: partial(answer, text) for name, text in STATEMENTS.items()},
-            **{form: partial(orders, form) for form in ROW_BYTES},
             **{name: partial(window, *texts) for name, texts in WINDOWS.items()},
         }

@@ -19,7 +19,6 @@ from datasets_parts.daily import build_daily_works
 from datasets_parts.data import cells
 from datasets_parts.events import CHECKS, WINDOWS
 from datasets_parts.one_month import build_calendar_works
-from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.queries import QUERIES, WORST_ORDER, Database
 from datasets_parts.round_trips import count_round_trips
 from datasets_parts.small_files import build_small_file_works
@@ -54,10 +53,6 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         job = Job("words", peer=peers).run(input=["raw://to be or to do"], map=map, reduce=reduce)
         return cells(sorted(job.result()))
 
-    def orders(form: str) -> list[Any]:
-        kept = read(f"file://{path_of(data, form)}", peer=peers).filter(CONDITION)
-        return cells(sorted(kept.group_by(*KEYS).agg(**AGGREGATES).collect().rows()))
-
     def window(text: str, condition: str) -> list[Any]:
         urls = [path.as_uri() for path in sorted(data.glob("events-*.parquet"))]
         rows = read(urls, peer=peers).with_columns(result=text).filter(condition)
@@ -80,7 +75,6 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             **build_small_file_works(peers),
             **{name: partial(query, name, True) for name in QUERIES},
             **{f"{name}_unhinted": partial(query, name, False) for name in QUERIES},
-            **{form: partial(orders, form) for form in ROW_BYTES},
             **{f"{name}_worst": partial(worst, name) for name in WORST_ORDER},
             **{name: partial(window, *texts) for name, texts in WINDOWS.items()},
             **build_daily_works(data, peers),
