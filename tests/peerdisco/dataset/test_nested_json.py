@@ -76,6 +76,23 @@ def test_values_that_arrow_would_change_go_to_python(tmp_path, pair):
     assert collect(rows, uses_arrow=True) == collect(rows, uses_arrow=False)
 
 
+@pytest.mark.parametrize(
+    "values",
+    [
+        ["[null, 1]", "[null, null, 2]", "[]", "[null]"],
+        ['[{"n": 1}]', "[{}]", "[]", "null", '[{"n": null}]', "[null]"],
+        ['[{"no": null, "n": 1}, {"n": 2}]', "[]", "[null, {}]"],
+        ['[{"l": [], "s": "1"}]', '[{"l": []}]', '[{"l": ["1"], "s": "1"}]'],
+        ['{"null": ["x"]}', '{"null": [null]}', "{}"],
+        ["[[null], [], null, [1.5]]", "[[]]", "[[2]]"],
+    ],
+)
+def test_nulls_and_empty_values_keep_their_places(tmp_path, values):
+    (tmp_path / "a.jsonl").write_text("".join(f'{{"a": {value}}}\n' for value in values * 11))
+    rows = read(tmp_path / "a.jsonl")
+    assert collect(rows, uses_arrow=True) == collect(rows, uses_arrow=False)
+
+
 def test_a_late_value_makes_the_column_json_with_its_original_numbers_and_keys(tmp_path):
     lines = ['{"a": {"x": 0.5, "y": 1}}'] * 20 + ['{"a": {"x": 1}}'] * 20 + ['{"a": "text"}']
     (tmp_path / "a.jsonl").write_text("\n".join(lines))
