@@ -20,7 +20,7 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.functions.streams import task_input_stream, task_output_stream
 from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.job_options import BYTES
-from peerdisco.util import call_reader, optional_params
+from peerdisco.util import optional_params
 from peerdisco.worker.loading import BadFunctions, WorkerOptions
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.returned import check_has_run
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 Reader = Callable[..., Any]
+Call = tuple[Reader, tuple[Any, ...]]
+"""An input stream, and the arguments that it takes after the file's name."""
 
 
 def reader_of(
@@ -45,8 +47,12 @@ def reader_of(
     if len(own) == 1 and (own[0] is reader or is_whole):
         return own[0]
 
+    calls: list[Call] = []  # A task's params never change, and a signature costs more than a file.
+
     def read(file: Any, size: int, url: str, params: Any) -> Iterable[Any]:
-        result = apply_streams(own, file, size, url, params)
+        if not calls:
+            calls.extend(list(_prepare_calls(own, params)))
+        result = _apply_calls(calls, file, size, url)
         raw = encoding == BYTES
         # Disco's streams may return objects that have `read`, but yield entries of their own.
         is_file = (
@@ -61,8 +67,17 @@ def apply_streams(
     streams: Iterable[Reader | None], file: Any, size: int, url: str, params: Any
 ) -> Any:
     """Apply input streams to a file in turn, and return the last one's entries or file."""
-    for stream in filter(None, streams):
-        result: Any = call_reader(resolve_per_process(stream), file, size, url, params)
+    return _apply_calls(_prepare_calls(streams, params), file, size, url)
+
+
+def _prepare_calls(streams: Iterable[Reader | None], params: Any) -> Iterator[Call]:
+    for stream in map(resolve_per_process, filter(None, streams)):
+        yield stream, optional_params(stream, params)
+
+
+def _apply_calls(calls: Iterable[Call], file: Any, size: int, url: str) -> Any:
+    for stream, arguments in calls:
+        result = stream(file, size, url, *arguments)
         if isinstance(result, tuple):
             file, size, url = result if len(result) == 3 else (result[0], size, result[1])
         else:

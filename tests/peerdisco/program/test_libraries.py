@@ -214,6 +214,11 @@ def test_other_code_beside_a_table_prevents_sharing_preloaded_libraries(site):
         assert Libraries(("numpy",), are_shared=False) == preloaded(site.parent, **functions)
 
 
+def test_a_job_that_uses_pillow_shares_preloaded_libraries(tmp_path):
+    numpy, image = pytest.importorskip("numpy"), pytest.importorskip("PIL.Image")
+    assert preloaded(tmp_path, map=lambda line, _: numpy.asarray(image.open(line))).are_shared
+
+
 @pytest.mark.ci
 def test_duckdb_is_preloaded_and_shared_between_jobs(tmp_path):
     duckdb = pytest.importorskip("duckdb")
