@@ -147,9 +147,9 @@ async def read_body(request: web.Request, limit: int) -> bytes:
     return bytes(body)
 
 
-async def read_items(request: web.Request, limit: int = JSON_BYTES_MAX) -> bytes:
+async def read_items(request: web.Request, limit: int | None = None) -> bytes:
     """Read a JSON body without decoding it. Raises TooLarge if it is too long or too complex."""
-    return check_json_size(await read_body(request, limit))
+    return check_json_size(await read_body(request, limit or JSON_BYTES_MAX))
 
 
 def check_json_size(body: bytes) -> bytes:
@@ -174,8 +174,8 @@ async def offload(size: int, function: Callable[..., T], *arguments: object) -> 
     return await asyncio.get_running_loop().run_in_executor(None, function, *arguments)
 
 
-async def read_json(request: web.Request, kind: type[T], limit: int = JSON_BYTES_MAX) -> T:
-    """Read a JSON body of up to `limit` bytes, and decode it as `kind`.
+async def read_json(request: web.Request, kind: type[T], limit: int | None = None) -> T:
+    """Read a JSON body and decode it as `kind`. `limit` replaces JSON_BYTES_MAX.
 
     Raises BadRequest, which names the invalid field.
     """
