@@ -131,11 +131,11 @@ def plans() -> str:
         limits = (getattr(way, name) if way.column_bytes_max else 0 for way in shown)
         return [text.format(limit >> shift) if limit else "" for limit in limits]
 
-    sizes = list_limits("column_bytes_max", "{:,} MiB", 20)
+    sizes = list_limits("column_bytes_max", "{:,} MB", 20)
     sizes[shown.index(ways.STATEMENT)] += " [for each thread](#sizes)"
     rows = [
         ("Decoded Parquet columns", *sizes),
-        ("Inputs in other formats", *list_limits("other_bytes_max", "{:,} MiB", 20)),
+        ("Inputs in other formats", *list_limits("other_bytes_max", "{:,} MB", 20)),
         ("Files of one source", *list_limits("files_max", "{:,}")),
         ("Rows that any join may return", *list_limits("joined_rows_max", "{:,}")),
         ("**Ruled out if**", *[""] * len(shown)),

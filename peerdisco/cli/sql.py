@@ -17,6 +17,7 @@ from peerdisco.cli.job import given_options, job_flags
 from peerdisco.cli.lazy import CommandError
 from peerdisco.cli.output import Printer, draw_fitted, peer_command, warnings_printed
 from peerdisco.client.errors import BadInput, PeerdiscoError, as_bad_input
+from peerdisco.client.names import DefaultName
 from peerdisco.dataflow.writing.cells import as_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
@@ -124,7 +125,7 @@ class _SqlCommand(click.Command):
     help="A column that identifies a row in an upsert. Can be repeated.",
 )
 @click.option("--explain", is_flag=True, help="Print the query's plan instead of running it.")
-@click.option("-n", "--name", default="sql", help="Prefix of the job's name.")
+@click.option("-n", "--name", help="Prefix of the job's name.  [default: sql]")
 @job_flags(_JOB_OPTIONS)
 @peer_command
 def sql_command(
@@ -150,7 +151,7 @@ def sql_command(
     """
     writing = {name: settings[name] for name in ("mode", "partition_by", "key") if settings[name]}
     _check_output(form, target, writing, as_json=output.json)
-    options = given_options(settings) | {"name": settings["name"]}
+    options = given_options(settings) | {"name": settings["name"] or DefaultName("sql")}
     file_format: Any = "jsonl" if form == "json" else form
     text = _read_query(text, file)
     with warnings_printed(), _advice_for_shell():

@@ -17,6 +17,12 @@ from peerdisco_common import urls
 _PREFIX = re.compile(r"[A-Za-z0-9_\-]{1,100}")
 
 
+class DefaultName(str):
+    """The prefix of a job's name, which a command has chosen because the user gave none."""
+
+    __slots__ = ()
+
+
 def unique_job_name(prefix: str) -> str:
     """Return `<prefix>@<hex>:<hex>:<hex>`: the time, as in Disco, and a random suffix.
 

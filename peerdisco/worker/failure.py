@@ -351,7 +351,7 @@ def last_line(error: BaseException) -> str:
     The names of peerdisco's internal exceptions mean nothing to users, and are left out.
     """
     kind = type(error)
-    is_plain = kind.__module__ in ("builtins", "__main__")
+    is_plain = kind.__module__ in ("builtins", "__main__", *_PUBLIC_ERRORS)
     name = kind.__qualname__ if is_plain else f"{kind.__module__}.{kind.__qualname__}"
     try:
         lines = str(error).strip().splitlines()

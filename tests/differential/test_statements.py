@@ -282,7 +282,7 @@ def test_an_error_is_the_same_in_both_plans(tmp_path, text):
 
 
 def test_a_small_query_in_the_own_process_is_one_statement(tmp_path, monkeypatch):
-    monkeypatch.setattr("peerdisco.dataset.execution.facts.QueryFacts.need_for_node", "")
+    monkeypatch.setattr("peerdisco.dataset.execution.facts.QueryFacts.lacks_cluster", True)
     monkeypatch.setattr("peerdisco.dataset.execution.planning.SINGLE_TASK_DEFAULT", True)
     text = "select t.s, sum(u.d) from t join u using (a) group by 1 order by 1"
     dataset = query(text, **small_tables(tmp_path, 1))

@@ -10,7 +10,7 @@ pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
 
 from peerdisco import query, read, sql  # noqa: E402 - after the skips
-from peerdisco.dataset.plan.wide_aggregates import CALLS_MIN  # noqa: E402
+from peerdisco.dataset.plan.wide_aggregates import DISTINCT_COUNTS_MIN  # noqa: E402
 from peerdisco.dataset.sql.engine import REWRITTEN_DISTINCTS_MAX, Engine  # noqa: E402
 from peerdisco.dataset.sql.expressions import CACHED_MAX  # noqa: E402
 from tests.differential.two_plans import OPTIONS, by_stages, collect  # noqa: E402
@@ -25,7 +25,7 @@ VALUES = (
     [date(2020, 1, 1), date(2020, 1, 2), None],
     [True, False],
 )
-COLUMNS = [f"c{n}" for n in range(CALLS_MIN)]
+COLUMNS = [f"c{n}" for n in range(DISTINCT_COUNTS_MIN)]
 COUNTS = {f"n{name}": f"count(distinct {name})" for name in COLUMNS}
 FILTERS = ("count(*)", "sum(id)", "avg(id)", "min(c2)", "count(distinct c0)", "sum(2)", "count(c1)")
 RESULTS = {
@@ -36,7 +36,9 @@ RESULTS = {
     "sum of aliases": {**COUNTS, "total": "sum(id) + nc1"},
     "conditions": {name: f"{call} filter (id % 3 = 1)" for name, call in COUNTS.items()},
     "lists": {**COUNTS, "lists": "count(distinct [c0])"},
-    "filters": {f"f{n}": f"{FILTERS[n % 7]} filter (c0 < {n % 4})" for n in range(CALLS_MIN)},
+    "filters": {
+        f"f{n}": f"{FILTERS[n % 7]} filter (c0 < {n % 4})" for n in range(DISTINCT_COUNTS_MIN)
+    },
 }
 
 
@@ -86,7 +88,7 @@ def test_many_aggregates_return_the_rows_of_duckdb(path, name, key, condition, s
         rows = [tuple(row.values()) for row in result.to_pylist()]
         assert sorted(rows, key=repr) == sorted(expected, key=repr)
     slow_calls = max(text.count("(DISTINCT ") + text.count(" FILTER (") for text in statements)
-    assert (slow_calls < CALLS_MIN / 2) == (name not in ("sum of aliases", "lists"))
+    assert (slow_calls < DISTINCT_COUNTS_MIN / 2) == (name not in ("sum of aliases", "lists"))
 
 
 def test_a_plan_of_many_distinct_counts_hides_parameters(path):

@@ -166,7 +166,7 @@ class QueryFacts:
     def room(self) -> Room:
         if self.is_inline:
             return Room()
-        if not self.need_for_node:  # Asking would start the node, which a small query avoids.
+        if self.lacks_cluster:  # Asking would start the node, which may not be needed.
             return Room(slots=allowed_cores(), shares_files=True)
         if not Steps.current.may_read(_ASKING):
             return self._ask_cluster()

@@ -17,10 +17,11 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.text_splitting import TextSplitter, find_cluster_obstacle
 from peerdisco.dataflow.reader_kinds import splits_of
 from peerdisco.dataset.plan.dividing import Divide
+from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.python_steps import Function, Read, Tabulate
 from peerdisco.dataset.plan.shortcuts import find_limited_reads
-from peerdisco.dataset.plan.sql_steps import SqlStep
+from peerdisco.dataset.plan.sql_steps import Filter, SqlStep
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.dataset.plan.stateful import find_unsplittable_nodes
 from peerdisco.spec import amounts
@@ -40,8 +41,11 @@ def list_texts_in_place(plan: PhysicalPlan, options: Mapping[str, Any]) -> list[
     """Return the text inputs that have enough tasks even if no upload divides them into chunks."""
     if plan.is_single_task:
         return list(plan.reads)
-    limited = find_limited_reads(plan)
-    names = (node.name for node in walk(plan.root) if node in limited)
+    # A filter may make the only task of a large file read all of it.
+    nodes = walk(plan.root)
+    drops_rows = any(isinstance(node.step, Filter | Join) for node in nodes)
+    limited = () if drops_rows else find_limited_reads(plan)
+    names = (node.name for node in nodes if node in limited)
     return [*names, *find_text_inputs(plan, options)]
 
 

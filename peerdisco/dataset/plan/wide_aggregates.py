@@ -38,10 +38,12 @@ from peerdisco.dataset.sql.expressions import (
 from peerdisco.dataset.tables.schemas import HIDDEN
 from peerdisco.errors import BadQuery
 
-CALLS_MIN = 32
-"""The number of distinct counts, or of `FILTER` clauses, from which an aggregation is rewritten.
+FILTERS_MIN = 32
+DISTINCT_COUNTS_MIN = 64
+"""The numbers of calls from which an aggregation is rewritten.
 
-With twice as many distinct counts, eight threads would exceed DuckDB's default memory limit.
+One count takes about twice as long for each value. But with this many separate counts, eight
+threads would exceed DuckDB's default memory limit.
 """
 
 _PLACE, _VALUE, _COUNT, _COUNTS = (
@@ -60,11 +62,12 @@ def rewrite_wide_aggregates(root: Node) -> Node:
         step = node.step
         if type(step) is not Aggregate or any(result.is_random for result in step.expressions):
             return node
-        if _count_words(step, " FILTER (") >= CALLS_MIN:
+        if _count_words(step, " FILTER (") >= FILTERS_MIN:
             results = {name: _replace_filters(result) for name, result in step.results.items()}
             step = replace(step, results=results)
             node = replace(node, step=step)
-        if _count_words(step, "count(DISTINCT ") < CALLS_MIN or is_fixed or node.schema is None:
+        is_wide = _count_words(step, "count(DISTINCT ") >= DISTINCT_COUNTS_MIN
+        if not is_wide or is_fixed or node.schema is None:
             return node
         with suppress(BadQuery):  # A result may refer to another one that is computed elsewhere.
             narrow = _stack_distinct_counts(step, inputs[0])
@@ -121,7 +124,7 @@ def _stack_distinct_counts(step: Aggregate, rows: Node) -> Node | None:
         else:  # Other aggregates could change their type on the way to a later step.
             others[name] = result
             results[name] = column(name)
-    if len(places) < CALLS_MIN or rows.schema is None:
+    if len(places) < DISTINCT_COUNTS_MIN or rows.schema is None:
         return None
     kinds = find_types(planning_engine(), rows.schema, list(places))
     if not all(re.fullmatch(EXACT_TYPES, kind) for kind in kinds):
@@ -153,7 +156,7 @@ def _list_counts(keys: tuple[str, ...], values: Sequence[str], rows: Node) -> No
     key = "if(({0}) IS NULL, NULL, create_sort_key({0}, 'ASC NULLS LAST', '', 'ASC NULLS LAST'))"
     cells = {
         **{name: column(name) for name in keys},
-        _PLACE: _parse(f"unnest(range({len(values)}))", f"1 to {len(values)}"),
+        _PLACE: _parse(f"unnest({list(range(len(values)))})", f"1 to {len(values)}"),
         _VALUE: _parse(f"unnest([{', '.join(map(key.format, values))}])", "each counted value"),
     }
     count = _parse(f"count(DISTINCT {quoted(_VALUE)})", "count(distinct value)")

@@ -80,14 +80,16 @@ class _Tree:
             self.operators[inputs[0]] = replace(read, time_us=read.time_us + time_us)
             return inputs[0]
         rows = operator.get("intermediate_rows", 0)
+        if kind == "UNION":  # Its inputs pass their rows on directly, so DuckDB counts none.
+            rows = sum(self.operators[index].rows for index in inputs)
         if not (source and kind == "TABLE_SCAN"):
             return self._append(_describe(kind, details), inputs, rows, time_us)
-        filters = _describe_scan_filters(details, source)
-        if not filters or rows >= source.rows:
+        if rows >= source.rows:
             return self._append(f"read {source.name}", inputs, rows, time_us)
         # DuckDB counts the rows of a scan after the filters that it has moved into the scan.
         scan = self._append(f"read {source.name}", inputs, source.rows, time_us)
-        return self._append(filters, [scan], rows, 0)
+        filters = _describe_scan_filters(details, source)
+        return self._append(filters or "skip the rows that are not needed", [scan], rows, 0)
 
     def _append(self, text: str, inputs: Sequence[int], rows: int, time_us: int) -> int:
         text = text[:TEXT_CHARACTERS_MAX].encode(errors="backslashreplace").decode()

@@ -84,6 +84,13 @@ def test_each_way_has_its_own_limit(numbers, monkeypatch):
     assert describe() == (STAGES, False)
 
 
+def test_many_distinct_counts_of_a_small_table_stay_a_small_query(numbers):
+    counts = numbers.agg(**{f"x{k}": f"count(distinct n % {k + 1})" for k in range(201)})
+    choice = choose(counts, lacks_cluster=True)
+    assert (choice.way, choice.allows(IN_PROCESS)) == (SINGLE_TASK, True)
+    assert list(counts.collect(runner="inline").rows()) == [tuple(range(1, 202))]
+
+
 def test_a_limit_after_an_aggregate_does_not_make_a_query_small(numbers, monkeypatch):
     monkeypatch.setattr(EXTRA_SLOT, "column_bytes_max", 1000)
     assert not choose(numbers.group_by("n").count().limit(3)).allows(EXTRA_SLOT)

@@ -83,6 +83,7 @@ def test_a_job_that_cannot_be_repeated_reads_copies(monkeypatch):
 def test_a_large_file_without_ranges_is_uploaded_in_chunks():
     Path("a.txt").write_text("é\n" * 100_000, "utf-16")
     assert not is_in_place(read("a.txt").count)
+    assert not is_in_place(write("a.csv").filter("n < 0").take, 1)
 
 
 @pytest.mark.parametrize("name", ["a.parquet", "a.csv", "a.jsonl"])

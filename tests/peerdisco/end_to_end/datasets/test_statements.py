@@ -172,11 +172,13 @@ def test_the_page_shows_the_rows_of_a_scan_before_and_after_its_filters(numbers,
     joined = list_steps(numbers.join(from_items(pa.table({"k": [1, 2]}), peer=cluster), "k"))
     early = ("early filter of a later join or sort on k", ROWS // 2)
     assert joined[joined.index(whole) + 1] == early
+    assert ("union", ROWS + 5) in list_steps(numbers.union(numbers.filter("n < 5")))
 
 
 INTERRUPTED = {
     "collect": ("slow.collect()", True),
     "stages": ("slow.collect(single_task=False)", True),
+    "command": ("sys.argv[1:] = 'sql', f'select {SLOW} from {url!r}'; main()", True),
     "name": ("slow.collect(name='kept')", False),
     "cache": ("slow.collect(cache=True)", False),
     "function": ("slow.map(dict).collect()", False),
@@ -190,9 +192,12 @@ INTERRUPTED = {
 def test_ctrl_c_kills_only_a_job_whose_result_nobody_can_use(case, url, node, cluster):
     action, is_killed = INTERRUPTED[case]
     program = f"""if True:
-        import signal, peerdisco
+        import os, signal, sys, peerdisco
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        slow = peerdisco.read({url!r}, peer={node.http!r}).group_by().agg(x={SLOW!r})
+        from peerdisco.cli import main
+        url, peer, SLOW = {url!r}, {node.http!r}, {SLOW!r}
+        os.environ["PEERDISCO"] = peer
+        slow = peerdisco.read(url, peer=peer).group_by().agg(x=SLOW)
         {action}"""
     with Popen([sys.executable, "-c", program], stderr=PIPE, text=True) as process:
         try:
@@ -202,7 +207,7 @@ def test_ctrl_c_kills_only_a_job_whose_result_nobody_can_use(case, url, node, cl
             _, errors = process.communicate()
         finally:
             process.kill()
-    assert "KeyboardInterrupt" in errors
+    assert process.returncode in (-signal.SIGINT, 128 + signal.SIGINT), errors
     assert ("continues" if is_killed else "was killed") not in errors
     assert job.status().state.is_final == is_killed
 
