@@ -489,12 +489,16 @@ class Job(Future):
         return state
 
     @contextmanager
-    def _noting_interrupts(self) -> Iterator[None]:
-        """Kill the job after a KeyboardInterrupt in the `with` block, or say how to stop it."""
+    def _noting_interrupts(self, *, is_new: bool = False) -> Iterator[None]:
+        """Kill the job after a KeyboardInterrupt in the `with` block, or say how to stop it.
+
+        With `is_new`, the block submits the job, and an earlier interrupt needs neither.
+        """
         try:
             yield
         except KeyboardInterrupt as interrupt:
-            if self._inline_job is None:
+            is_left = self._is_submitted_here and not hasattr(interrupt, "__notes__")
+            if self._inline_job is None and (is_left or not is_new):
                 advice = how_to_stop(self.name, is_embedded=self._job_host.ends_with_us)
                 if self._is_disposable and try_to_kill(self.cluster, self.name):
                     advice = f"The job {self.name} was killed"

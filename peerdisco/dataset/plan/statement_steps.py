@@ -35,6 +35,7 @@ from peerdisco.dataset.plan.sql_steps import (
     Window,
     output_columns,
 )
+from peerdisco.dataset.plan.wide_aggregates import DISTINCT_COUNTS_MIN, has_many_distinct_counts
 from peerdisco.dataset.plan.windows import Numbering
 from peerdisco.dataset.sql.engine import planning_engine, quoted
 from peerdisco.dataset.sql.expressions import (
@@ -133,6 +134,8 @@ def _describe_unlisted_sql(node: Node, step: SqlStep) -> str:
         unnests_list = any(term.unnests for term in step.expressions) and not _is_rollup(node)
     if unnests_list:
         return f"the step '{step}' unnests a list"
+    if has_many_distinct_counts(step):
+        return f"it has {DISTINCT_COUNTS_MIN} or more distinct counts"
     conditions = [step.where] if isinstance(step, Join) and step.where else []
     if any(term.is_random for term in (*step.expressions, *conditions)):
         return f"the step '{step}' uses random values"

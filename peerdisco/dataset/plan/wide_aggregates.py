@@ -20,7 +20,7 @@ from dataclasses import replace
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan
 from peerdisco.dataset.plan.python_steps import Union
-from peerdisco.dataset.plan.sql_steps import Aggregate, Project
+from peerdisco.dataset.plan.sql_steps import Aggregate, Project, Step
 from peerdisco.dataset.plan.staged_aggregates import EXACT_TYPES, describe_call, find_types
 from peerdisco.dataset.plan.stateful import find_nodes_before_state
 from peerdisco.dataset.sql.engine import planning_engine, quoted
@@ -66,8 +66,7 @@ def rewrite_wide_aggregates(root: Node) -> Node:
             results = {name: _replace_filters(result) for name, result in step.results.items()}
             step = replace(step, results=results)
             node = replace(node, step=step)
-        is_wide = _count_words(step, "count(DISTINCT ") >= DISTINCT_COUNTS_MIN
-        if not is_wide or is_fixed or node.schema is None:
+        if not has_many_distinct_counts(step) or is_fixed or node.schema is None:
             return node
         with suppress(BadQuery):  # A result may refer to another one that is computed elsewhere.
             narrow = _stack_distinct_counts(step, inputs[0])
@@ -76,6 +75,13 @@ def rewrite_wide_aggregates(root: Node) -> Node:
         return node
 
     return rewrite_plan(root, rewrite)
+
+
+def has_many_distinct_counts(step: Step) -> bool:
+    """Return True for an aggregation whose distinct counts should become one."""
+    if not isinstance(step, Aggregate):
+        return False
+    return _count_words(step, "count(DISTINCT ") >= DISTINCT_COUNTS_MIN
 
 
 def _count_words(step: Aggregate, words: str) -> int:

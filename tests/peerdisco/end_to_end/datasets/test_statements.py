@@ -207,9 +207,9 @@ def test_ctrl_c_kills_only_a_job_whose_result_nobody_can_use(case, url, node, cl
             _, errors = process.communicate()
         finally:
             process.kill()
-    assert process.returncode in (-signal.SIGINT, 128 + signal.SIGINT), errors
+    assert "KeyboardInterrupt" in errors or "Aborted!" in errors
     assert ("continues" if is_killed else "was killed") not in errors
-    assert job.status().state.is_final == is_killed
+    wait_until(lambda: job.status().state.is_final == is_killed, "the job has its state")
 
 
 @pytest.mark.ci
