@@ -424,6 +424,9 @@ def _remove_tree(path: Path) -> None:
             if not path.exists():
                 return
             # An entry was removed meanwhile: remove the rest.
+        except OSError as error:
+            if error.errno != errno.ENOTEMPTY:  # An entry was added meanwhile, as by a disk probe.
+                raise
         else:
             return
     raise OSError(f"cannot remove {path}: its contents keep changing")

@@ -136,6 +136,21 @@ async def test_removing_what_is_not_there_is_no_error(disk):
     disk.close()
 
 
+async def test_a_tree_is_removed_although_a_file_appears_meanwhile(disk, tmp_path, monkeypatch):
+    await disk.write("spool/old", b"")
+    remove_directory = os.rmdir
+
+    def add_file_first(*arguments, **options):
+        monkeypatch.undo()
+        (tmp_path / "spool/probe").touch()
+        remove_directory(*arguments, **options)
+
+    monkeypatch.setattr(os, "rmdir", add_file_first)
+    await disk.remove_tree("spool")
+    assert not (tmp_path / "spool").exists()
+    disk.close()
+
+
 @pytest.mark.parametrize("path", ["/etc/passwd", "../out", "a/../../out", "", "a\0b"])
 async def test_a_path_that_leaves_the_directory_is_refused(disk, path):
     with pytest.raises(ValueError, match="outside the data directory"):
