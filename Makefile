@@ -7,7 +7,6 @@ SINCE ?= HEAD
 SEED ?= 17
 SEEDS ?= 100
 MINUTES ?= 10
-COVERAGE_PYTHON ?= python3.14
 
 BIN = $(VENV)/bin
 # Tests often wait for processes and timers, so there is one more worker than there are cores.
@@ -60,7 +59,7 @@ help: ## List the targets.
 	@awk -F ':.* ## ' '/^## / { print "\n" substr($$0, 4) ":" } \
 	  /^[a-z-]+:.* ## / { printf "  %-17s %s\n", $$1, $$2 }' Makefile
 	@echo
-	@echo "PYTHON=python3.13 selects the interpreter of a new .venv. JOBS=4 sets the number of cores."
+	@echo "PYTHON=python3.15 selects the interpreter of a new .venv. JOBS=4 sets the number of cores."
 	@echo "WHEELS=DIR installs from a folder of wheels, without a network."
 
 ## Longer checks
@@ -104,12 +103,7 @@ test-arm: $(DATA_STAMP) ## Test an emulated arm64 node, on Debian with Linux 6.7
 	tests/arm/install $(ARM) $(BIN)/python
 	tests/arm/emulate $(BIN)/python -m pytest -q --durations 3 tests/arm/real_emulator.py $(ARGS)
 
-coverage: ## Measure which branches each tier of tests reaches.
-	@command -v $(COVERAGE_PYTHON) >/dev/null || { \
-	  echo "make coverage needs Python 3.14 or later. Name it with COVERAGE_PYTHON=PATH."; exit 2; }
-	@$(MAKE) --no-print-directory measure-coverage VENV=.venv-coverage PYTHON=$(COVERAGE_PYTHON)
-
-measure-coverage: $(ALL_STAMPS) ## Measure the branches in .venv, if it has Python 3.14 or later.
+coverage: $(ALL_STAMPS) ## Measure which branches each tier of tests reaches.
 	$(BIN)/python -m tests.branches.report $(PYTEST_OPTIONS) $(ARGS)
 
 planted-bugs: $(QUICK_STAMP) ## Check that `make test` finds the bugs in tests/planted_bugs.toml.
@@ -186,7 +180,7 @@ $(DATA_STAMP): tests/requirements.txt $(QUICK_STAMP)
 	@$(INSTALL) || $(call skip,$<)
 
 $(AXE_STAMP): requirements.lock | $(STAMP)
-	@npm install --silent --ignore-scripts --no-save --prefix $(VENV) axe-core@4.14.1 \
+	@npm install --silent --ignore-scripts --no-save --prefix $(VENV) axe-core@4.14.2 \
 	  && touch $@ || $(call skip,axe-core with npm)
 
 $(MINIO_STAMP): requirements.lock | $(STAMP)
@@ -194,7 +188,7 @@ $(MINIO_STAMP): requirements.lock | $(STAMP)
 	  >/dev/null && touch $@ || $(call skip,MinIO with micromamba)
 
 $(AZURITE_STAMP): requirements.lock | $(STAMP)
-	@npm install --silent --ignore-scripts --no-save --prefix $(VENV)/azurite azurite@3.35.0 \
+	@npm install --silent --ignore-scripts --no-save --prefix $(VENV)/azurite azurite@3.38.0 \
 	  && touch $@ || $(call skip,Azurite with npm)
 
 # These clients have their own folder, so they cannot conflict with the other libraries.

@@ -18,8 +18,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      # .ci/run installs Debian packages as root. The tests use Debian's own Python, 3.11.
-      image: python:3.13-bookworm
+      # .ci/run installs Debian packages as root.
+      image: python:3.14-bookworm
       # Some tests create network namespaces and mount small disks.
       options: --privileged --init --shm-size 6g
     steps:
@@ -28,6 +28,9 @@ jobs:
           fetch-depth: 0 # The tests take earlier releases from the history.
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory '*'
       - run: .ci/run
       - uses: actions/upload-artifact@v6
@@ -46,7 +49,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: python -m pip install ".[data]"
       - run: python "$env:GITHUB_WORKSPACE/tests/windows/steps.py" offline_inline offline_advice
         working-directory: ${{ runner.temp }}
@@ -60,7 +63,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: python -m pip install ".[data]"
       - name: Run a client's steps against a local node
         working-directory: ${{ runner.temp }}

@@ -32,7 +32,7 @@ jobs:
     timeout-minutes: ${{ contains(fromJSON('["deployments", "cloud"]'), matrix.part) && 180 || 60 }}
     container:
       # See ci.yml for the reasons.
-      image: python:3.13-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init --shm-size 6g
     steps:
       - uses: actions/checkout@v6
@@ -40,6 +40,9 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory '*'
       - run: make release-check
         env:

@@ -2,7 +2,7 @@
 #
 # The image contains aioudp, which is GPL-3.0-or-later: whoever distributes it must do so under the
 # terms of the GPL. `--build-arg UDP=asyncio` leaves aioudp out.
-ARG PYTHON=3.13
+ARG PYTHON=3.14
 
 # This stage has a compiler, for peerdisco's C module.
 FROM python:${PYTHON} AS build

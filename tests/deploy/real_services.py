@@ -33,7 +33,7 @@ base() {
 base "$FULL" "python:$PYTHON"
 base "$SLIM" "python:$PYTHON-slim"
 b bud --pull-never --isolation chroot --format docker --build-arg "WITH=tiny==1.0" --tag node \\
-    --ignorefile "$SOURCE/deploy/docker/Dockerfile.dockerignore" \\
+    --build-arg "PYTHON=$PYTHON" --ignorefile "$SOURCE/deploy/docker/Dockerfile.dockerignore" \\
     --file "$SOURCE/deploy/docker/Dockerfile" "$SOURCE" >&2
 b run --isolation chroot "$(b from --pull-never node)" -- bash -euc "$INSIDE"
 """
