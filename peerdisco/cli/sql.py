@@ -151,7 +151,9 @@ def sql_command(
     """
     writing = {name: settings[name] for name in ("mode", "partition_by", "key") if settings[name]}
     _check_output(form, target, writing, as_json=output.json)
-    options = given_options(settings) | {"name": settings["name"] or DefaultName("sql")}
+    options: dict[str, Any] = given_options(settings) | {
+        "name": settings["name"] or DefaultName("sql")
+    }
     file_format: Any = "jsonl" if form == "json" else form
     text = _read_query(text, file)
     with warnings_printed(), _advice_for_shell():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 from peerdisco.dataset.plan.nodes import Node, walk
 
@@ -20,7 +21,8 @@ class QueryRoot(Node):
 
 def mark_query(node: Node, text: str) -> QueryRoot:
     """Return a copy of a node that remembers the text of its query."""
-    return QueryRoot(**vars(node) | {"text": text})
+    fields: dict[str, Any] = vars(node) | {"text": text}
+    return QueryRoot(**fields)
 
 
 def list_query_texts(root: Node) -> list[str]:

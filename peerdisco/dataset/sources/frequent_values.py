@@ -61,7 +61,11 @@ class FrequentValues:
 
         def inspect(content: Any, own: File) -> list[Mapping[str | None, float]]:
             limit_read_ahead(content)
-            return [_count_values(content, *place) for file, *place in groups if file is own]
+            return [
+                _count_values(content, footer, group, path)
+                for file, footer, group, path in groups
+                if file is own
+            ]
 
         files = [file for file in self._files if any(file is group[0] for group in groups)]
         inspected = inspect_files(self._cluster, files, inspect)

@@ -135,7 +135,8 @@ class StreamCombiner:
         self.fds = [fd, apply_streams(streams, fd, size, url, params)]
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self.fds[-1])
+        records: Iterable[Any] = self.fds[-1]
+        return iter(records)
 
     def add(self, key: Any, value: Any) -> None:
         """Write a key-value pair to the last stream in the chain."""

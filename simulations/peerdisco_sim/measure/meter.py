@@ -103,7 +103,7 @@ def _name(handle: asyncio.Handle) -> str:
     if not isinstance(owner, asyncio.Task):
         return getattr(callback, "__qualname__", repr(callback))
     names = []
-    waiting: Coroutine[Any, Any, Any] | None = owner.get_coro()  # type: ignore[assignment]
+    waiting: Coroutine[Any, Any, Any] | None = owner.get_coro()
     while (name := getattr(waiting, "__qualname__", None)) is not None:
         names.append(name)
         waiting = getattr(waiting, "cr_await", None)

@@ -86,7 +86,7 @@ def _counting() -> Iterator[Counter[str]]:
             folders.add((files, path))
         return len(folders) - known
 
-    kinds: dict[str, list[tuple[type, str, Callable[..., int]]]] = {
+    kinds: dict[str, list[tuple[type, str, Any]]] = {
         "messages": [(Calls, "call", _two), (Peers, "_post", _two), (Links, "send", _one)],
         "own_calls": [(OwnCalls, "call", _one)],
         "raft_entries": [(Group, "propose", _one)],

@@ -23,7 +23,8 @@ def _leave_out(argument: str) -> None:
     original = Tags.replace
 
     async def replace(self: Tags, *given: Any, **named: Any) -> Any:
-        return await original(self, *given, **(named | {argument: None}))
+        named[argument] = None
+        return await original(self, *given, **named)
 
     put(Tags, "replace", replace)
 

@@ -18,7 +18,7 @@ from peerdisco_sim.world import filesystem
 from peerdisco_sim.world.filesystem import FileSystem, Inode, check_path
 
 if TYPE_CHECKING:
-    from collections.abc import Buffer  # type: ignore[attr-defined]  # since 3.12; for types only
+    from collections.abc import Buffer  # since 3.12; for types only
 
     from peerdisco_sim.world.disk import SimDisk
 

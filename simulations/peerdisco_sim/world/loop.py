@@ -15,7 +15,7 @@ import math
 import socket
 import ssl as ssl_module
 from asyncio import base_events, sslproto
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from peerdisco_sim.network import addresses
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _EXECUTOR_S_MIN = 50e-6
 _EXECUTOR_S_MAX = 500e-6
-
-AnyCoroutine = Generator[Any, None, T] | Coroutine[Any, Any, T]
 
 
 class NodeLoop(base_events.BaseEventLoop):
@@ -117,7 +115,7 @@ class NodeLoop(base_events.BaseEventLoop):
 
     def create_task(  # type: ignore[override]  # newer versions pass more keywords
         self,
-        coro: AnyCoroutine[T],
+        coro: Coroutine[Any, Any, T],
         *,
         name: str | None = None,
         context: contextvars.Context | None = None,
@@ -373,7 +371,7 @@ class SimTask(asyncio.Task[T]):
 
     def __init__(
         self,
-        coroutine: AnyCoroutine[T],
+        coroutine: Coroutine[Any, Any, T],
         *,
         order: int,
         loop: asyncio.AbstractEventLoop,
