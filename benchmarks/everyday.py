@@ -12,6 +12,9 @@ daemons and their workers. The last line of output is a JSON object with ratios 
     tables_worst_x_duckdb   The worst of those tasks that cost DuckDB at least 0.2 s.
     frame_x_duckdb          The group-by over a data frame.
     tables_x_polars         The geometric mean, relative to Polars.
+    column_function_x_pandas
+                            A Python function for one of a CSV file's 20 columns, over
+                            `pandas.read_csv` and `Series.map`. A second key has `_parquet`.
     files_job_x_loop        A grouped job over small files on three daemons, over a plain loop.
     files_push_x_cp         A push of those files to three daemons, over `cp -r`.
 
@@ -69,6 +72,8 @@ def compute_ratios(tasks: Mapping[str, Costs]) -> dict[str, float]:
             figures[f"tables_worst_x_{rival}"] = max(long)
         if "frame" in cpu:
             figures[f"frame_x_{rival}"] = cpu["frame"]
+    for name in sorted(name for name in tasks if name.startswith("column_function")):
+        figures[f"{name}_x_pandas"] = tasks[name]["ours"].cpu_s / tasks[name]["limit"].cpu_s
     return figures
 
 

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from peerdisco.client.runs.run import run_program as run_program
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
+    from peerdisco.dataset.column_calls import call as call
     from peerdisco.dataset.creating import from_items as from_items
     from peerdisco.dataset.creating import read as read
     from peerdisco.dataset.creating import read_sql as read_sql
@@ -116,6 +117,7 @@ _NOT_STARRED = [
     "query",
     "from_items",
     "sql",
+    "call",
     "Dataset",
     "Lookup",
     "BadQuery",
@@ -138,6 +140,7 @@ _HOMES = {
     "secret": "peerdisco.dataset.databases.address",
     "query": "peerdisco.dataset.query.api",
     "sql": "peerdisco.dataset.sql.expressions",
+    "call": "peerdisco.dataset.column_calls",
     "BadQuery": "peerdisco.errors",
     "Backups": "peerdisco.client.backup.backups",
     "Remembered": "peerdisco.client.remembered",
@@ -158,6 +161,7 @@ _HINTS = (
     (("read_", "scan_"), ': use read("sales.csv"), which chooses the format from the name'),
     (("from_", "DataFrame"), ": use from_items(data), which takes rows, columns or a data frame"),
     (("col", "lit"), ': name columns in SQL, as in ds.filter("amount > 1")'),
+    (("udf", "pandas_udf"), ': use ds.with_columns(y=peerdisco.call(function, "x"))'),
     (("concat",), ": use first.union(second)"),
     (("execute",), ': use query("select * from t", t=ds)'),
 )

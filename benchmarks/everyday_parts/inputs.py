@@ -50,12 +50,16 @@ def write_inputs(folder: Path, rows: int) -> None:
     sensors = ", ".join(
         f"hash(trip, {n}) % 5000{' / 8' * (n % 2)} as s{n}" for n in range(WIDE_COLUMNS)
     )
+    readings = ", ".join(f"hash(trip, {n}) % 5000 / 8 as s{n}" for n in range(14))
+    twenty = f"select trip, rider, zone, bike, minutes, km, {readings} from trips limit {rows // 2}"
     files = {
         "trips.csv": ("from trips", ""),
         "trips.csv.gz": ("from trips", ""),
         "quoted.csv": (_QUOTED, "(force_quote *)"),
         "european.csv": (_EUROPEAN, "(delimiter ';')"),
         "wide.csv": (f"select zone, {sensors} from trips limit {rows // 8}", ""),
+        "twenty.csv": (twenty, ""),
+        "twenty.parquet": (twenty, ""),
         "trips.jsonl": (f"from trips limit {rows // 2}", "(format json)"),
         "nested.jsonl": (f"{_NESTED} limit {rows // 3}", "(format json)"),
         "nested.parquet": (_NESTED, ""),

@@ -20,7 +20,7 @@ from common_parts.clusters import PROCESSORS
 from polars import col
 from pyarrow import parquet
 
-from peerdisco import Dataset, from_items, query, read
+from peerdisco import Dataset, call, from_items, query, read
 
 OUT = Path("out")
 SHOWN_ROWS = 10
@@ -124,6 +124,22 @@ def _showing(path: str) -> Task:
 def _converting(path: str) -> Task:
     return Task(
         lambda: _save(read(path)), lambda: _copy(f"from {path!r}"), lambda: _sink(_scan(path))
+    )
+
+
+def _find_series(bike: str) -> str:
+    return bike.strip().lower()[:3]
+
+
+def _calling(path: str, read_frame: Callable[[str], pd.DataFrame]) -> Task:
+    def in_pandas() -> pd.DataFrame:
+        frame = read_frame(path)
+        return frame.assign(series=frame["bike"].map(_find_series))
+
+    return Task(
+        lambda: read(path).with_columns(series=call(_find_series, "bike")).to_pandas(),
+        None,
+        limit=in_pandas,
     )
 
 
@@ -308,6 +324,8 @@ _OTHER_TASKS = {
         lambda: _group_polars(pl.from_pandas(load_frame()).lazy()),
         prepare=load_frame,
     ),
+    "column_function": _calling("twenty.csv", pd.read_csv),
+    "column_function_parquet": _calling("twenty.parquet", pd.read_parquet),
     "excel": Task(
         lambda: _group(read("trips.xlsx")),
         None,

@@ -270,7 +270,7 @@ def datasets() -> Blocks:
         "# Dataset methods",
         "See the [guide](../datasets.md) and the [rules](datasets.md).",
     )
-    for name in ("read", "read_sql", "secret", "from_items", "query", "sql"):
+    for name in ("read", "read_sql", "secret", "from_items", "query", "sql", "call"):
         yield from _definition("##", name, getattr(peerdisco, name))
     for kind in (Dataset, Groups, Rows, peerdisco.BadQuery):
         yield from (f"## {kind.__name__}", _markdown(_doc(kind)))

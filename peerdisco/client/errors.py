@@ -150,6 +150,10 @@ class BadInput(PeerdiscoError):
     exit_code = 2
 
 
+class NoFiles(BadInput):
+    """A folder is empty, or no file matches a pattern."""
+
+
 class BadJob(PeerdiscoError):
     """The job's functions or options are invalid. Nothing was submitted."""
 

@@ -38,6 +38,7 @@ from peerdisco.dataset.sql.expressions import (
     Sql,
 )
 from peerdisco.dataset.terms import Terms
+from peerdisco.dataset.writes.file_loads import is_load
 from peerdisco.dataset.writes.request import DEFAULT_MODE, build_request
 from peerdisco.dataset.writes.writing import write
 from peerdisco.spec.writing.write_target import WriteTarget
@@ -154,6 +155,7 @@ class DatasetActions:
         """
         warn_if_random_step_repeats(self._table)
         target = build_target(table, connection, mode, key)
+        is_load(self._table, str(target), mode)
         return write_to_database(self._table, self._peer, target, options)
 
     def collect(self, **options: Any) -> Rows:

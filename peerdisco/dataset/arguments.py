@@ -41,6 +41,7 @@ _OTHER_JOINS = {
 }
 _CONSTANTS = (Number, bytes, dt.date, dt.time, dt.timedelta)
 
+RESOURCES = ("cpus", "gpus", "memory", "labels")
 PARALLEL_OPTIONS = ("parallel", "task_rows", "call_timeout")
 CALL_TIMEOUT_S_MAX = 1_000_000
 
@@ -73,9 +74,12 @@ def constants_to_sql(results: Mapping[str, Any]) -> dict[str, str | Sql]:
     """
     expressions = {}
     for name, definition in results.items():
-        if callable(definition):
+        if any(
+            callable(getattr(part, "function", part)) for part in flatten_arguments([definition])
+        ):
             raise TypeError(
-                f"{name}= takes SQL, such as 'price * 2'; to use a Python function, call map"
+                f"{name}= takes SQL, such as 'price * 2'. For a Python function, use "
+                f'with_columns({name}=peerdisco.call(function, "price"))'
             )
         value = definition.item() if isinstance(definition, np.number | np.bool_) else definition
         is_constant = value is None or isinstance(value, _CONSTANTS)

@@ -16,11 +16,12 @@ from peerdisco.dataset.arguments import (
 from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.reading import database_source
 from peerdisco.dataset.dataset import ITEM_TASKS, Dataset, dataset_from_source
+from peerdisco.dataset.new_files import select_new_files
 from peerdisco.dataset.sources.declared import Columns, types_of
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.items import items_source
 from peerdisco.dataset.sources.options import collect_options, with_read_hints
-from peerdisco.dataset.sources.reading import build_source, remembered_source
+from peerdisco.dataset.sources.reading import build_source, list_plain_inputs, remembered_source
 from peerdisco.dataset.sources.source import Source
 from peerdisco.errors import BadQuery
 
@@ -50,6 +51,8 @@ def read(
     filename: bool | str = False,
     decompress: bool | None = None,
     version: int | None = None,
+    not_in: str | None = None,
+    replace_changed: bool = False,
     peer: Peer = None,
 ) -> Dataset:
     r"""Create a dataset from files.
@@ -91,6 +94,11 @@ def read(
         decompress: For the format `files`, pass False to receive the exact bytes of each file. By
             default, compressed files and zip archives with one text member are unpacked.
         version: The version of a Delta table, or of a tag as listed by `peerdisco ddfs history`.
+        not_in: A table such as `tag://orders`. Only the files that it does not have yet are read,
+            and the columns `source_file` and `source_version` are added. Append the rows to that
+            table to load each file once.
+        replace_changed: With `not_in`, whether a loaded file that has changed is read again, so
+            that the append replaces its rows. By default, such a file is an error.
         peer: The cluster to use. See `connect`.
 
     Returns:
@@ -117,24 +125,34 @@ def read(
         sheet=sheet,
         decompress=decompress,
     )
-    resolved = None if format or version is not None else remembered_source(source, peer)
+    if replace_changed and not_in is None:
+        raise TypeError("replace_changed needs the table whose rows it replaces: pass not_in=")
+    is_plain = not format and version is None and not_in is None
+    resolved = remembered_source(source, peer) if is_plain else None
     if resolved and filename:
         raise BadQuery(f"{resolved.name} holds remembered results, not files: leave out filename=")
 
     def resolve(inputs: Input | Iterable[Input], columns: Columns | None) -> Source:
-        files = build_source(
-            LazyCluster(peer), inputs, format, columns, encoding, options, version, peer=peer
-        )
-        return with_filename(files, filename) if filename else files
+        def inspect(chosen: Input | Iterable[Input]) -> Source:
+            files = build_source(
+                LazyCluster(peer), chosen, format, columns, encoding, options, version, peer=peer
+            )
+            return with_filename(files, filename) if filename else files
+
+        return selection.build_source(LazyCluster(peer), inspect) if selection else inspect(inputs)
 
     def with_strings(original: Source, names: Sequence[str]) -> Source:
         columns = {**dict.fromkeys(names, str), **types_of(schema or {})}
-        if not original.anchor.has_moved:
+        if selection or not original.anchor.has_moved:
             return resolve(source, columns)
         files = original.with_fixed_files(LazyCluster(peer)).inputs
         return replace(resolve(files, columns), name=original.name)
 
     source = list(source) if isinstance(source, Iterator) else source
+    selection = None
+    if not_in is not None:
+        inputs = list_plain_inputs(LazyCluster(peer), source, format, version)
+        selection = select_new_files(inputs, not_in, peer, replaces_changed=replace_changed)
     resolved = resolved or resolve(source, schema)
     if resolved.is_from_csv:
         resolved = replace(resolved, with_strings=partial(with_strings, resolved))

@@ -33,6 +33,7 @@ from peerdisco.dataset.api_hints import (
 )
 from peerdisco.dataset.arguments import (
     PARALLEL_OPTIONS,
+    RESOURCES,
     Format,
     Names,
     Result,
@@ -58,7 +59,9 @@ from peerdisco.dataset.building import (
     has_known_schema,
     warn_if_random_step_repeats,
 )
+from peerdisco.dataset.column_calls import ColumnCall, plan_columns
 from peerdisco.dataset.execution.running import Run, pin_listings
+from peerdisco.dataset.execution.skipped_files import run_on_whole_files
 from peerdisco.dataset.plan.doubts import inherit_doubts
 from peerdisco.dataset.plan.nodes import Node, is_from_csv, walk
 from peerdisco.dataset.plan.order import break_ties, plan_limit
@@ -114,7 +117,6 @@ from peerdisco.spec.calls.call_options import CALL_OPTIONS
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
 
-RESOURCES = ("cpus", "gpus", "memory", "labels")
 ITEM_TASKS = 8
 
 _IN_SQL = 'columns are named in SQL, as in select("a") or filter("a > 1")'
@@ -216,12 +218,12 @@ class Dataset(DatasetActions):
         )
 
     @with_keyword_hint('total="price * amount"')
-    def with_columns(self, /, **columns: Result) -> Dataset:
+    def with_columns(self, /, **columns: Result | ColumnCall) -> Dataset:
         """Add or replace columns, keeping all other columns.
 
         Args:
-            columns: New columns, each defined by a SQL expression or a constant. A new column
-                replaces an existing column of the same name.
+            columns: New columns, each defined by a SQL expression, a constant, or a Python
+                function in `call`. A new column replaces an existing column of the same name.
 
         Returns:
             A dataset with the existing and the new columns.
@@ -232,10 +234,7 @@ class Dataset(DatasetActions):
             [{'price': 4, 'cents': 400}]
         """
         check_column_names("with_columns", *columns)
-        node = plan_projection(
-            check_depth(self._table), self._resolve_results(columns), keeps_others=True
-        )
-        return Dataset(node, self._peer)
+        return Dataset(plan_columns(self._table, columns), self._peer)
 
     def rename(self, olds: Mapping[str, str] | None = None, /, **names: str) -> Dataset:
         """Rename columns, with either `rename(new="old")` or `rename({"old": "new"})`.
@@ -695,8 +694,10 @@ class Dataset(DatasetActions):
         warn_if_random_step_repeats(self._table)
         run = Run(self._peer, options)
         query, listings = pin_listings(self._table, run.cluster, None)
+        result, loads = run_on_whole_files(query, partial(run.result, is_reused=True), None)
         source = replace(
-            run.result(query, is_reused=True).source(),
+            result.source(),
+            loads=loads,
             listings=[listing.tracking_own_writes() for listing in note_filters(query, listings)],
             is_from_csv=is_from_csv(query),
             may_hide_totals=may_compute_values(query),

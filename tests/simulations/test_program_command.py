@@ -159,3 +159,26 @@ def test_an_interrupted_command_leaves_no_process(tmp_path, scratch, number):
     assert running
     assert 128 + number == command.returncode
     assert {} == find_marked(mark)
+
+
+@pytest.mark.timeout(1200)
+def test_the_recipe_that_loads_each_file_once_survives_every_fault(tmp_path):
+    guide = (Path(__file__).parents[2] / "docs/schedules.md").read_text()
+    recipe = guide.partition("## Load each file once")[2].split("```")[1].removeprefix("python")
+    Path("in").mkdir()
+    for number in range(10):
+        Path(f"in/{number}.csv").write_text(f"shop,amount\nnorth,{number + 1}\n")
+    Path("in/bad.csv").write_text("shop,amount\nnorth,3\nsouth,many\n")
+    Path("setup.py").write_text(
+        "import peerdisco\n"
+        "early = peerdisco.read('in/[0-4].csv', schema={'amount': float}, not_in='tag://sales')\n"
+        "early.write('tag://sales', mode='append')\n"
+    )
+    Path("check.py").write_text(
+        "import peerdisco\n"
+        "amounts = peerdisco.read('tag://sales').select(value='amount').collect()\n"
+        "assert sorted(amounts) == list(range(1, 11))\n"
+    )
+    options = ("--setup", "setup.py", "--check", "check.py", "--nights", "2")
+    report = simulate(recipe, "load.py", *options, "--", f"{tmp_path.as_uri()}/in/*.csv")
+    assert report["verdict"] == "same", report

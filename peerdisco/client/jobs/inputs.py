@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
+from peerdisco.client.errors import BadInput, NoFiles, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
 from peerdisco.client.jobs.output import check_ended, is_external, only_committed, written_table
 from peerdisco.client.jobs.remote_files import remote_files
-from peerdisco.client.jobs.shared_files import match_shared, shared_url
+from peerdisco.client.jobs.shared_files import is_in_folder, match_shared, shared_url
 from peerdisco.client.local_files.in_place import may_grow
 from peerdisco.client.local_files.uploader import Blobs, Uploader
 from peerdisco.client.results import Replicas
@@ -426,7 +426,7 @@ def _resolve_input(
         return _find_tag(cluster, entry, protected)
     if matches := glob(entry, recursive=True):
         return _matched_files(matches, in_table)
-    raise BadInput(
+    raise (NoFiles if is_in_folder(entry) else BadInput)(
         f"input {entry!r} not found: neither a file on this machine "
         f"({Path(entry).absolute()}) nor a tag of the cluster. For a file that exists on "
         "every node, use file:///path."

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from glob import has_magic
 
-from peerdisco.client.errors import BadInput
+from peerdisco.client.errors import BadInput, NoFiles
 from peerdisco.client.storage.folders import table_files
 from peerdisco.spec.writing.written_output import WRITES
 from peerdisco.stores.urls import locate
@@ -48,7 +48,7 @@ def _expand_pattern(pattern: str, in_table: Callable[[str], object]) -> list[str
         elif not path.endswith(("**", "**/*")):  # these also match all that is in the folder
             urls += _list_table(url, in_table)
     if not urls:
-        raise BadInput(f"no file matches {pattern}")
+        raise NoFiles(f"no file matches {pattern}")
     return urls
 
 

@@ -11,7 +11,7 @@ import os
 import re
 from urllib.parse import unquote
 
-from peerdisco.client.errors import BadInput
+from peerdisco.client.errors import BadInput, NoFiles
 from peerdisco_common.urls import FILE, file_path, file_url
 
 _QUOTED_WILDCARD = re.compile("%5B|%3F", re.IGNORECASE)
@@ -37,12 +37,18 @@ def match_shared(url: str) -> list[str]:
     pattern = shared_path(_QUOTED_WILDCARD.sub(lambda found: f"[{unquote(found[0])}]", url))
     matches = glob.glob(pattern, recursive=True)
     if not matches and ("*" in url or url.endswith("/")):
-        raise BadInput(
+        raise (NoFiles if is_in_folder(pattern) else BadInput)(
             f"no file matches {url} on this machine, which lists {FILE} folders and patterns. If "
             "only the nodes have the files, pass the URL of each file, or start the program on "
             "the cluster with `peerdisco run`"
         )
     return matches
+
+
+def is_in_folder(pattern: str) -> bool:
+    """Return True for a pattern whose folder, up to the first wildcard, exists."""
+    start, *rest = re.split(r"[*?[]", pattern, maxsplit=1)
+    return bool(rest) and os.path.isdir(os.path.dirname(start) or ".")
 
 
 def shared_url(path: str | os.PathLike[str]) -> str:

@@ -153,12 +153,15 @@ def request_rerun_for_types(program: Program) -> bool:
     return False
 
 
-def infer_table_types(node: Operator, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+def infer_table_types(
+    node: Operator, tables: Iterable[pa.Table], known: Iterable[pa.Schema] = ()
+) -> Iterator[pa.Table]:
     """Pass tables through, and publish their combined schema for later stages.
 
-    Raises BadQuery if the tables have incompatible types.
+    `known` has the columns that exist even without rows. Raises BadQuery if the tables have
+    incompatible types.
     """
-    seen: list[pa.Schema] = []
+    seen = list(known)
     for table in filter(len, tables):  # The types of an empty table are unreliable.
         if table.schema not in seen:
             seen = [unify_results([*seen, table.schema])]

@@ -14,7 +14,14 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan
-from peerdisco.dataset.plan.python_steps import Limit, Read, RowFunction, Tabulate, Union
+from peerdisco.dataset.plan.python_steps import (
+    ColumnFunction,
+    Limit,
+    Read,
+    RowFunction,
+    Tabulate,
+    Union,
+)
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import Project, Sort
@@ -77,6 +84,6 @@ def _estimate_rows(node: Node, cluster: Cluster) -> float:
             return sum(parts) if all(parts) else 0
         case RowFunction(method="map") | Tabulate() | Project() | Rename() | Drop() | Sort():
             return rows(node.inputs[0])
-        case Repartition():
+        case Repartition() | ColumnFunction():
             return rows(node.inputs[0])
     return 0

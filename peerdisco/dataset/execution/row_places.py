@@ -19,7 +19,7 @@ from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.programs import Operator
-from peerdisco.dataset.plan.python_steps import BatchFunction, Read, RowFunction
+from peerdisco.dataset.plan.python_steps import BatchFunction, ColumnFunction, Read, RowFunction
 from peerdisco.dataset.tables.rows import iter_rows
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task
@@ -34,7 +34,7 @@ class RowPlaces:
         row: The index of the current row within the source's current table, or among all rows that
             have arrived for a parallel step.
         is_parallel: Whether the task runs a parallel step, or sends rows to one.
-        reading_ahead: The filters that pass on whole tables instead of single rows.
+        reading_ahead: The functions that pass on whole tables instead of single rows.
     """
 
     def __init__(
@@ -105,7 +105,10 @@ class RowPlaces:
         """Return the source or the division whose current row an operator is processing."""
         if isinstance(node.step, BatchFunction) and isinstance(node.inputs[0].step, Divide):
             return node.inputs[0]
-        while isinstance(node.step, RowFunction) and self._readers[node.inputs[0]] == 1:
+        while (
+            isinstance(node.step, RowFunction | ColumnFunction)
+            and self._readers[node.inputs[0]] == 1
+        ):
             node = node.inputs[0]
             if node in self.reading_ahead:
                 return None

@@ -93,7 +93,7 @@ class Process:
             node.number
             if node.number in described
             else (
-                node.step.method if isinstance(node.step, Function) else node.step,
+                node.step.trait if isinstance(node.step, Function) else node.step,
                 node.wanted,
                 [child.number for child in node.inputs],
             )

@@ -102,19 +102,25 @@ class Watch:
     def call_with_row(self, row: Any) -> Any:
         """Call a row function."""
         self._rows += 1
-        result = self._call(row, self._rows - 1, 1, _summarize(row))
+        result = self._call([row], self._rows - 1, 1, _summarize(row))
         is_lazy = self._step.method == "flat_map" and isinstance(result, Iterator)
         return self._finish(result, is_lazy=is_lazy)
+
+    def call_with_values(self, values: dict[str, Any]) -> Any:
+        """Call a column function with the values of its input columns."""
+        self._rows += 1
+        result = self._call(values.values(), self._rows - 1, 1, _summarize(values))
+        return self._finish(result, is_lazy=False)
 
     def call_with_batch(self, argument: Any, batch: pa.Table, first: int) -> Any:
         """Call a batch function. `first` is the index of the batch's first row."""
         self._places.begin_batch(self._node, first)
         values = _summarize(_get_first_values(batch)) if self._step.parallel else ""
-        result = self._call(argument, first, len(batch), values)
+        result = self._call([argument], first, len(batch), values)
         is_lazy = isinstance(result, Iterator) and not hasattr(result, "__arrow_c_stream__")
         return self._finish(result, is_lazy=is_lazy)
 
-    def _call(self, argument: Any, first: int, rows: int, values: str) -> Any:
+    def _call(self, arguments: Iterable[Any], first: int, rows: int, values: str) -> Any:
         if self._function is None:  # No row is to blame for a model that fails or is slow to load.
             self._function = resolve_per_process(self._step.function)
         place = self._places.of_input(self._node)
@@ -128,7 +134,7 @@ class Watch:
         described = self._describe(first, rows, text)
         if self._marks.crashes:
             self._check_crashes(first, rows, described)
-        return self._run(self._function, argument)
+        return self._run(self._function, *arguments)
 
     def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         is_first = self._identity not in self._warm_steps

@@ -27,7 +27,7 @@ from peerdisco.dataset.plan.hints import (
 )
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, walk
-from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
+from peerdisco.dataset.plan.python_steps import ColumnFunction, Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     Aggregate,
@@ -132,6 +132,8 @@ def bind(node: Node, engine: Engine, schema_of: SchemaOf) -> Binding | None:
     schemas = list(map(schema_of, node.inputs))
     if None in schemas:
         return None
+    if isinstance(step, ColumnFunction):
+        return Binding(narrow_schema(step.extend(schemas[0], step.type), node.wanted))
     if not isinstance(step, SqlStep):
         return Binding(unify_schemas(narrow_schema(schema, node.wanted) for schema in schemas))
     inputs = tuple(

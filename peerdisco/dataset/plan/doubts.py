@@ -15,7 +15,7 @@ from peerdisco.dataset.plan.origins import (
     find_python_steps,
     list_ordered_columns,
 )
-from peerdisco.dataset.plan.python_steps import Function
+from peerdisco.dataset.plan.python_steps import ColumnFunction, Function
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Project
 from peerdisco.dataset.sources.doubts import Doubt, describe_text_order
@@ -105,6 +105,8 @@ def _list_computed_columns(node: Node, side: int, every: Collection[str]) -> Ite
     if isinstance(step, Join) and step.where:
         names = step.where.columns
         return [*step.reads(side), *names, *(name.removesuffix(step.suffix) for name in names)]
+    if isinstance(step, ColumnFunction):
+        return step.columns
     compares_rows = isinstance(step, Distinct) and step.keys == EVERY
     if isinstance(step, Function) or compares_rows or step.reads(side) == EVERY:
         return every

@@ -14,12 +14,20 @@ from weakref import WeakKeyDictionary
 import pyarrow as pa
 
 from peerdisco.dataset.plan.exchanges import Exchange
-from peerdisco.dataset.plan.python_steps import Function, Limit, Read, RowFunction, Tabulate
+from peerdisco.dataset.plan.python_steps import (
+    ColumnFunction,
+    Function,
+    Limit,
+    Read,
+    RowFunction,
+    Tabulate,
+)
 from peerdisco.dataset.plan.sql_steps import PartialAggregate, Step
 from peerdisco.dataset.tables.schemas import RequiredColumns, lowercase_names
 from peerdisco.spec.calls.call_limits import CallLimits
 
 if TYPE_CHECKING:
+    from peerdisco.dataset.sources.deliveries import Load
     from peerdisco.dataset.sources.source import Source
 
 
@@ -75,6 +83,8 @@ class Node:
             return self.inputs[0].is_typed
         if isinstance(self.step, Read):
             return self.step.schema is not None
+        if isinstance(self.step, ColumnFunction):
+            return self.step.type is not None
         return not isinstance(self.step, Function)
 
     @property
@@ -158,6 +168,12 @@ def rewrite_plan(root: Node, rewrite: Callable[[Node, tuple[Node, ...]], Node]) 
 def is_from_csv(root: Node) -> bool:
     """Return True if some of a query's types were inferred from CSV."""
     return any(node.source and node.source.is_from_csv for node in walk(root))
+
+
+def find_loads(root: Node) -> list[Load]:
+    """Return the selections of new files that a query reads."""
+    loads = (load for node in walk(root) if node.source for load in node.source.loads)
+    return list({id(load): load for load in loads}.values())
 
 
 def has_unsampled_column(*roots: Node) -> bool:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.parallel import get_parallel
-from peerdisco.dataset.plan.python_steps import Limit, RowFunction, Settle, Tabulate
+from peerdisco.dataset.plan.python_steps import Function, Limit, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
     BY_PLACE,
@@ -142,7 +142,7 @@ def push_limit_before_calls(root: Node) -> Node:
 
     def push(node: Node, count: int) -> Node:
         step = node.step
-        is_map = isinstance(step, RowFunction) and step.method == "map"
+        is_map = isinstance(step, Function) and step.method in ("map", "with_columns")
         is_plain = isinstance(step, Project) and not any(
             expression.unnests for expression in step.expressions
         )

@@ -72,7 +72,7 @@ def _trace(
             name = field.name
             if functions and field.type != pa.string() and not pa.types.is_nested(field.type):
                 continue
-        if node.source or (isinstance(step, Function) and step.method != "filter"):
+        if node.source or (isinstance(step, Function) and step.computes(name)):
             yield node, name, keys
             continue
         for child, earlier in _list_inputs(node, name):

@@ -32,6 +32,7 @@ from peerdisco.dataset.tables.schemas import (
     RequiredColumns,
     conformed,
     empty_table,
+    find_field,
     lowercase_names,
     narrow_schema,
     visible_names,
@@ -136,8 +137,60 @@ class Function(Step):
         function = getattr(self.function, "func", self.function)
         return f"{self.method} {getattr(function, '__name__', type(function).__name__)}"
 
+    @property
+    def trait(self) -> object:
+        """What must be unchanged, besides the function, for `resume` to reuse a task."""
+        return self.method
+
     def needs(self, _side: int, _wanted: RequiredColumns) -> RequiredColumns:
         return None
+
+    def computes(self, _name: str) -> bool:
+        """Return True if the function may determine the values of an output column."""
+        return self.method != "filter"
+
+
+@dataclass(frozen=True)
+class ColumnFunction(Function):
+    """A `with_columns` step that computes the column `name` from the values of `columns`.
+
+    `type` is None if the type of the new column is inferred from the results.
+    """
+
+    name: str
+    columns: tuple[str, ...]
+    type: pa.DataType | None
+
+    def __str__(self) -> str:
+        function = super().__str__().removeprefix(f"{self.method} ")
+        return f"{self.method} {self.name} = {function}({', '.join(self.columns)})"
+
+    @property
+    def trait(self) -> object:
+        return self.method, self.name, self.columns, str(self.type)
+
+    def reads(self, _side: int) -> Iterable[str]:
+        return self.columns
+
+    def needs(self, side: int, wanted: RequiredColumns) -> RequiredColumns:
+        return Step.needs(self, side, wanted)
+
+    def computes(self, name: str) -> bool:
+        return name.lower() == self.name.lower()
+
+    def find_inputs(self, schema: pa.Schema) -> list[str]:
+        """Return the input columns as `schema` spells them, or raise BadQuery if one is missing."""
+        try:
+            return [find_field(schema, name).name for name in self.columns]
+        except BadQuery as error:
+            known = ", ".join(visible_names(schema))
+            raise BadQuery(f"{self}: {error}" + (known and f". The columns are {known}")) from None
+
+    def extend(self, schema: pa.Schema, data_type: pa.DataType) -> pa.Schema:
+        """Return a schema with the new column, which takes the place of any old one."""
+        fields = {field.name.lower(): field for field in schema}
+        fields[self.name.lower()] = pa.field(self.name, data_type)
+        return pa.schema(fields.values())
 
 
 @dataclass(frozen=True)

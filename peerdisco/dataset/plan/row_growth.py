@@ -14,7 +14,7 @@ from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.partitions import Partition
-from peerdisco.dataset.plan.python_steps import Limit, Read, RowFunction, Settle, Tabulate, Union
+from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Settle, Tabulate, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
 from peerdisco.dataset.plan.sampling import DrawByColumns, Fingerprint
@@ -54,8 +54,8 @@ def never_adds_rows(step: Step) -> bool:
         return step.only_filters or (step.asof is not None)
     if isinstance(step, SqlStep):
         return isinstance(step, _SQL) and not any(term.unnests for term in step.expressions)
-    if isinstance(step, RowFunction):
-        return step.method in ("map", "filter")
+    if isinstance(step, Function):
+        return step.method in ("map", "filter", "with_columns")
     return isinstance(step, _PASSING)
 
 

@@ -5,20 +5,24 @@ The column is added after the reader, so files are split, pruned and cached as t
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 import pyarrow as pa
 
+from peerdisco.dataflow.texts.byte_ranges import without_range
+from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataset.plan.python_steps import Decode, Guess
+from peerdisco.dataset.sources.deliveries import COLUMNS
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.rows import Chunk
 from peerdisco.dataset.tables.schemas import VALUE
 from peerdisco.errors import BadQuery
 from peerdisco.functions.task import Task
 from peerdisco.spec.writing.written_output import shown
+from peerdisco_common.rest.file_names import printable_name
 from peerdisco_common.urls import has_scheme
 
 
@@ -26,15 +30,23 @@ def with_filename(source: Source, option: bool | str) -> Source:
     """Add a file name column to a source, raising BadQuery if that column already exists."""
     if not isinstance(option, bool | str):
         raise TypeError(f"filename must be True, or a name for the column; got {option!r:.100}")
-    column = option if isinstance(option, str) else "filename"
+    return with_file_column(source, option if isinstance(option, str) else "filename")
+
+
+def with_file_column(
+    source: Source, column: str, values: Mapping[str, str] | None = None
+) -> Source:
+    """Add a column that has one value for each file: its entry in `values`, or else its name."""
     field = pa.field(column, pa.string())
-    read = replace(source.read, decode=partial(_decode, source.read.decode, column))
+    decode = partial(_decode, source.read.decode, column)
+    read = replace(source.read, decode=decode if values is None else partial(decode, values=values))
     if read.guess is not None:
         read = replace(read, guess=_GuessWithFilename(read.guess, field))
     if source.schema is None:
         return replace(source, read=read)
-    _check_unused(column, source.schema.names, source.name)
-    schema = source.schema.append(field)
+    schema = source.schema if read.schema is None else read.schema
+    _check_unused(column, schema.names, source.name)
+    schema = schema.append(field)
     if read.schema is None:
         return replace(source, read=read, schema=schema)
     # The source's own schema lists the columns that its reader looks for in the files.
@@ -58,29 +70,41 @@ class _GuessWithFilename:
         return self.guess.revised(updates).append(self.field)
 
 
-def _decode(decode: Decode, column: str, entries: Iterator[Any]) -> Iterator[Any]:
-    file = ""
+def _decode(
+    decode: Decode, column: str, entries: Iterator[Any], values: Mapping[str, str] | None = None
+) -> Iterator[Any]:
+    file = value = ""
     for decoded in decode(entries):
-        file = file or _current_file()
+        if not file:
+            file = _current_file()
+            value = file if values is None else values[name_in_rows(file)]
         if isinstance(decoded, pa.Table):
             _check_unused(column, decoded.column_names, file)
             indices = pa.repeat(pa.scalar(0, pa.int32()), len(decoded))
-            yield decoded.append_column(column, pa.DictionaryArray.from_arrays(indices, [file]))
+            yield decoded.append_column(column, pa.DictionaryArray.from_arrays(indices, [value]))
         elif isinstance(decoded, Chunk):
             _check_unused(column, decoded.columns, file)
-            columns = {**decoded.columns, column: [file] * len(decoded)}
+            columns = {**decoded.columns, column: [value] * len(decoded)}
             yield Chunk(columns, len(decoded), decoded.bare)
         else:
             row = decoded if isinstance(decoded, dict) else {VALUE: decoded}
             _check_unused(column, row, file)
-            yield {**row, column: file}
+            yield {**row, column: value}
 
 
 def _current_file() -> str:
     """Return the name of the file being read, without credentials or `/./` markers."""
     assert Task.unasked is not None
     Task.unasked.asked_now.add("inputs")  # The cache must know that the rows depend on the name.
-    name = Task.unasked.file_name()
+    return _without_marks(Task.unasked.file_name())
+
+
+def name_in_rows(input_name: str) -> str:
+    """Return the one name by which clients, tasks and job reports know a file or any part of it."""
+    return printable_name(_without_marks(origin_of(without_range(input_name))[0]))
+
+
+def _without_marks(name: str) -> str:
     if has_scheme(name):
         name = shown(name)
     return name.replace("/./", "/").removeprefix("./")
@@ -88,7 +112,9 @@ def _current_file() -> str:
 
 def _check_unused(column: str, names: Iterable[str], source: str) -> None:
     if column.lower() in map(str.lower, names):
-        raise BadQuery(
-            f"{source} already has a column {column!r}: choose another name for the column of "
-            'file names, as in read(..., filename="source_file")'
+        remedy = (
+            'choose another name for the column of file names, as in read(..., filename="file")'
         )
+        if column in COLUMNS:
+            remedy = "not_in= needs that name for a column of its own"
+        raise BadQuery(f"{source} already has a column {column!r}: {remedy}")

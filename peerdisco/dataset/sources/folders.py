@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from peerdisco.client.errors import BadInput
+from peerdisco.client.errors import BadInput, NoFiles
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.shared_files import shared_path, shared_url
 from peerdisco.client.steps.current import read_recorded
@@ -49,7 +49,7 @@ def expand_folders(inputs: Sequence[Input]) -> list[Input]:
     for entry in inputs:
         found = _list_folder(str(entry)) if is_plain_folder(entry) else [entry]
         if not found:
-            raise BadInput(f"the folder {entry} has no files")
+            raise NoFiles(f"the folder {entry} has no files")
         expanded += found
     return expanded
 

@@ -9,6 +9,7 @@ import glob
 import os
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -17,7 +18,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadInput, Refused
+from peerdisco.client.errors import BadInput, NoFiles, Refused
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataflow.remembered import remembered_rows
@@ -155,6 +156,28 @@ def build_source(
         anchor=Anchor.for_inputs(inputs),
     )
     return _with_reader(cluster, source, files, file_format, columns, dialect, peer)
+
+
+def list_plain_inputs(
+    cluster: Cluster,
+    location: Input | Iterable[Input],
+    file_format: str | None,
+    version: int | None,
+) -> list[Input]:
+    """Return the inputs of a `read` with `not_in`. Raises BadInput unless they are plain files."""
+    is_single = isinstance(location, str | Path) or _is_from_pyiceberg(location)
+    entries: Any = [location] if is_single else location
+    inputs = list(map(_expand_home, entries))
+    is_table = any(_is_from_pyiceberg(entry) or _is_delta(str(entry)) for entry in inputs)
+    if is_table or file_format == DELTA or version is not None:
+        raise BadInput(
+            "not_in= is for delivered files, and not for a table, whose rows may move to other "
+            "files. Select its new rows with a filter, or write them with mode='upsert'"
+        )
+    for folder in filter(is_plain_folder, inputs) if file_format != "files" else ():
+        with suppress(NoFiles):
+            _check_folder(with_slashes(str(folder)), list_files(cluster, [folder]))
+    return inputs
 
 
 def _is_from_pyiceberg(location: object) -> bool:

@@ -20,6 +20,7 @@ from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.anchor import Anchor
+from peerdisco.dataset.sources.deliveries import Load
 from peerdisco.dataset.sources.doubts import Doubts
 from peerdisco.dataset.sources.drift import Drift
 from peerdisco.dataset.sources.files import File, list_files, pin_files
@@ -83,6 +84,7 @@ class Source:
         may_hide_totals: Whether that query may have aggregated or changed the values that it read.
         is_interval: Whether that query has selected rows with `run_interval().contains`.
         has_chosen_tasks: Whether the user has chosen among how many tasks the items are divided.
+        loads: The files that the rows come from, if they were read with `not_in`.
         libraries: What the reader imports. A job with `packages` receives these too.
     """
 
@@ -120,6 +122,7 @@ class Source:
     has_chosen_tasks: bool = False
     sample_column: Callable[[str], Sequence[Any]] | None = None
     doubts: Doubts = field(default_factory=dict)
+    loads: Sequence[Load] = ()
 
     @property
     def anchored_inputs(self) -> Sequence[Input]:

@@ -28,6 +28,7 @@ SHARED_OPTIONS = (
 """The options that apply to every job of a merge.
 
 `max_failed_inputs` is excluded, because skipping a file during the rewrite would lose its rows.
+The cluster's default for it is overridden for the same reason.
 """
 
 _ROWS = "-rows"
@@ -63,6 +64,8 @@ class WriteJobs:
 
     def run(self, suffix: str = "") -> Run:
         options = {name: self._options.get(name) for name in SHARED_OPTIONS}
+        if not options["runner"] and self.cluster.status().facts.max_failed_inputs:
+            options["max_failed_inputs"] = 0
         return Run(self._peer, options | {"name": self.name(suffix)}, self.query_times)
 
     def compute(self, suffix: str, query: Node) -> pa.Table:

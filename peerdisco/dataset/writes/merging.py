@@ -83,7 +83,7 @@ def merge(
             warn(f"{request.target} does not exist, so no rows were removed. Check its name")
         return staged.job  # there are no rows to add or remove, and no columns to create
     order = rows.step if isinstance(rows.step, Sort) else None
-    job = _Merge(jobs, request, table, staged, order).run(read, rows)
+    job = Merge(jobs, request, table, staged, order).run(read, rows)
     jobs.discard_staged(staged)
     return job
 
@@ -116,7 +116,7 @@ def _new_schema(request: Request, layout: Layout, rows: pa.Schema) -> pa.Schema:
     return schema
 
 
-class _Merge:
+class Merge:
     """Applies an upsert or `replace_where` write to a table.
 
     The new rows are already stored in `staged`. They are merged into the table version that was
@@ -133,6 +133,7 @@ class _Merge:
         self._order = order
         self._layout, self._change = table.plan_change(request, staged.schema)
         self._schema = _new_schema(request, self._layout, staged.schema)
+        self._new_rows = len(staged.rows())
         self._replaced_rows: int | None = None
         """The number of rows that match, for the history of a tag."""
 
@@ -156,7 +157,7 @@ class _Merge:
         removed = self._check_load(match, rewritten, query) if is_load else None
         job = self._commit(match, rewritten, rows, suffix)
         if removed is not None:
-            reloading.report_load(self._request, job.name, removed, len(self._staged.rows()))
+            reloading.report_load(self._request, job.name, removed, self._new_rows)
         copied = () if match.takes_whole_parts(table) else rewritten
         if read is None and reloading.has_only_own_rows(table.parts[path] for path in copied):
             reloading.note_own_rows(job.name)
@@ -169,7 +170,7 @@ class _Merge:
         """
         request = self._request
         column = find_interval_column(request.condition)
-        has_rows = len(self._staged.rows()) > 0
+        has_rows = self._new_rows > 0
         is_load = column or has_rows or reloading.is_filtered_by_interval(query)
         if not paths:
             return 0 if is_load else None
@@ -185,7 +186,6 @@ class _Merge:
 
     def _commit(self, match: Match, rewritten: tuple[str, ...], rows: Node, suffix: str) -> Job:
         table = self._table
-        new_rows = len(self._staged.rows())
         tries = 1
         while True:
             snapshot = TableSnapshot(tuple(table.parts), (), rewritten, match.folders(table))
@@ -193,7 +193,7 @@ class _Merge:
                 self._change,
                 earlier=self._jobs.earlier,
                 snapshot=snapshot,
-                new_rows=new_rows,
+                new_rows=self._new_rows,
                 replaced_rows=self._replaced_rows,
             )
             try:

@@ -42,6 +42,7 @@ from peerdisco.dataset.writes.committing import (
     note_own_write,
 )
 from peerdisco.dataset.writes.csv_strings import keep_csv_strings
+from peerdisco.dataset.writes.file_loads import is_load, load_files
 from peerdisco.dataset.writes.merging import merge
 from peerdisco.dataset.writes.partition_loads import load_partitions
 from peerdisco.dataset.writes.request import Request
@@ -75,7 +76,8 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
             "several sheets, call to_pandas(), and use pandas.ExcelWriter"
         )
     run = Run(peer, options)
-    with classified_write(is_rewrite=is_rewrite(rows, request)):
+    adds_files = is_load(rows, request.target.location, request.mode)
+    with classified_write(is_rewrite=not adds_files and is_rewrite(rows, request)):
         if request.target.is_file:
             return _write_file(run, rows, request.target.location, request.format)
         return _write_table(run, rows, peer, request, options)
@@ -88,6 +90,8 @@ def _write_table(
     if request.mode != REPLACE and is_from_csv(rows):
         request = dataclasses.replace(request, is_from_csv=True)
         rows = keep_csv_strings(rows, Table(run.cluster, request.target))
+    if is_load(rows, request.target.location, request.mode):
+        return load_files(rows, peer, request, options)
     is_partial = request.mode in (REPLACE_WHERE, REPLACE_PARTITIONS)
     is_cleanup = is_partial and reads_only(rows, table_id(request.target.location))
     if is_cleanup:  # There is no source that could have forgotten rows.

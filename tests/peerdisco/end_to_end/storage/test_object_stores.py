@@ -259,3 +259,25 @@ def test_kill_aborts_multipart_uploads_and_purge_empties_the_folder(
     until(lambda: not place.objects(), "an empty folder")
     Job("small", cluster).run(map=lambda line, _: [(line, 1)], **options).wait()
     assert b"key,value\r\na,1\r\n".split() == place.read(place.objects()[1]).split()
+
+
+def test_each_object_is_loaded_once(place, nodes):
+    pytest.importorskip("duckdb")
+    from peerdisco import BadInput, read
+
+    peer = nodes("one").http
+
+    def load(**options):
+        new = read(f"{place.url}/in/*.csv", not_in="tag://sales", peer=peer, **options)
+        new.write("tag://sales", mode="append")
+        return sorted(read("tag://sales", peer=peer).select(value="n").collect())
+
+    place.admin.pipe_file(f"{place.url}/in/a.csv", b"n\n1\n")
+    assert load() == [1]
+    place.admin.pipe_file(f"{place.url}/in/a.csv", b"n\n1\n")
+    place.admin.pipe_file(f"{place.url}/in/b c.csv", b"n\n2\n")
+    assert load() == load() == [1, 2]
+    place.admin.pipe_file(f"{place.url}/in/a.csv", b"n\n3\n")
+    with pytest.raises(BadInput, match=r"in/a\.csv has changed"):
+        load()
+    assert load(replace_changed=True) == [2, 3]

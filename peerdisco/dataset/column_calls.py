@@ -1,0 +1,118 @@
+"""`call`, which defines a column by a Python function, and the planning of `with_columns`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from itertools import groupby
+from typing import Any
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.submitting.stages import accepts, check_resources
+from peerdisco.client.tracebacks import with_short_traceback
+from peerdisco.dataset.arguments import (
+    PARALLEL_OPTIONS,
+    RESOURCES,
+    Names,
+    Result,
+    check_column_names,
+    constants_to_sql,
+    declare_parallel,
+)
+from peerdisco.dataset.building import add_schema_step, add_step, check_depth, has_known_schema
+from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.python_steps import ColumnFunction
+from peerdisco.dataset.plan.windows import plan_projection
+from peerdisco.dataset.sources.declared import declared_schema
+from peerdisco.dataset.terms import Terms
+from peerdisco.spec.calls.call_options import CALL_OPTIONS
+from peerdisco.spec.job_options import BadOption
+from peerdisco.spec.option_checks import check_not_async
+
+
+@dataclass(frozen=True)
+class ColumnCall:
+    """A function and the names of its input columns, as returned by `call`."""
+
+    function: Callable[..., Any]
+    columns: tuple[str, ...]
+    type: Any
+    options: Mapping[str, Any]
+
+
+@with_short_traceback
+def call(
+    function: Callable[..., Any],
+    /,
+    *columns: Names,
+    type: Any = None,  # noqa: A002 - Users expect this name.
+    **resources: Any,
+) -> ColumnCall:
+    """Define a new column for `Dataset.with_columns` by a Python function of other columns.
+
+    Only the named columns are converted to Python values, so this is much faster than `map` on a
+    wide table. All other columns keep their types.
+
+    Args:
+        function: Takes one value from each of the columns, and returns the new value. A null
+            arrives as None. The function may be a `per_process` object.
+        columns: The names of the input columns, in the order of the function's arguments.
+        type: The type of the new column, as in the `schema` of `read`. By default, it is inferred
+            from the results while the query runs.
+        resources: `cpus`, `gpus`, `memory`, `labels`, `parallel`, `task_rows` and `call_timeout`,
+            as in `Dataset.map`.
+
+    Returns:
+        A definition to pass to `with_columns`.
+
+    Example:
+        >>> import peerdisco
+        >>> shops = peerdisco.from_items([{"id": 1, "city": "oslo"}])
+        >>> shops.with_columns(city=peerdisco.call(str.title, "city")).take(1)
+        [{'id': 1, 'city': 'Oslo'}]
+    """
+    names = check_column_names("call", *columns)
+    if not callable(function) or not accepts(function, names):
+        raise TypeError(
+            f"call needs a function that takes one argument for each of the columns "
+            f"{', '.join(names)}; got {function!r:.100}"
+        )
+    for name in sorted(resources.keys() - {*RESOURCES, *PARALLEL_OPTIONS}):
+        hint = ": for call limits, use map" if name in (*CALL_OPTIONS, "batch_size") else ""
+        raise TypeError(f"call has no argument {name!r}{hint}")
+    return ColumnCall(function, names, type, resources)
+
+
+def plan_columns(rows: Node, columns: Mapping[str, Result | ColumnCall]) -> Node:
+    """Return a plan that adds or replaces columns, each of which may use the earlier ones."""
+    for _, group in groupby(columns.items(), lambda pair: isinstance(pair[1], ColumnCall)):
+        expressions = {}
+        for name, definition in group:
+            if isinstance(definition, ColumnCall):
+                rows = _plan_call(rows, name, definition)
+            else:
+                expressions[name] = definition
+        if expressions:
+            results = Terms(rows).resolve_results(constants_to_sql(expressions))
+            rows = plan_projection(check_depth(rows), results, keeps_others=True)
+    return rows
+
+
+def _plan_call(rows: Node, name: str, definition: ColumnCall) -> Node:
+    data_type = None
+    if definition.type is not None:
+        (data_type,) = declared_schema({name: definition.type}).types
+    step = ColumnFunction("with_columns", definition.function, name, definition.columns, data_type)
+    if has_known_schema(rows):
+        step.find_inputs(rows.schema)
+    options = definition.options
+    resources = {
+        key: options[key] for key in options if key in RESOURCES and options[key] is not None
+    }
+    try:
+        check_not_async("call", step.function)
+        check_resources(resources)
+    except BadOption as error:
+        raise BadJob(str(error)) from None
+    node = add_step(declare_parallel(step, options, has_limits=False), rows, resources=resources)
+    return node if node.is_typed else add_schema_step(node, None)

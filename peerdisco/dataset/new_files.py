@@ -1,0 +1,160 @@
+"""`read(..., not_in=table)`: chooses the files that a table does not have yet.
+
+See `sources/deliveries.py` for how a table records its files.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput
+from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.resolve import Peer
+from peerdisco.client.steps.current import read_recorded
+from peerdisco.client.table_ids import table_id
+from peerdisco.client.warnings import deferred_warnings
+from peerdisco.dataset.sources.deliveries import (
+    NAME,
+    VERSION,
+    Delivery,
+    Load,
+    Record,
+    list_deliveries,
+)
+from peerdisco.dataset.sources.filenames import name_in_rows, with_file_column
+from peerdisco.dataset.sources.listing import as_url
+from peerdisco.dataset.sources.reading import build_source
+from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.writes.file_loads import read_record
+from peerdisco.dataset.writes.jobs import WriteJobs
+from peerdisco.dataset.writes.table import Table
+from peerdisco.spec.table_changes import REPLACE_WHERE
+from peerdisco.spec.writing.write_target import WriteTarget
+from peerdisco_common.plural import plural
+from peerdisco_common.urls import has_scheme
+
+Inspect = Callable[[Sequence[Input]], Source]
+"""Finds the format and the columns of some files, as `read` does."""
+
+
+class Selection(NamedTuple):
+    """The files to load. `example` is a loaded file that shows the columns if there are none."""
+
+    load: Load
+    example: Delivery | None
+
+    def build_source(self, cluster: Cluster, inspect: Inspect) -> Source:
+        """Return a source for the files, with their names and versions as columns."""
+        load, source = _inspect_good_files(self.load, inspect)
+        if source is None and self.example:
+            with suppress(BadInput), deferred_warnings():
+                source = replace(inspect(self.example.inputs), inputs=[], drift=None)
+        # Without any file the columns are unknown, so every column name is valid.
+        source = source or build_source(cluster, [], "parquet", None, None, {})
+        source = replace(source, name=f"the new files for {load.table}", loads=(load,))
+        files = load.files.items()
+        source = with_file_column(source, NAME, {key: file.name for key, file in files})
+        return with_file_column(source, VERSION, {key: file.version for key, file in files})
+
+
+def select_new_files(
+    inputs: Sequence[Input], table: object, peer: Peer, *, replaces_changed: bool
+) -> Selection:
+    """Compare the files of a source with those in a table. Raises BadInput or BadQuery."""
+    target = WriteTarget.parse(str(as_url(table)))
+    if not target.is_tag:
+        raise BadInput(
+            f"not_in= needs a tag, as in not_in='tag://orders', because only a tag can replace "
+            f"the rows of single files; got {target}"
+        )
+    jobs = WriteJobs(peer, REPLACE_WHERE, {"name": "loaded-files", "show": False})
+    loaded = Table(jobs.cluster, target)
+    record = read_record(loaded, target, loaded.paths_with_rows, partial(jobs.compute, ""))
+    compare = partial(_compare, jobs.cluster, inputs, target, record, replaces_changed)
+    # A restarted run must see the same files, whatever has arrived since.
+    return read_recorded("find new files", (inputs, str(target)), compare)
+
+
+def _compare(
+    cluster: Cluster,
+    inputs: Sequence[Input],
+    target: WriteTarget,
+    record: Record,
+    replaces_changed: bool,
+) -> Selection:
+    current: dict[str, Delivery] = {}
+    repeated = set()
+    for file in list_deliveries(cluster, inputs):  # A tag lists its latest push first.
+        if current.setdefault(file.name, file).version != file.version:
+            repeated.add(file.name)
+    new = [file for file in current.values() if not _is_loaded(file, record)]
+    changed = [file.name for file in new if file.name in record or file.name in repeated]
+    if changed and not replaces_changed:
+        others = f", and so have {plural(len(changed) - 1, 'other file')}" if changed[1:] else ""
+        when = f"it was loaded into {target}" if changed[0] in record else "it was first pushed"
+        raise BadInput(
+            f"{changed[0]} has changed since {when}{others}. If the new version is a correction, "
+            "pass replace_changed=True, which keeps only its rows. If it has further rows, give "
+            "it a name of its own"
+        )
+    _check_none_has_moved(new, record, target)
+    files: dict[str, Delivery] = {}
+    for file in new:
+        other = files.setdefault(name_in_rows(file.input_name), file)
+        if other is not file:
+            raise BadInput(
+                f"{other.name} and {file.name} are both new, and tasks cannot tell them apart. "
+                "Load their tags one after the other"
+            )
+    replaced = {name: record[name] for name in changed if name in record}
+    loaded = [file for file in current.values() if _is_loaded(file, record)]
+    load = Load(table_id(target.location), files, replaced, len(current))
+    return Selection(load, loaded[-1] if loaded else None)
+
+
+def _is_loaded(file: Delivery, record: Record) -> bool:
+    return record.get(file.name) == frozenset([file.version])
+
+
+def _check_none_has_moved(new: Iterable[Delivery], record: Record, target: WriteTarget) -> None:
+    """Raise BadInput if a new local file has the size and time of a loaded file that is gone."""
+    names: dict[str, list[str]] = {}
+    for name, versions in record.items():
+        for version in () if has_scheme(name) else versions:
+            names.setdefault(version, []).append(name)
+    for file in (file for file in new if file.name not in record):
+        for old in (name for name in names.get(file.version, ()) if not os.path.exists(name)):
+            raise BadInput(
+                f"{file.name} seems to be {old}, which {target} has loaded: its size and time are "
+                "the same. If it was moved, move it back or out of the source, or update the "
+                f"column {NAME}. If it is another file, change its time with `touch`"
+            )
+
+
+def _inspect_good_files(load: Load, inspect: Inspect) -> tuple[Load, Source | None]:
+    """Set the unreadable files aside, because only the action knows if they may be skipped."""
+    if not load.files:
+        return load, None
+    try:
+        return load, inspect(load.inputs)
+    except BadInput:
+        errors = {key: _find_error(file, inspect) for key, file in load.files.items()}
+        if not any(errors.values()):
+            raise
+    load = load.without({key: error for key, error in errors.items() if error})
+    return load, inspect(load.inputs) if load.files else None
+
+
+def _find_error(file: Delivery, inspect: Inspect) -> str:
+    try:
+        with deferred_warnings():
+            inspect(file.inputs)
+    except BadInput as error:
+        return str(error)
+    return ""

@@ -1,0 +1,299 @@
+"""`read(..., not_in=table)`: every file's rows are in the table exactly once."""
+
+import os
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import pandas as pd
+import pytest
+
+import peerdisco
+from peerdisco import DDFS, BadInput, BadJob, BadQuery, WriteConflict, from_items, read
+from peerdisco.dataset.sources.files import File
+from peerdisco.dataset.writes.table import Table
+from tests.peerdisco.end_to_end.conftest import Nodes
+
+pytestmark = pytest.mark.ci
+
+
+@pytest.fixture(scope="module")
+def daemon(tmp_path_factory):
+    nodes = Nodes(tmp_path_factory.mktemp("loads"))
+    try:
+        yield nodes("node", "--slots", "2")
+    finally:
+        nodes.stop()
+
+
+@pytest.fixture
+def table(daemon, tmp_path, monkeypatch):
+    """The name of a new table. The working directory has the empty folder `in`."""
+    monkeypatch.setenv("PEERDISCO", daemon.http)
+    monkeypatch.chdir(tmp_path)
+    os.mkdir("in")
+    return f"tag://{tmp_path.name}"
+
+
+def deliver(name, *ids):
+    path = Path("in", name)
+    path.parent.mkdir(exist_ok=True)
+    frame = pd.DataFrame({"id": pd.Series(ids, dtype="int64")})
+    if path.suffix == ".jsonl":
+        frame.to_json(path, orient="records", lines=True)
+    else:
+        getattr(frame, f"to_{path.suffix[1:]}")(path, index=False)
+    return path
+
+
+def load(table, source="in", replace_changed=False, schema=None, **options):
+    rows = read(source, schema=schema, not_in=table, replace_changed=replace_changed).filter(
+        "id > 0"
+    )
+    return rows.write(table, mode="append", **options)
+
+
+def list_ids(table):
+    return sorted(read(table).select(value="id").collect())
+
+
+def get_version(table):
+    return peerdisco.connect().tag(table.removeprefix("tag://")).version
+
+
+def test_late_files_are_loaded_and_files_that_have_left_keep_their_rows(table):
+    deliver("b.csv", 1, 2)
+    load(table)
+    os.remove("in/b.csv")
+    late = deliver("a ü.csv", 3)
+    os.utime(late, (0, 0))
+    load(table)
+    version = get_version(table)
+    load(table)
+    assert get_version(table) == version
+    assert read(table).sort("id desc").take(1) == [
+        {"id": 3, "source_file": str(late.resolve()), "source_version": "5-0"}
+    ]
+    assert list_ids(table) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
+def test_the_spelling_of_the_source_does_not_matter(table, form):
+    os.symlink("in", "link")
+    folder = Path("in").resolve()
+    sources = ["in", "./in/*", folder, folder.as_uri(), f"{folder.as_uri()}/*.{form}", "link"]
+    for number, source in enumerate(sources, 1):
+        deliver(f"{number} %41\u200b.{form}", number)
+        load(table, source)
+    load(table)
+    assert list_ids(table) == [1, 2, 3, 4, 5, 6]
+
+
+def test_an_empty_source_loads_nothing_but_a_missing_folder_is_an_error(table):
+    for source in ("in", "in/*.csv", Path("in").resolve().as_uri() + "/*.csv"):
+        with pytest.warns(UserWarning, match="nothing to load"):
+            load(table, source)
+    with pytest.raises(BadInput, match="not found"):
+        load(table, "typo/*.csv")
+    Path("in/empty.csv").touch()
+    load(table)
+    assert not DDFS().exists(table.removeprefix("tag://"))
+    deliver("a.csv", 1)
+    load(table)
+    load(table)
+    assert list_ids(table) == [1]
+
+
+@pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
+def test_a_changed_file_is_refused_or_replaces_its_rows(table, form):
+    deliver(f"a.{form}", 1, 2)
+    deliver(f"b.{form}", 3)
+    load(table)
+    changed = deliver(f"a.{form}", 10, 20, 30)
+    with pytest.raises(BadInput, match=rf"a\.{form} has changed since it was loaded"):
+        load(table)
+    deliver(f"c.{form}", 4)
+    version = get_version(table)
+    load(table, replace_changed=True)
+    assert (list_ids(table), get_version(table)) == ([3, 4, 10, 20, 30], version + 1)
+
+    changed.write_bytes(b'id\n"1\n{')
+    with pytest.warns(UserWarning, match=rf"skipped .*a\.{form}"):
+        load(table, replace_changed=True, schema={"id": int}, max_failed_inputs=0.5)
+    assert list_ids(table) == [3, 4, 10, 20, 30]
+
+    deliver(f"a.{form}") if form == "parquet" else changed.write_bytes(b"")
+    load(table, replace_changed=True)
+    assert list_ids(table) == [3, 4]
+
+
+def test_a_bad_file_is_skipped_whole_named_and_tried_again(table):
+    deliver("good.jsonl", 1)
+    bad = Path("in/bad.jsonl")
+    bad.write_text('{"id": 2, "padding": "%s"}\n' % ("x" * 200) * 40_000 + "{")
+    with pytest.raises(peerdisco.PeerdiscoError, match=r"bad\.jsonl"):
+        load(table)
+    for _ in range(2):
+        with pytest.warns(UserWarning, match=r"skipped /.*/in/bad\.jsonl"):
+            load(table, max_failed_inputs=0.5)
+        assert list_ids(table) == [1]
+    assert read(table).columns == ["id", "source_file", "source_version"]
+    with pytest.raises(BadInput, match="1 of 2 files cannot be loaded"):
+        load(table, max_failed_inputs=0.1)
+    deliver("bad.jsonl", 2)
+    load(table)
+    assert list_ids(table) == [1, 2]
+
+
+def test_a_failed_input_of_another_source_fails_the_load(table):
+    deliver("a.csv", 1)
+    Path("names.jsonl").write_text('{"id": 1}\n{')
+    Path("more.jsonl").write_text('{"id": 2}')
+    rows = read("in", not_in=table).join(read("*.jsonl"), on="id", how="left")
+    with pytest.raises(BadQuery, match=r"names\.jsonl has failed"):
+        rows.write(table, mode="append", max_failed_inputs=0.9)
+
+
+def test_loads_that_overlap_or_are_repeated_double_nothing(table):
+    deliver("a.csv", 1)
+    first = read("in", not_in=table)
+    deliver("b.csv", 2)
+    stored = read("in", not_in=table).persist()
+    for rows in (first, stored, first, stored):
+        rows.write(table, mode="append")
+    assert list_ids(table) == [1, 2]
+
+    def load_or_give_way(_):
+        with suppress(WriteConflict):
+            load(table)
+
+    deliver("c.csv", 3)
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(load_or_give_way, range(3)))
+    assert list_ids(table) == [1, 2, 3]
+
+
+def test_a_load_never_replaces_a_version_that_it_has_not_seen(table):
+    deliver("export.csv", 1)
+    monday = read("in", not_in=table).persist()
+    deliver("export.csv", 20)
+    tuesday = read("in", not_in=table)
+    monday.write(table, mode="append")
+    with pytest.raises(WriteConflict, match="another version of"):
+        tuesday.write(table, mode="append")
+    assert list_ids(table) == [1]
+
+
+def test_writes_that_the_next_load_could_not_recognize_are_refused(table):
+    deliver("a.csv", 1)
+    rows = read("in", not_in=table)
+    for options in ({}, {"mode": "replace"}, {"mode": "upsert", "key": "id"}):
+        with pytest.raises(BadJob, match="mode='append'"):
+            rows.write(table, **options)
+    with pytest.raises(BadJob, match="the same tag"):
+        rows.write("tag://other", mode="append")
+    with pytest.raises(BadJob, match="the same tag"):
+        rows.write_sql("orders", "postgresql://127.0.0.1:1/none")
+    for changed in (
+        rows.select("id"),
+        rows.map(lambda row: {"id": row["id"]}),
+        rows.with_columns(source_file="parse_filename(source_file)"),
+        rows.union(from_items({"id": [5]})),
+    ):
+        with pytest.raises(BadQuery, match="could not tell which files"):
+            changed.write(table, mode="append")
+    from_items({"id": [1]}).write(table)
+    with pytest.raises(BadQuery, match="cannot tell which files it has"):
+        read("in", not_in=table)
+    with pytest.raises(BadInput, match="a part of a table"):
+        read(table, not_in="tag://other")
+    with pytest.raises(BadInput, match="needs a tag"):
+        read("in", not_in=Path("table").resolve().as_uri())
+
+
+def test_the_record_follows_a_compaction_a_revert_and_a_deletion(table):
+    deliver("a.csv", 1, -1)
+    load(table, partition_by="id")
+    version = get_version(table)
+    deliver("b.csv", 2)
+    load(table)
+    with pytest.raises(BadQuery, match="would erase"):
+        from_items({"id": [1, 2]}).write(table, partition_by="id")
+    read(table).write(table)
+    assert read("in", not_in=table).count() == 0
+    DDFS().revert(table.removeprefix("tag://"), version)
+    assert list_ids(table) == [1]
+    load(table)
+    from_items([]).write(table, replace_where="id = 1")
+    load(table)
+    assert list_ids(table) == [1, 2]
+
+
+def test_a_loaded_file_that_was_moved_is_refused(table):
+    deliver("a.csv", 1)
+    load(table)
+    shutil.move("in", "moved")
+    with pytest.raises(BadInput, match=r"moved/a\.csv seems to be .*/in/a\.csv"):
+        load(table, "moved")
+
+
+def test_codes_that_look_like_numbers_on_one_day_stay_strings(table):
+    Path("in/a.csv").write_text("id,code\n1,A\n")
+    load(table)
+    Path("in/b.csv").write_text("id,code\n2,1.10\n")
+    load(table)
+    assert sorted(read(table).select(value="code").collect()) == ["1.10", "A"]
+
+
+def test_the_files_of_tags_are_loaded_once(table):
+    ddfs = DDFS()
+    inbox = table.removeprefix("tag://") + ":inbox"
+    ddfs.push(inbox, [deliver("a.csv", 1)])
+    load(table, f"tag://{inbox}")
+    ddfs.push(inbox, ["in/a.csv"])
+    ddfs.chunk(inbox, [deliver("b.csv", *range(2, 3000))], chunk_size=2000)
+    load(table, inbox)
+    assert list_ids(table) == list(range(1, 3000))
+    ddfs.push(inbox, [deliver("b.csv", 2)])
+    with pytest.raises(BadInput, match=rf"tag://{inbox}/b\.csv has changed"):
+        load(table, inbox)
+    load(table, inbox, replace_changed=True)
+    load(table, inbox)
+    assert list_ids(table) == [1, 2]
+
+
+def test_no_loaded_file_is_opened_except_one_for_the_columns(table, monkeypatch):
+    for number in range(1, 21):
+        deliver(f"{number}.csv", number)
+    load(table)
+    opened = set()
+    open_file = File.open
+    monkeypatch.setattr(
+        File, "open", lambda file, *rest: opened.add(file.name) or open_file(file, *rest)
+    )
+    deliver("new.csv", 21)
+    load(table)
+    assert {name for name in opened if name.endswith(".csv")} == {"in/new.csv"}
+    opened.clear()
+    assert read("in", not_in=table).columns == ["id", "source_file", "source_version"]
+    load(table)
+    assert len({name for name in opened if name.endswith(".csv")}) == 1
+
+
+def test_the_clusters_default_never_lets_a_merge_skip_a_part(nodes, monkeypatch):
+    node = nodes("lenient", "--set", "coordination.job.max_failed_inputs=0.9")
+    monkeypatch.setenv("PEERDISCO", node.http)
+    for first in range(0, 8, 2):
+        from_items({"id": [first, first + 1]}).write("tag://kept", mode="append")
+    source = Table.source
+
+    def lose_a_part(table, paths, schema):
+        found = source(table, paths, schema)
+        return replace(found, inputs=[*found.inputs[1:], ["raw://lost"]])
+
+    monkeypatch.setattr(Table, "source", lose_a_part)
+    with pytest.raises(peerdisco.PeerdiscoError, match="lost"):
+        from_items({"id": [0, 2, 4, 6]}).write("tag://kept", mode="upsert", key="id")
+    assert list_ids("tag://kept") == list(range(8))
