@@ -31,7 +31,7 @@ DATASET_HINTS = {
     "reduce_by_key group_by_key": 'use group_by("word").agg(total="sum(n)"), or its map_groups',
     "value_counts": 'use group_by("shop").count()',
     "nunique n_unique": 'use agg(n="count(distinct x)"), or describe()',
-    "pivot pivot_table": 'use group_by("id").agg(a="sum(x) filter (kind = \'a\')")',
+    "pivot_table crosstab unstack": 'use pivot("month", "sum(amount)", group_by="shop")',
     "fillna fill_null na": 'use with_columns(x="coalesce(x, 0)")',
     "dropna drop_nulls drop_null": 'use filter("x is not null and y is not null")',
     "explode": 'use unnest("items")',
@@ -57,7 +57,7 @@ DATASET_HINTS = {
     "reset_index set_index index": "a dataset has no index",
     "isna isnull null_count": "describe() counts the nulls of each column",
     "corr quantile": 'use agg(r="corr(x, y)", q="quantile_cont(x, 0.9)")',
-    "melt unpivot": "use with_columns(name=\"unnest(['a', 'b'])\", value='unnest([\"a\", \"b\"])')",
+    "melt stack": 'use unpivot("jan", "feb"), or unpivot(keep="shop")',
     "resample group_by_dynamic": "use group_by(month=\"date_trunc('month', t)\")",
     "sql create_or_replace_temp_view": 'use peerdisco.query("select * from t", t=ds)',
     "iterrows iter_rows to_dicts to_pylist": "iterate over collect()",
@@ -76,6 +76,7 @@ GROUPS_HINTS = {
     "size len": 'use count(), or agg(n="count(*)")',
     "aggregate sum mean avg min max std median nunique": 'use agg(total="sum(amount)")',
     "apply apply_in_pandas": 'use map_groups(function, format="pandas")',
+    "pivot": 'use pivot("month", "sum(amount)", group_by="shop") on the dataset',
     "head first last": 'use distinct("key", keep="t desc"), or '
     'filter("row_number() over (partition by key order by t) <= 3"), on the dataset',
     "transform rank cumsum shift": "use a window on the dataset, as in "
@@ -100,6 +101,10 @@ ARGUMENT_HINTS = {
     "inplace": "a dataset never changes: use the new dataset that the method returns",
 }
 """Hints for other libraries' arguments. Lookups ignore underscores and letter case."""
+_RESHAPING_ARGUMENTS = (
+    *("index", "columns", "values", "aggfunc", "aggregate_function", "fill_value", "on_columns"),
+    *("id_vars", "value_vars", "var_name", "value_name", "variable_name"),
+)
 
 
 def refuse_attribute(owner: object, name: str, hints: Mapping[str, str], fallback: str) -> NoReturn:
@@ -128,6 +133,22 @@ def with_argument_hints(method: Callable[P, T]) -> Callable[P, T]:
         return method(*arguments, **named)
 
     return checked
+
+
+def with_usage_hint(example: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
+    """Decorate `pivot` or `unpivot` to show an example if it is called as in pandas or Polars."""
+
+    def decorate(method: Callable[P, T]) -> Callable[P, T]:
+        @wraps(method)
+        def checked(*arguments: P.args, **named: P.kwargs) -> T:
+            for name in filter(named.__contains__, _RESHAPING_ARGUMENTS):
+                own = method.__name__
+                raise TypeError(f"{own} has no argument {name!r}: use {own}({example})")
+            return method(*arguments, **named)
+
+        return checked
+
+    return decorate
 
 
 def with_keyword_hint(example: str) -> Callable[[Callable[P, T]], Callable[P, T]]:

@@ -30,6 +30,7 @@ from peerdisco.dataset.api_hints import (
     refuse_attribute,
     with_argument_hints,
     with_keyword_hint,
+    with_usage_hint,
 )
 from peerdisco.dataset.arguments import (
     PARALLEL_OPTIONS,
@@ -59,6 +60,7 @@ from peerdisco.dataset.building import (
     warn_if_random_step_repeats,
 )
 from peerdisco.dataset.execution.running import Run, pin_listings
+from peerdisco.dataset.pivoting import Aggregates, Categories, pivot_rows, unpivot_rows
 from peerdisco.dataset.plan.doubts import inherit_doubts
 from peerdisco.dataset.plan.nodes import Node, is_from_csv, walk
 from peerdisco.dataset.plan.order import break_ties, plan_limit
@@ -303,6 +305,69 @@ class Dataset(DatasetActions):
             [{'id': 1, 'tag': 'a'}, {'id': 1, 'tag': 'b'}]
         """
         return self._then(Unnest(column(name).shown))
+
+    @with_usage_hint('"month", "sum(amount)", group_by="shop"')
+    def pivot(
+        self,
+        on: str,
+        using: Aggregates,
+        *,
+        group_by: Names | None = None,
+        categories: Categories | None = None,
+        **options: Any,
+    ) -> Dataset:
+        """Turn the values of a column into columns, each of which contains an aggregate.
+
+        Without `categories`, this call runs a job that finds the values other than null.
+
+        Args:
+            on: The column whose values name the new columns.
+            using: A SQL aggregate, such as `"sum(amount)"`. For several, pass a dictionary such as
+                `{"n": "count(*)", "top": "max(amount)"}`, whose keys are appended to the names.
+            group_by: The columns that identify a row of the result. By default, these are all
+                columns that `on` and `using` do not mention.
+            categories: The values that receive a column, as a list or as a dictionary from column
+                names to values. Other values are ignored.
+            options: The job options for finding the values. See `Dataset`.
+
+        Returns:
+            A dataset with one row per group, in no particular order.
+
+        Raises:
+            BadQuery: If there would be more than 2,000 new columns, or two with the same name.
+
+        Example:
+            >>> import peerdisco
+            >>> sales = peerdisco.from_items({"shop": [1, 1], "month": ["a", "b"], "n": [3, 4]})
+            >>> sales.pivot("month", "sum(n)").take(5)
+            [{'shop': 1, 'a': 3, 'b': 4}]
+        """
+        return pivot_rows(self, on, using, group_by, categories, options)
+
+    @with_usage_hint('"jan", "feb", keep="shop", name="month", value="amount"')
+    def unpivot(
+        self, *names: Names, keep: Names | None = None, name: str = "name", value: str = "value"
+    ) -> Dataset:
+        """Turn columns into rows, each of which contains one column's name and value.
+
+        Args:
+            names: The columns to turn into rows. By default, these are all that are not in `keep`.
+            keep: The columns to repeat in each row. By default, these are all other columns.
+            name: The new column for the names.
+            value: The new column for the values.
+
+        Returns:
+            A dataset with one row for each value, including nulls.
+
+        Raises:
+            BadQuery: If the columns have no common type, such as numbers and strings.
+
+        Example:
+            >>> import peerdisco
+            >>> peerdisco.from_items([{"shop": 1, "a": 3, "b": 4}]).unpivot(keep="shop").take(5)
+            [{'shop': 1, 'name': 'a', 'value': 3}, {'shop': 1, 'name': 'b', 'value': 4}]
+        """
+        return unpivot_rows(self, names, keep, name, value)
 
     def limit(self, count: int, offset: int = 0) -> Dataset:
         """Keep the first `count` rows, after skipping `offset` rows.

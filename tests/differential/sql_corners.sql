@@ -216,3 +216,52 @@ select id, (select count(u.*) from t v left join u on u.id = v.id where v.a = t.
 select t.id, count(x.*) from t left join (select id from u where u.a = t.a) x on true group by 1
 select t.id, count(x.*) from t, unnest([a, b]) x(n) group by 1
 with w as (from u) select t.b, count(w.*) from t left join w using (id) group by rollup (t.b)
+
+-- topic: pivots
+pivot t on s in ('a', 'b', 'B', '', null, 'id', 'it''s' as "8/1/20") using sum(a) group by id
+select * from (pivot t on s in ('a', 'b', 'B', '') using count(*), max(d) as m, sum(a) + 1 group by b)
+from (select a, b, d from t) pivot (sum(d) for a in (0, 1.0, '2', '03', -1))
+from (select a, b, d from t) pivot (count(d) for d in (0.5, 0.50, 1.00) b in (1, null as nothing))
+from t pivot (avg(d) as mean for (a, s) in ((1, 'a'), (2, '') as two, (0, null)) group by B) p(k)
+pivot t on s in (a, "B") using coalesce(sum(a) filter (b > 0), 0), count(distinct b) group by d
+pivot t on (a + 1) in (1, 2), (b > 0) in (true, false) group by s order by s -- ordered
+pivot (from t order by id desc) on b in (0, 1) using list(id), first(s) group by a
+pivot (select a, b from e) on a in (1, 2) using count(b), sum(b)
+pivot e on a in (1, 2) using sum(b) group by s
+with p as (pivot t on b in (0, 1) using sum(id) group by a) select x."0" - y."1", u.id from p x, p y, u where x.a = y.a + 1 and u.a = x.a
+select id, (select "1" from (pivot (select b, d from u where u.a = t.a) on b in (1) using count(d))) from t
+pivot (from t join u using (id)) on a_1 in (1, 2) using sum(b + b_1) group by s
+pivot (select s, a, (date '2020-01-01' + b) as day from t) on day in (date '2020-01-01', '2020-01-02') using sum(a)
+unpivot t on a, b
+select * from (unpivot t on A, t.b as "it's", 'ID', d into name s value "8/1/20")
+from t unpivot include nulls (v for k in (a, b, d)) x where x.k <> 'a'
+unpivot t on columns(* exclude (s, id))
+unpivot (select a, b from t) on *
+unpivot t on a::varchar, s
+unpivot e on a, b
+unpivot (select id, a as name, b as value from t) on name, value
+from (unpivot (from t order by id) on b, a) limit 7 -- ordered
+select id, list(name), sum(value) from (unpivot t on b, a, d) group by id
+select name, sum(value * u.a) from (unpivot t on b, a, d) join u using (id) group by name
+pivot (unpivot (select id, a, b from t) on a, b) on name in ('a', 'b') using max(value)
+
+-- topic: as-of joins and samples
+select t.id, u.id from t asof join u using (a, id)
+from t asof left join u using (id)
+select t.id, u.id, u.s from t asof left join u on u.id * 2 <= t.a + t.id and t.s is not distinct from u.s
+select t.id, u.id from t asof join u on t.d >= u.id
+select t.id, u.id from t asof join u on t.id >= u.id where u.a = 1
+select t.id, u.id from t asof left join u on t.id >= u.id and t.b = u.a where u.id between 2 and 5
+select t.id, x.a from t asof join (from u where a is not null) x on t.id >= x.id
+select t.id, e.id from t asof left join e on t.id >= e.id
+select count(*), count(u.*) from t asof left join u on t.b >= u.a and t.s = u.s
+select a.id, b.id, u.s from t a asof join t b on a.id - 3 >= b.id join u on u.a = b.a
+select id from t where a in (select u.a from u asof join t x on u.b >= x.id)
+select count(*) from t using sample 5
+select count(*), count(distinct id) from t using sample 100 rows
+select count(*) from t tablesample 3, u tablesample reservoir(2 rows)
+select count(*) from t, u using sample 20
+with s as (from t using sample 5) select count(*) from s a join s b using (id)
+from t using sample 100% (bernoulli)
+from t tablesample 100% (bernoulli, 1) join u tablesample 100% (system, 1) using (id)
+from t using sample 0%

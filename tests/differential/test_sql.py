@@ -56,7 +56,14 @@ def check_query(database, datasets, text, ways):
         raise
 
 
-@pytest.mark.ci("grouping", "set operations", "windows and limits", "random values")
+@pytest.mark.ci(
+    "grouping",
+    "set operations",
+    "windows and limits",
+    "random values",
+    "pivots",
+    "as-of joins and samples",
+)
 @pytest.mark.parametrize("topic", CORNERS)
 def test_a_difficult_query_equals_duckdb(database, tmp_path, topic):
     datasets = load_tables(database, tmp_path, 1)

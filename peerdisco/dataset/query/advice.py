@@ -30,8 +30,6 @@ _PYTHON_ADVICE = {
     r"write one SELECT, and then write or explain its dataset": "write one SELECT, and add "
     "--output to write its rows or --explain to show its plan",
     r"write the query's dataset": "add --output",
-    r"call Dataset\.sample": "filter with random() < 0.1",
-    r"call Dataset\.join with asof=": "join on <=, and keep the nearest row with QUALIFY",
     r", or call Dataset\.\w+": "",
     r"pass read\(tag, version=\.\.\.\) as a table": "only the Python API reads earlier versions",
     r"pass a datetime\.date, as in .*?d=value\)": "pass it with --param",

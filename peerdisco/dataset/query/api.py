@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import pyarrow as pa
@@ -18,6 +19,7 @@ from peerdisco.dataset.query.catalog import Catalog, may_be_table
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.script import Answer, Script, parse_script
 from peerdisco.dataset.query.statements import SPLIT_IT, TOO_DEEP
+from peerdisco.dataset.query.summaries import build_summary
 from peerdisco.dataset.query.tables import bind_script
 from peerdisco.dataset.query.translation import translate
 from peerdisco.dataset.sql.expressions import Sql
@@ -34,8 +36,8 @@ def query(text: str, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
     A run in another time zone must pass its date as a parameter instead of using `current_date`.
 
     Args:
-        text: One SELECT statement, which may follow CREATE VIEW statements. DESCRIBE and SHOW
-            TABLES are accepted too.
+        text: One SELECT statement, which may follow CREATE VIEW statements. SUMMARIZE, DESCRIBE
+            and SHOW TABLES are accepted too.
         peer: The cluster to use. By default, it is the cluster of the tables. See `connect`.
         arguments: An argument that the query names in FROM is a table: a dataset, or anything that
             `from_items` accepts, such as a data frame. `shop.orders` is the entry `orders` of a
@@ -84,6 +86,10 @@ def build_query(script: Script, source: Sql, tables: Mapping[str, Any], peer: Pe
         if script.answer is Answer.COLUMNS:
             names, types = zip(*columns, strict=True)
             return _as_dataset({"column_name": names, "column_type": types}, catalog.peer)
+        if script.answer is Answer.SUMMARY:
+            assert script.query is not None
+            summary = replace(script, query=build_summary(script.query, columns))
+            found, columns = bind_script(summary, catalog)
         node = translate(source, found, columns)
     except RecursionError:
         raise BadQuery(TOO_DEEP) from None

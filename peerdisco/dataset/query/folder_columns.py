@@ -12,7 +12,7 @@ from urllib.parse import unquote
 from peerdisco.client.jobs.inputs import TablePattern
 from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.query.grammar import walk_syntax
+from peerdisco.dataset.query.grammar import refuse, walk_syntax
 from peerdisco.dataset.sources.files import list_files
 from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.dataset.tables.schemas import lowercase_names
@@ -55,7 +55,7 @@ def list_mentioned_names(trees: Sequence[Tree]) -> frozenset[str]:
     """Return the lowercase names by which statements may refer to columns."""
     names: list[str] = []
     for part in walk_syntax(list(trees)):
-        for field in ("column_names", "using_columns", "exclude_list"):
+        for field in ("column_names", "using_columns", "exclude_list", "groups"):
             names += part.get(field, ())
         if part.get("class") == "FUNCTION":  # as in `city.lower()`
             names += part["qualified_name"]["path"][:-1]
@@ -91,6 +91,13 @@ def hide_from_stars(select: Tree, find_columns: Callable[[Tree], Sequence[str]])
 
     items = [hide(item) if item["class"] == "STAR" else item for item in select["select_list"]]
     return select | {"select_list": items}
+
+
+def check_pivoted_table(pivot: Tree, find_columns: Callable[[Tree], Sequence[str]]) -> None:
+    """Refuse a PIVOT or UNPIVOT whose result would depend on which columns the query mentions."""
+    tables = (part for part in _walk_joins(pivot["source"]) if part["type"] == "BASE_TABLE")
+    if not pivot["groups"] and any(map(find_columns, tables)):
+        refuse("PIVOT or UNPIVOT of a pattern's partition columns", "select them in a subquery")
 
 
 def _walk_joins(table: Tree) -> Iterator[Tree]:

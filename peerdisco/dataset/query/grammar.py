@@ -50,6 +50,8 @@ _CLAUSES = {
     "JOIN": "alias sample left right condition join_type ref_type using_columns is_implicit "
     "delim_flipped duplicate_eliminated_columns ranking_expression nearest_count "
     "nearest_order_type nearest_approx",
+    "PIVOT": "alias sample source aggregates unpivot_names pivots groups column_name_alias "
+    "include_nulls",
     "SUBQUERY": "alias sample subquery column_name_alias",
     "TABLE_FUNCTION": "alias sample function column_name_alias with_ordinality",
 }
@@ -65,6 +67,11 @@ _RECORDS = (
     "kind text",
     "path",
     "catalog schema table column",
+    "pivot_expressions unpivot_names entries pivot_enum",
+    "values star_expr alias",
+    "sample_size is_percentage method seed repeatable sample_rate",
+    "type is_null value",
+    "id type_info",
 )
 """The fields of the parts that have neither a class nor a type."""
 
@@ -72,8 +79,9 @@ _CHOICES = {
     "aggregate_handling": ("STANDARD_HANDLING", "FORCE_AGGREGATES"),
     "join_type": ("INNER", "LEFT", "RIGHT", "FULL", "SEMI", "ANTI"),
     "limit_type": ("ROW_COUNT",),
+    "method": ("System", "Bernoulli", "Reservoir"),
     "null_order": ("ORDER_DEFAULT", "NULLS FIRST", "NULLS LAST"),
-    "ref_type": ("REGULAR", "CROSS", "NATURAL"),
+    "ref_type": ("REGULAR", "CROSS", "NATURAL", "ASOF"),
     "setop_type": ("UNION", "UNION_BY_NAME", "INTERSECT", "EXCEPT"),
     "subquery_type": ("SCALAR", "EXISTS", "ANY"),
     "syntax_type": ("LAMBDA_KEYWORD", "SINGLE_ARROW"),
@@ -82,28 +90,30 @@ _CHOICES = {
 """The supported values of the fields that select a behaviour."""
 
 _MUST_BE_EMPTY = frozenset(
-    {"sample", "at_clause", "export_state", "key_targets", "payload_aggregates"}
+    {"pivot_enum", "at_clause", "export_state", "key_targets", "payload_aggregates"}
     | {"expected_names", "expected_types", "delim_flipped", "duplicate_eliminated_columns"}
     | {"ranking_expression", "offset_expr", "default_expr"}
 )
 
+UNLISTED_PIVOT = (
+    "PIVOT without a list of values",
+    "list them, as in ON year IN (2025, 2026), or call Dataset.pivot",
+)
 _REFUSALS = {
-    "ASOF": ("ASOF JOIN", "call Dataset.join with asof="),
     "COLLATE": ("COLLATE", "compare lower(x) or strip_accents(x)"),
     "NEAREST": ("NEAREST joins", "rank the joined rows with QUALIFY"),
-    "PERCENTAGE": ("LIMIT with a percentage", "give a number of rows, or call Dataset.sample"),
-    "PIVOT": ("PIVOT and UNPIVOT", "use aggregates with FILTER, or UNION ALL"),
+    "PERCENTAGE": ("LIMIT with a percentage", "give a number of rows, or write USING SAMPLE"),
     "POSITIONAL": ("POSITIONAL JOIN", "join on row_number() OVER (ORDER BY ...)"),
     "POSITIONAL_REFERENCE": ("ARRAY(SELECT ...) or positions like #1", "use list(x), or a name"),
     "RECURSIVE_CTE_NODE": ("WITH RECURSIVE", "loop in Python, and call persist() in each round"),
     "SHOW_REF": (
         "SUMMARIZE, SHOW, or DESCRIBE within a query",
-        "write DESCRIBE or SHOW TABLES by itself, or call Dataset.summary",
+        "write SUMMARIZE, DESCRIBE or SHOW TABLES by itself",
     ),
     "at_clause": ("AT", "pass read(tag, version=...) as a table"),
     "export_state": ("EXPORT_STATE", "compute the aggregate itself"),
     "key_targets": ("USING KEY", "loop in Python, and call persist() in each round"),
-    "sample": ("USING SAMPLE and TABLESAMPLE", "call Dataset.sample"),
+    "pivot_enum": UNLISTED_PIVOT,
 }
 """The name in SQL of each construct that is known to be unsupported, and an alternative."""
 
@@ -170,7 +180,7 @@ def check_syntax(statement: Tree) -> None:
 
 def _known_fields(node: Tree) -> frozenset[str]:
     kind = node.get("class", node.get("type"))
-    if kind is None:
+    if kind is None or "is_null" in node:  # The `type` of a value is its SQL type.
         return max(_RECORD_FIELDS, key=lambda fields: len(fields.intersection(node)))
     kinds = _EXPRESSIONS if "class" in node else _CLAUSES
     if str(kind) not in kinds:

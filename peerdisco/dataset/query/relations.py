@@ -151,6 +151,24 @@ class DirectedJoin(Relation):
 
 
 @dataclass(frozen=True, eq=False)
+class AsofJoin(Relation):
+    """An inner or left join to the latest right row. No condition may move into its right side.
+
+    Attributes:
+        pairs: Equalities of the keys, and then one that only pairs the left and the right time.
+        ties: The right columns whose greatest values choose among rows with the same time.
+    """
+
+    how: str
+    pairs: Sequence[Tree]
+    ties: Sequence[str]
+
+    @property
+    def expressions(self) -> list[Tree]:
+        return list(self.pairs)
+
+
+@dataclass(frozen=True, eq=False)
 class Extension(Relation):
     """The input with additional, computed columns."""
 

@@ -30,9 +30,10 @@ _SEARCH_PATH = re.compile(r"(\w+)(\s*,\s*(main|public))?", re.IGNORECASE)
 
 
 class Answer(enum.Enum):
-    """The kind of result that a script returns: rows, a list of columns, or a list of tables."""
+    """The kind of result that a script returns: rows, their summary, columns or tables."""
 
     ROWS = enum.auto()
+    SUMMARY = enum.auto()
     COLUMNS = enum.auto()
     TABLES = enum.auto()
 
@@ -156,8 +157,9 @@ def _read_query(script: Script, words: _Words) -> None:
         script.answer = Answer.TABLES
         if words.take("from"):
             script.schema = without_default_schema((*words.take_list("."), ""))[:-1]
-    elif words.take("describe") or words.take("desc"):
-        script.answer = Answer.COLUMNS
+    elif words.peek() in ("describe", "desc", "summarize"):
+        is_summary = words.take_identifier().lower() == "summarize"
+        script.answer = Answer.SUMMARY if is_summary else Answer.COLUMNS
         script.query = parse_statement(words.rest if is_query(words.rest) else f"FROM {words.rest}")
     else:
         script.query = parse_statement(words.rest)

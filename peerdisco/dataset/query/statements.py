@@ -16,7 +16,7 @@ import duckdb
 import pyarrow as pa
 
 from peerdisco.dataset.plan.hints import about_parsed_dates
-from peerdisco.dataset.query.grammar import check_syntax, refuse
+from peerdisco.dataset.query.grammar import UNLISTED_PIVOT, check_syntax, refuse
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import (
@@ -123,9 +123,9 @@ def _extract_statements(text: str) -> list[duckdb.Statement]:
             statements = list(cursor.extract_statements(text))
     except duckdb.Error as error:
         raise BadQuery(str(error)) from None
-    # DuckDB expands a PIVOT to several statements, which create types and then select.
+    # DuckDB expands a PIVOT that must find its values to several statements, without a syntax tree.
     if "pivot" in text.lower() and any(each.type.name == "MULTI" for each in statements):
-        refuse("PIVOT and UNPIVOT", "use aggregates with FILTER, or UNION ALL")
+        refuse(*UNLISTED_PIVOT)
     return statements
 
 
@@ -158,7 +158,7 @@ def bind_statement(
 
 def _bind(cursor: duckdb.DuckDBPyConnection, text: str) -> duckdb.DuckDBPyRelation:
     """Bind a query without most items of its long lists, unless a name or an error shows them."""
-    if (short := shorten_lists(text)) != text:
+    if "pivot" not in text.lower() and (short := shorten_lists(text)) != text:
         with suppress(duckdb.Error):
             result = cursor.sql(short)
             if not any("," in name for name in result.columns):

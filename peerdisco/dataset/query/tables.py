@@ -18,6 +18,7 @@ from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.query.catalog import Catalog, Location
 from peerdisco.dataset.query.folder_columns import (
+    check_pivoted_table,
     find_added_columns,
     hide_from_stars,
     list_mentioned_names,
@@ -134,6 +135,9 @@ class Tables:
         names += (name for view in self.script.views.values() for name in view.columns)
         for part in walk_syntax([statement.tree for statement in statements]):
             names += (*part.get("aliases", ()), *part.get("column_name_alias", ()))
+            for entry in part["entries"] if part.get("pivot_expressions") else ():
+                literal = (entry["star_expr"] or {}).get("literal", {})
+                names.append(entry["alias"] or literal.get("text", ""))
         outermost = _list_branches(self.query.tree["node"])
         selects = walk_syntax([self.query.tree, *(view.query.tree for view in self.views.values())])
         for select in selects:
@@ -167,13 +171,15 @@ class Tables:
             for key, value in part.items():
                 if key != "cte_map":
                     result[key] = visit(value, common_tables)
+            find_columns = partial(self._find_folder_columns, home, common_tables)
+            if part.get("type") == "PIVOT":
+                check_pivoted_table(result, find_columns)
             if part.get("type") != "SELECT_NODE":
                 return result
             result["select_list"] = list(
                 map(_keep_name, part["select_list"], result["select_list"])
             )
             hides = not self._widens_inner_stars or any(part is s for s in outermost)
-            find_columns = partial(self._find_folder_columns, home, common_tables)
             return hide_from_stars(result, find_columns) if hides else result
 
         tree = visit(statement.tree, frozenset())
@@ -195,6 +201,7 @@ class Tables:
         aliases = {
             "alias": table["alias"] or function,
             "column_name_alias": table["column_name_alias"],
+            "sample": table["sample"],
         }
         return mention | aliases
 

@@ -79,6 +79,8 @@ def _list_places(node: Tree, is_number: bool) -> Iterator[_Place]:
         return
     if node.get("type") == "SELECT_NODE":
         node = _without_positions(node)
+    if node.get("pivot_expressions"):  # The entries of a PIVOT are values, and never columns.
+        node = node | {"entries": []}
     operand_fields = ("arguments", "children", "left", "right", "input", "lower", "upper")
     if "class" in node:
         yield from _list_operands(node, operand_fields, is_number)

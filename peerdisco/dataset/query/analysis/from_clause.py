@@ -6,26 +6,34 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from peerdisco.dataset.query.analysis.pivots import analyze_pivot
 from peerdisco.dataset.query.analysis.resolver import Resolver
+from peerdisco.dataset.query.analysis.samples import apply_sample
 from peerdisco.dataset.query.analysis.scopes import Context, Field, Result, Scope
-from peerdisco.dataset.query.conditions import split_condition
+from peerdisco.dataset.query.conditions import equated_sides, partition, split_condition
 from peerdisco.dataset.query.grammar import refuse, table_path
 from peerdisco.dataset.query.names import number_duplicates
 from peerdisco.dataset.query.relations import (
+    AsofJoin,
     DirectedJoin,
     Extension,
     Product,
     Relation,
     Scan,
     Unnesting,
+    columns_in,
     extend,
     restrict,
+    subqueries_in,
 )
 from peerdisco.dataset.query.row_order import extend_or_unnest, row_order
 from peerdisco.dataset.query.statements import Name
 from peerdisco.dataset.query.trees import call, function_of, template
 from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.dataset.tables.schemas import lowercase_names, visible_names
+
+_AT_LEAST = "COMPARE_GREATERTHANOREQUALTO"
+_AT_MOST = "COMPARE_LESSTHANOREQUALTO"
 
 
 class From(NamedTuple):
@@ -37,10 +45,12 @@ class From(NamedTuple):
 
 def analyze_from(table: Tree, context: Context, counted: Collection[str]) -> From:
     """Analyze a FROM clause, or one side of a join. Each table in `counted` receives a marker."""
-    if table["type"] == "JOIN":
-        return _analyze_join(table, context, counted)
-    relation, scope = _analyze_table(table, context)
-    if not scope.qualified or scope.qualified[0].table not in counted:
+    is_join = table["type"] == "JOIN"
+    relation, scope = (
+        _analyze_join(table, context, counted) if is_join else _analyze_table(table, context)
+    )
+    relation = apply_sample(relation, table["sample"], context.names)
+    if is_join or not scope.qualified or scope.qualified[0].table not in counted:
         return From(relation, scope)
     marker = Field("", context.names.allocate("is_present"), scope.qualified[0].table)
     return From(extend(relation, {marker.column: template("1")}), replace(scope, markers=[marker]))
@@ -58,6 +68,9 @@ def _analyze_table(table: Tree, context: Context) -> From:
         case "SUBQUERY":
             alias = alias or "unnamed_subquery"
             result = context.analyze(table["subquery"]["node"], context)
+        case "PIVOT":
+            rows, scope = analyze_from(table["source"], context, ())
+            result = analyze_pivot(table, rows, scope.visible, context)
         case "EXPRESSION_LIST":
             result = _analyze_values(table["values"], context)
         case _:
@@ -137,8 +150,32 @@ def _analyze_join(join: Tree, context: Context, counted: Collection[str]) -> Fro
     conditions = [template("$1 = $2", ours.column, theirs.column) for ours, theirs in pairs]
     if join["condition"]:
         conditions += split_condition(Resolver(context, scope).resolve(join["condition"]))
+    if join["ref_type"] == "ASOF":
+        if pairs:  # The last column of USING is the time.
+            conditions[-1] = conditions[-1] | {"type": _AT_LEAST}
+        return From(_join_as_of(left, right, how, conditions), scope)
     relation = _join_relations(left.relation, right.relation, how, conditions, context)
     return From(extend(relation, merged), left.scope if how in ("semi", "anti") else scope)
+
+
+def _join_as_of(left: From, right: From, how: str, conditions: Sequence[Tree]) -> AsofJoin:
+    sides = left.relation.columns, right.relation.columns
+    keys, others = partition(conditions, lambda tree: equated_sides(tree, *sides))
+    times = None
+    if len(others) == 1 and others[0]["type"] in (_AT_LEAST, _AT_MOST):
+        later, earlier = ("left", "right") if others[0]["type"] == _AT_LEAST else ("right", "left")
+        times = template("$1 = $2", others[0][later], others[0][earlier])
+    is_backward = times and equated_sides(times, *sides) and columns_in(times["left"]) <= sides[0]
+    if not (times and is_backward) or how not in ("inner", "left") or subqueries_in(conditions):
+        refuse(
+            "an ASOF JOIN other than an inner or left join on equal keys and left.t >= right.t",
+            "use a plain join, and keep the nearest row with QUALIFY",
+        )
+    ties = list(dict.fromkeys(field.column for field in right.scope.visible))
+    relation = AsofJoin([left.relation, right.relation], how, [*keys, times], ties)
+    if relation.outer:
+        refuse("a lateral or correlated ASOF JOIN", "compute it in a WITH query first")
+    return relation
 
 
 def _using_pairs(join: Tree, left: Scope, right: Scope) -> list[tuple[Field, Field]]:

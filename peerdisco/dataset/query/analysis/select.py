@@ -9,6 +9,7 @@ from peerdisco.dataset.query.analysis.from_clause import analyze_from
 from peerdisco.dataset.query.analysis.grouping import Aggregation
 from peerdisco.dataset.query.analysis.modifiers import Modifiers
 from peerdisco.dataset.query.analysis.resolver import Resolver, find_counted_table
+from peerdisco.dataset.query.analysis.samples import apply_sample
 from peerdisco.dataset.query.analysis.scopes import Context, Field, Result
 from peerdisco.dataset.query.analysis.select_list import SelectList
 from peerdisco.dataset.query.analysis.windows import WindowCalls
@@ -24,6 +25,7 @@ def analyze_select(select: Tree, context: Context) -> Result:
     clauses = [select[name] for name in ("select_list", "having", "qualify", "modifiers")]
     counted = set(map(find_counted_table, walk_tree(clauses)))
     rows, scope = analyze_from(select["from_table"], context, counted)
+    rows = apply_sample(rows, select["sample"], context.names)
     outputs = SelectList(select["select_list"], Resolver(context, scope))
     resolver = outputs.resolver
     if select["where_clause"]:

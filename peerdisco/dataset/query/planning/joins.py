@@ -14,7 +14,7 @@ from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.guards import is_fragile
 from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, columns_of, may_widen
 from peerdisco.dataset.query.planning.steps import StepBuilder, convert
-from peerdisco.dataset.query.relations import Product, Scan
+from peerdisco.dataset.query.relations import AsofJoin, Product, Scan
 from peerdisco.dataset.query.strings import is_string
 from peerdisco.dataset.query.trees import call, reference, template
 from peerdisco.dataset.sql.engine import planning_engine
@@ -41,6 +41,16 @@ def plan_join(
     """Join two nodes that have no column in common."""
     left, right, conditions = _guard_by_keys(steps, left, right, how, conditions)
     return _add_join(steps, left, right, how, conditions)
+
+
+def plan_asof_join(steps: StepBuilder, left: Node, right: Node, join: AsofJoin) -> Node:
+    """Join each left row to the latest right row that has the same keys."""
+    ours, theirs, _ = prepare_keys(steps, left, right, join.pairs)
+    times = ours.keys.pop(), theirs.keys.pop()
+    if any(map(steps.is_stored_as_text, (ours.node, theirs.node), times)):
+        refuse("an ASOF JOIN by a type such as ENUM", "cast it to a number or a timestamp")
+    step = Join((tuple(ours.keys), tuple(theirs.keys)), join.how, broadcast=None, asof=times)
+    return add_step(step, ours.node, theirs.node)
 
 
 def _guard_by_keys(

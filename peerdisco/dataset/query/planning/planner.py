@@ -16,7 +16,7 @@ from peerdisco.dataset.query.names import is_usable_name
 from peerdisco.dataset.query.observers import Observers
 from peerdisco.dataset.query.planning.correlation import decorrelate
 from peerdisco.dataset.query.planning.grouping_sets import plan_grouping_sets
-from peerdisco.dataset.query.planning.joins import plan_join
+from peerdisco.dataset.query.planning.joins import plan_asof_join, plan_join
 from peerdisco.dataset.query.planning.nodes import add_step, columns_of
 from peerdisco.dataset.query.planning.numbering import number_rows
 from peerdisco.dataset.query.planning.products import (
@@ -30,6 +30,7 @@ from peerdisco.dataset.query.planning.unions import plan_union
 from peerdisco.dataset.query.planning.unnesting import plan_unnesting
 from peerdisco.dataset.query.relations import (
     AMBIGUOUS,
+    AsofJoin,
     Columns,
     Concatenation,
     Deduplication,
@@ -76,6 +77,8 @@ class Planner:
                 return self._plan_product(relation, wanted)
             case DirectedJoin():
                 return self._plan_directed_join(relation, wanted)
+            case AsofJoin():
+                return self._plan_asof_join(relation, wanted)
             case Unnesting():
                 return self._plan_unnesting(relation, wanted)
             case Extension():
@@ -175,6 +178,14 @@ class Planner:
         sides = [self._outer_rows(left_node), self._outer_rows(right_node)]
         conditions = replace_nodes(conditions, partial(_evaluate_on_one_side, sides=sides))
         return plan_join(self._steps, sides[0].node, sides[1].node, join.how, conditions)
+
+    def _plan_asof_join(self, join: AsofJoin, wanted: Columns) -> Node:
+        left, right = join.inputs
+        needed = wanted | join.used
+        # The choice among tied rows must not depend on the columns that the query selects.
+        columns = [*join.ties, *sorted(needed.intersection(right.columns).difference(join.ties))]
+        nodes = self.plan(left, needed), self.plan_exactly(right, columns)
+        return plan_asof_join(self._steps, *nodes, join)
 
     def _plan_numbered(self, relation: Relation, wanted: Columns, row_number: str) -> Node:
         """Plan a relation, and add the column `row_number` if it is wanted."""
