@@ -342,7 +342,8 @@ class Dataset(DatasetActions):
             >>> sales.pivot("month", "sum(n)").take(5)
             [{'shop': 1, 'a': 3, 'b': 4}]
         """
-        return pivot_rows(self, on, using, group_by, categories, options)
+        wide: Dataset = pivot_rows(self, on, using, group_by, categories, options)
+        return wide
 
     @with_usage_hint('"jan", "feb", keep="shop", name="month", value="amount"')
     def unpivot(
@@ -367,7 +368,8 @@ class Dataset(DatasetActions):
             >>> peerdisco.from_items([{"shop": 1, "a": 3, "b": 4}]).unpivot(keep="shop").take(5)
             [{'shop': 1, 'name': 'a', 'value': 3}, {'shop': 1, 'name': 'b', 'value': 4}]
         """
-        return unpivot_rows(self, names, keep, name, value)
+        long: Dataset = unpivot_rows(self, names, keep, name, value)
+        return long
 
     def limit(self, count: int, offset: int = 0) -> Dataset:
         """Keep the first `count` rows, after skipping `offset` rows.

@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pyarrow as pa
 
@@ -26,9 +26,6 @@ from peerdisco.dataset.sql.expressions import Sql, as_sql, column, expression, e
 from peerdisco.dataset.tables.schemas import HIDDEN, lowercase_names
 from peerdisco.dataset.terms import Terms
 from peerdisco.errors import BadQuery
-
-if TYPE_CHECKING:
-    from peerdisco.dataset.dataset import Dataset
 
 Aggregates = str | Sql | Mapping[str, str | Sql]
 Categories = Iterable[Any] | Mapping[str, Any]
@@ -43,15 +40,14 @@ _AGGREGATE = re.compile(rf'"{HIDDEN}aggregate (\d+)"')
 
 
 def pivot_rows(
-    rows: Dataset,
+    rows: Any,
     on: str,
     using: Aggregates,
     group_by: Names | None,
     categories: Categories | None,
     options: Mapping[str, Any],
-) -> Dataset:
+) -> Any:
     """Validate the arguments of `Dataset.pivot`, and return its result."""
-    rows.select(column(on).shown)  # A misspelled name fails before any job runs.
     aggregates = _parse_aggregates(rows, using)
     if group_by is None:
         used = [
@@ -62,6 +58,10 @@ def pivot_rows(
     groups = flatten_arguments([group_by])
     calls: dict[str, Sql] = {}
     formulas = {suffix: _extract_calls(source, calls) for suffix, source in aggregates.items()}
+    # These report a mistake before any job runs, and without the SQL that is generated below.
+    rows.select(column(on).shown)
+    rows.group_by(groups).agg(**{f"pivot value{end}": sql for end, sql in aggregates.items()})
+    key: str | Sql
     if categories is None:
         labels = _find_categories(rows, on, options)
         key = _build_checked_key(on, labels)
@@ -81,7 +81,7 @@ def pivot_rows(
     return cells.group_by(groups).agg(**results) if results else cells.select(groups).distinct()
 
 
-def _parse_aggregates(rows: Dataset, using: Aggregates) -> dict[str, Sql]:
+def _parse_aggregates(rows: Any, using: Aggregates) -> dict[str, Sql]:
     """Return each aggregate by the suffix of its columns."""
     if not isinstance(using, Mapping):
         return {"": as_sql(Terms(rows._table).check(using))}
@@ -118,7 +118,7 @@ def _pick_cells(formula: tuple[Sql, list[str]], label: str) -> Sql:
     return replace(source, text=text)
 
 
-def _find_categories(rows: Dataset, on: str, options: Mapping[str, Any]) -> list[str]:
+def _find_categories(rows: Any, on: str, options: Mapping[str, Any]) -> list[str]:
     """Run a job that finds the values of a column, and return them in order, as strings."""
     for limits in (node.limits for node in walk(rows._node)):
         if limits and not limits.remember:
@@ -127,8 +127,8 @@ def _find_categories(rows: Dataset, on: str, options: Mapping[str, Any]) -> list
                 "results. Keep them with remember= or persist(), or pass categories="
             )
     values = rows.select(**{_VALUE: quoted(on), _NAME: f"{quoted(on)}::VARCHAR"})
-    distinct = values.filter(f"{quoted(_NAME)} IS NOT NULL").distinct().limit(COLUMNS_MAX + 1)
-    found = distinct.collect(**options).to_arrow()
+    distinct = values.filter(f"{quoted(_NAME)} IS NOT NULL").group_by(_NAME, _VALUE).count()
+    found = distinct.limit(COLUMNS_MAX + 1).collect(**options).to_arrow()
     if not len(found):
         return []
     found = found.sort_by(_NAME)
@@ -195,8 +195,8 @@ def _check_names(groups: Sequence[str], names: Sequence[str]) -> None:
 
 
 def unpivot_rows(
-    rows: Dataset, names: Sequence[Names], keep: Names | None, name: str, value: str
-) -> Dataset:
+    rows: Any, names: Sequence[Names], keep: Names | None, name: str, value: str
+) -> Any:
     """Validate the arguments of `Dataset.unpivot`, and return its result."""
     stacked = flatten_arguments(names)
     kept = flatten_arguments([] if keep is None else [keep])
@@ -205,7 +205,8 @@ def unpivot_rows(
     stacked = check_column_names("unpivot", stacked)
     check_column_names("unpivot", name, value)
     if keep is not None:
-        rows = rows.select(kept, stacked)
+        rows = rows.select(check_column_names("unpivot", kept, stacked))
+    rows.select(stacked)  # This reports a misspelled name without the SQL that is generated below.
     lists = {
         _NAME: f"unnest([{', '.join(map(literal, stacked))}])",
         _VALUE: f"unnest([{', '.join(map(quoted, stacked))}])",
@@ -213,11 +214,12 @@ def unpivot_rows(
     try:
         long = rows.with_columns(**lists).drop(stacked)
     except BadQuery as error:
-        mismatch = re.search(r"of types (.*) - an explicit cast", str(error))
-        if not mismatch:
+        if "Cannot deduce template type" not in str(error):
             raise
+        examples = {str(field.type): field.name for field in rows.select(stacked).schema}
+        kinds = ", ".join(f"{own!r} is {kind}" for kind, own in examples.items())
         raise BadQuery(
-            f"cannot unpivot columns of the types {mismatch[1]} into one column: leave some out, "
+            f"cannot unpivot columns that have no common type: {kinds}. Leave some out, "
             'or cast them first, as in with_columns(x="x::varchar")'
         ) from None
     for new in (name, value):

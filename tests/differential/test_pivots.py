@@ -14,7 +14,6 @@ parquet = pytest.importorskip("pyarrow.parquet")
 from peerdisco import BadQuery, PeerdiscoError, from_items, query, read, sql  # noqa: E402
 from peerdisco.dataset.pivoting import COLUMNS_MAX  # noqa: E402
 from tests.differential.sql_judge import assert_same_table, expected_table  # noqa: E402
-from tests.differential.test_sql import check_query, load_tables  # noqa: E402
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*each action that computes it draws anew"),
@@ -65,6 +64,7 @@ PIVOTS = {
 }
 
 
+@pytest.mark.quick("on day using sum(n)")
 @pytest.mark.parametrize("clauses", PIVOTS)
 def test_a_pivot_equals_duckdb(database, sales, clauses):
     using, arguments = PIVOTS[clauses]
@@ -86,6 +86,7 @@ def test_pivot_and_unpivot_equal_pandas(sales):
     pd.testing.assert_frame_equal(long, melted)
 
 
+@pytest.mark.quick
 def test_an_unpivot_equals_duckdb(database, sales):
     text = "from {} unpivot include nulls (value for name in (n, size))"
     assert_equals_duckdb(sales.unpivot("n", "size"), database, text.format("sales"))
@@ -93,6 +94,7 @@ def test_an_unpivot_equals_duckdb(database, sales):
     assert_equals_duckdb(narrow, database, text.format("(select day, n, size from sales)"))
 
 
+@pytest.mark.ci
 def test_any_name_can_be_unpivoted():
     wide = from_items([{"8/1/20": 1, "value": 2.5, 'it\'s "x"': None, "name": 4}])
     expected = [("8/1/20", 1), ("name", 4), ("value", 2.5), ('it\'s "x"', None)]
@@ -108,6 +110,15 @@ def test_the_result_of_a_function_can_be_reshaped(sales):
     assert rows(wide[0]) == rows(wide[1])
 
 
+@pytest.mark.ci
+def test_sorted_rows_can_be_pivoted_unless_their_order_matters(sales):
+    ordered = sales.sort("n").select("size", "n")
+    assert [(11, 6, 1)] == rows(ordered.pivot("size", "sum(n)", **INLINE))
+    with pytest.raises(BadQuery, match="give the aggregate its own order"):
+        ordered.pivot("size", "first(n)", **INLINE)
+
+
+@pytest.mark.ci
 def test_a_listed_category_is_compared_by_value():
     table = from_items({"x": [1.0, 2.5], "t": [dt.datetime.fromisoformat("2026-01-02")] * 2})
     assert [(1, 0)] == rows(table.pivot("x", "count(t)", categories=[1, 2]))
@@ -122,6 +133,7 @@ def test_a_pivot_without_values_has_only_its_groups(sales):
         sales.filter("false").pivot("day", "sum(n)", group_by=[], **INLINE)
 
 
+@pytest.mark.ci
 def test_a_value_that_appears_after_the_call_is_not_dropped(tmp_path):
     parquet.write_table(pa.table({"kind": ["a"], "n": [1]}), tmp_path / "1.parquet")
     wide = read(str(tmp_path / "*.parquet")).pivot("kind", "sum(n)", **INLINE)
@@ -140,15 +152,16 @@ MISTAKES = {
     "no column 'dya'": lambda t: t.pivot("dya", "sum(n)"),
     "no argument 'index': use pivot": lambda t: t.pivot(index="shop", columns="day"),
     "no argument 'id_vars': use unpivot": lambda t: t.unpivot(id_vars="shop"),
-    "BIGINT and VARCHAR .* cast them first": lambda t: t.unpivot("n", "day"),
+    "'n' is int64, 'day' is string": lambda t: t.unpivot("n", "day"),
     "already a column 'day'": lambda t: t.unpivot("n", name="day"),
     "at least one column": lambda t: t.unpivot(),
-    "would call .* for every row": lambda t: t.map(dict, rate=9).pivot(
+    "would call .* for every row": lambda t: t.map(dict, rate="9/s").pivot(
         "n", "count(*)", group_by=[]
     ),
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("message", MISTAKES)
 def test_a_mistake_is_refused_before_any_job(sales, message):
     with pytest.raises((BadQuery, TypeError), match=message):
@@ -165,9 +178,9 @@ def test_too_many_values_are_refused():
 
 
 @pytest.mark.ci
-def test_every_item_of_a_long_list_becomes_a_column(database, tmp_path):
-    text = f"pivot t on id in ({', '.join(map(str, range(250)))}) using count(a) group by b"
-    check_query(database, load_tables(database, tmp_path, 1), text, ["single task"])
+def test_every_item_of_a_long_list_becomes_a_column(database, sales):
+    text = f"pivot sales on n in ({', '.join(map(str, range(250)))}) using count(day) group by shop"
+    assert_equals_duckdb(query(text, sales=sales), database, text)
 
 
 @pytest.mark.ci
@@ -179,7 +192,7 @@ def test_the_clauses_apply_to_files_and_parameters(database, tmp_path):
         f"pivot '{path}' on k in ('x', 'y') using sum(a)",
         f"from read_csv('{path}') tablesample 0%",
     ):
-        check_query(database, {}, text, ["single task"])
+        assert_equals_duckdb(query(text), database, text)
     text = f"pivot '{path}' on k in ('x') using sum(a * $m) group by b"
     assert [(2, 5), (None, None)] == rows(query(text, m=5))
     with pytest.raises(BadQuery, match="write each as a literal"):
@@ -196,7 +209,7 @@ def test_the_partition_columns_of_a_pattern_are_not_pivoted_by_accident(tmp_path
         query(text)
 
 
-@pytest.mark.ci("select 1 as a, 'x' as b where false", "select 9223372036854775807 as x, null as y")
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "source",
     [
@@ -215,6 +228,12 @@ def test_a_summary_equals_duckdb_except_for_its_estimated_quartiles(database, so
         assert_same_table(actual.select(kept), expected.select(kept), is_ordered=True)
 
 
+@pytest.mark.ci
+def test_a_summary_does_not_name_a_column_after_a_parameter():
+    assert "(1 + $n)" == query("summarize select 1 + $n", n=7).take(1, **INLINE)[0]["column_name"]
+
+
+@pytest.mark.ci
 def test_the_quartiles_of_a_summary_are_exact():
     (row,) = query("summarize t", t=from_items([1.0, 2.0, 3.0, 10.0])).collect(**INLINE)
     assert ["1.75", "2.5", "4.75"] == [row[name] for name in ("q25", "q50", "q75")]
@@ -233,6 +252,7 @@ def test_a_sample_with_a_seed_equals_the_method(tmp_path, kind):
     assert rows(table.sample(0.3, seed=7)) == rows(sample)
 
 
+@pytest.mark.ci
 def test_a_sample_is_taken_before_the_filter():
     table = from_items(range(2000))
     for size in ("10%", "200 rows"):
@@ -240,6 +260,7 @@ def test_a_sample_is_taken_before_the_filter():
         assert 30 < rows(query(text, t=table))[0][0] < 170
 
 
+@pytest.mark.ci
 def test_the_choice_among_tied_rows_of_an_asof_join_ignores_the_select_list():
     text = "select {} from (select 5 as t) asof join p using (t)"
     prices = from_items({"t": [1, 1], "a": [1, 2], "b": [9, 8]})

@@ -23,6 +23,7 @@ from peerdisco.dataset.query.summaries import build_summary
 from peerdisco.dataset.query.tables import bind_script
 from peerdisco.dataset.query.translation import translate
 from peerdisco.dataset.sql.expressions import Sql
+from peerdisco.dataset.tables.schemas import visible_names
 from peerdisco.errors import BadQuery
 
 
@@ -88,6 +89,9 @@ def build_query(script: Script, source: Sql, tables: Mapping[str, Any], peer: Pe
             return _as_dataset({"column_name": names, "column_type": types}, catalog.peer)
         if script.answer is Answer.SUMMARY:
             assert script.query is not None
+            if script.parameters:  # DuckDB's names for expressions would show their values.
+                titles = visible_names(translate(source, found, columns).schema)
+                columns = [old._replace(name=n) for old, n in zip(columns, titles, strict=True)]
             summary = replace(script, query=build_summary(script.query, columns))
             found, columns = bind_script(summary, catalog)
         node = translate(source, found, columns)
