@@ -28,7 +28,7 @@ from tests.differential.two_plans import (  # noqa: E402
 )
 
 CORNERS = read_topics("sql_corners.sql")
-TOPICS_FOR_STAGES = ("random values", "the order of lists and sorted subqueries")
+TOPICS_FOR_STAGES = ("random values", "pivots", "the order of lists and sorted subqueries")
 CASES = read_topics("statement_cases.sql")
 REPEATS = 3
 """How often a large case runs with threads, because a race may have no effect in one run."""
