@@ -117,6 +117,11 @@ def listed_name(job: JobSummary) -> str:
     return f"{job.name} ({about})" if about else job.name
 
 
+def shows_text(job: JobSummary, text: str) -> bool:
+    """Return True if a job's listed name or its reason contains `text`, ignoring case."""
+    return text.casefold() in f"{listed_name(job)} {job.reason}".casefold()
+
+
 def failed_items(job: JobSummary) -> int:
     """Count a map job's failed items, including shell commands that exited with an error."""
     return job.items_failed + job.commands_failed

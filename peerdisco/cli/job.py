@@ -24,7 +24,15 @@ from peerdisco.cli.job_insight import (
     timeline_of,
 )
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
-from peerdisco.cli.job_purge import JobFilter, is_pattern, purge_selected, report_purge, retention
+from peerdisco.cli.job_logs import print_job_output, print_run_output
+from peerdisco.cli.job_purge import (
+    JobFilter,
+    choose_jobs_of_runs,
+    is_pattern,
+    purge_jobs,
+    purge_selected,
+    retention,
+)
 from peerdisco.cli.job_questions import confirm_other_owner, confirm_rerun, yes_option
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
@@ -357,10 +365,10 @@ def bad_records(name: str, cluster: Cluster, output: Printer) -> None:
     """List the first 1,000 records that a job has skipped."""
     report = cluster.bad_records(resolve_job(cluster, name))
     rows = [
-        (record.file, record.line or record.row or "", record.error, record.text)
+        (record.file, record.line or record.row or "", record.error, record.text, record.code)
         for record in report.records
     ]
-    output.table(("File", "Line or row", "Error", "Record"), rows, report)
+    output.table(("File", "Line or row", "Error", "Record", "Raised at"), rows, report)
     if not output.json:
         click.echo(f"{report.total:,} in total", err=True)
 
@@ -394,6 +402,27 @@ def events(name: str, offset: int, cluster: Cluster, output: Printer) -> None:
         f"{moment(event.at)}\t{event.node}\t{mask_web_logins(event.text)}" for event in history
     )
     output.value(history, "\n".join(lines))
+
+
+@job.command()
+@click.argument("name")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing until the job ends.")
+@click.option("--timestamps", is_flag=True, help="Begin each line with its time in UTC.")
+@client_command
+def logs(name: str, follow: bool, timestamps: bool, cluster: Cluster, output: Printer) -> None:
+    """Print the output of a run, or the last 200 lines that a job's tasks have printed.
+
+    The exit code does not depend on the job's outcome.
+    """
+    from peerdisco.client.runs.run import Run
+
+    view = cluster.job(resolve_job(cluster, name))
+    if view.program:
+        print_run_output(Run(view.name, cluster), output, follow=follow, timestamps=timestamps)
+        return
+    print_job_output(cluster, view, output, follow=follow, timestamps=timestamps)
+    if view.error is not None:
+        click.echo(f"To see why the job has ended: peerdisco job show {view.name}", err=True)
 
 
 @job.command()
@@ -542,7 +571,22 @@ def kill(names: tuple[str, ...], yes: bool, cluster: Cluster, output: Printer) -
         if full_name != name and not yes:
             confirm_other_owner(cluster, full_name, "Kill")
         cluster.kill(full_name)
-        output.value({"killed": full_name}, f"killed {full_name}")
+        _report_kill(full_name, cluster, output)
+
+
+def _report_kill(name: str, cluster: Cluster, output: Printer) -> None:
+    """Print that a job was killed, or that it had ended before the kill arrived."""
+    from peerdisco.client.errors import Refused, Unavailable
+    from peerdisco_common.display import outcome
+
+    state = "killed"
+    with suppress(Refused, Unavailable):  # The kill itself has succeeded.
+        state = outcome(cluster.job(name))
+    if state in ("done", "failed"):
+        text = f"{name} was not killed, because it had already ended as {state}"
+        output.value({"killed": None, "name": name, "outcome": state}, text)
+    else:
+        output.value({"killed": name}, f"killed {name}")
 
 
 @job.command()
@@ -554,6 +598,7 @@ def kill(names: tuple[str, ...], yes: bool, cluster: Cluster, output: Printer) -
 )
 @state_option
 @owner_option
+@click.option("--with-jobs", is_flag=True, help="Also purge the jobs that the runs have submitted.")
 @click.option("--dry-run", is_flag=True, help="Only list what would be purged.")
 @yes_option
 @client_command
@@ -562,6 +607,7 @@ def purge(
     older_than: float | None,
     states: tuple[str, ...],
     owner: str,
+    with_jobs: bool,
     dry_run: bool,
     yes: bool,
     cluster: Cluster,
@@ -572,6 +618,9 @@ def purge(
     To select many jobs, use a glob PATTERN such as 'test-*', or --older-than, --state or --owner.
     Such a selection skips jobs that other jobs or tags depend on. It also skips running jobs,
     unless you pass --state running.
+
+    For a run, a terminal asks whether to purge its jobs too. Otherwise, they remain unless you pass
+    --with-jobs. Jobs that others depend on, or that have outlived their run, always remain.
     """
     from peerdisco.client.errors import NotFound
 
@@ -591,7 +640,7 @@ def purge(
     if older_than is not None or states or owner or any(map(is_pattern, names)):
         patterns = [name if is_pattern(name) else resolve_existing(name) for name in names]
         selection = JobFilter(patterns, states, owner, older_than)
-        purge_selected(selection, cluster, output, dry_run=dry_run, yes=yes)
+        purge_selected(selection, cluster, output, with_jobs=with_jobs, dry_run=dry_run, yes=yes)
         return
     if not names:
         raise click.UsageError(
@@ -599,13 +648,13 @@ def purge(
         )
     for name in names:
         full_name = resolve_existing(name)
-        if dry_run:
-            output.value({"would_purge": full_name}, f"would purge {full_name}")
-        else:
-            if full_name != name and not yes:
-                confirm_other_owner(cluster, full_name, "Purge")
-            cluster.purge(full_name)
-            report_purge(full_name, cluster, output)
+        if full_name != name and not (yes or dry_run):
+            confirm_other_owner(cluster, full_name, "Purge")
+        own_jobs = choose_jobs_of_runs(
+            [full_name], cluster, with_jobs=with_jobs, yes=yes or dry_run
+        )
+        purge_jobs([job.name for job in own_jobs], cluster, output, dry_run=dry_run)
+        purge_jobs([full_name], cluster, output, dry_run=dry_run)
 
 
 def _print_urls(urls: list[list[str]], output: Printer) -> None:

@@ -46,6 +46,11 @@ owner_option = click.option(
 @owner_option
 @click.option("--name", default="", metavar="TEXT", help="Only jobs whose name contains TEXT.")
 @click.option(
+    "--text",
+    default="",
+    help="Like --name, but also search the function, sources, target, query and failure reason.",
+)
+@click.option(
     "--limit",
     type=click.IntRange(1, PAGE_MAX),
     default=100,
@@ -65,6 +70,7 @@ def list_jobs(
     states: tuple[str, ...],
     owner: str,
     name: str,
+    text: str,
     limit: int,
     long: bool,
     cluster: Cluster,
@@ -78,7 +84,7 @@ def list_jobs(
     from peerdisco.client.errors import Unavailable
     from peerdisco_common.display import job_state, listed_name, moment, with_failures
 
-    page = find_jobs(cluster, prefix, states=states, owner=owner, name=name, limit=limit)
+    page = find_jobs(cluster, prefix, states=states, owner=owner, name=name, text=text, limit=limit)
     headers = ["Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Done"]
     rows = [
         [
@@ -107,7 +113,7 @@ def list_jobs(
                 del row[place]
     output.table(headers, rows, page.jobs)
     if page.next:
-        are = "may be" if states or owner else "are"
+        are = "may be" if states or owner or text else "are"
         click.echo(f"There {are} older jobs; raise --limit, or give a PREFIX.", err=True)
     if page.incomplete and not page.lacks_only_details:
         raise Unavailable("some nodes do not respond, so jobs may be missing")
@@ -120,6 +126,7 @@ def find_jobs(
     states: Sequence[str] = (),
     owner: str = "",
     name: str = "",
+    text: str = "",
     limit: int = sys.maxsize,
     with_sizes: bool = True,
 ) -> JobPage:
@@ -127,7 +134,7 @@ def find_jobs(
     from peerdisco_common.rest.jobs import JobPage
 
     jobs: list[JobSummary] = []
-    is_search = bool(states or owner)
+    is_search = bool(states or owner or text)
     after = ""
     incomplete = False
     has_gaps = False
@@ -140,6 +147,7 @@ def find_jobs(
                 state=",".join(states),
                 owner=owner,
                 name=name,
+                text=text,
                 wait_s=WAIT_S if with_sizes or is_search else 0,
             )
             jobs += page.jobs

@@ -5,15 +5,17 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from os.path import commonprefix
 from typing import TYPE_CHECKING
 
 import click
 
 from peerdisco.cli.job_lists import find_jobs
+from peerdisco.cli.job_questions import offer
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, progress_line
 from peerdisco_common.plural import plural
@@ -65,28 +67,84 @@ def is_pattern(name: str) -> bool:
 
 
 def purge_selected(
-    selection: JobFilter, cluster: Cluster, output: Printer, *, dry_run: bool, yes: bool
+    selection: JobFilter,
+    cluster: Cluster,
+    output: Printer,
+    *,
+    with_jobs: bool,
+    dry_run: bool,
+    yes: bool,
 ) -> None:
     """Purge the selected jobs, except those that others need."""
     asks = not yes and not dry_run and sys.stdin.isatty()
     jobs = _without_needed(_select_jobs(selection, cluster, with_sizes=asks or dry_run), cluster)
     if not jobs:
         click.echo("No jobs to purge.", err=True)
-    elif dry_run:
-        for job in jobs:
-            output.value({"would_purge": job.name}, f"would purge {job.name}")
-        click.echo(f"Would purge {_describe_amount(jobs)}; nothing was changed.", err=True)
-    else:
-        if asks:
-            _confirm(jobs)
-            if jobs[0].outcome is not None:  # the user may have taken hours to confirm
-                jobs = _without_needed(jobs, cluster)
-        _purge([job.name for job in jobs], cluster, output)
+        return
+    if asks:
+        _confirm(jobs)
+        if jobs[0].outcome is not None:  # the user may have taken hours to confirm
+            jobs = _without_needed(jobs, cluster)
+    names = [job.name for job in jobs]
+    own_jobs = choose_jobs_of_runs(names, cluster, with_jobs=with_jobs, yes=yes or dry_run)
+    # The runs go last, so that an interrupted command can still find their jobs.
+    purge_jobs([job.name for job in own_jobs], cluster, output, dry_run=dry_run)
+    purge_jobs(names, cluster, output, dry_run=dry_run)
+    if dry_run:
+        amount = _describe_amount([*own_jobs, *jobs])
+        click.echo(f"Would purge {amount}; nothing was changed.", err=True)
 
 
-def _purge(names: Sequence[str], cluster: Cluster, output: Printer) -> None:
+def choose_jobs_of_runs(
+    names: Sequence[str], cluster: Cluster, *, with_jobs: bool, yes: bool
+) -> list[JobSummary]:
+    """Return the jobs to purge together with the runs among `names`, and ask on a terminal."""
+    from peerdisco.client.errors import Refused, Unavailable
+    from peerdisco_common.display import few
+
+    jobs: list[JobSummary] = []
+    # A mere offer must not keep a damaged job from being purged.
+    with nullcontext() if with_jobs else suppress(Refused, Unavailable):
+        jobs += _find_jobs_of_runs(names, cluster)
+    if not jobs:
+        return []
+    amount = f"{plural(len(jobs), 'job')} ({few([job.name for job in jobs])})"
+    if with_jobs or (not yes and offer(f"Also purge the {amount} that the program submitted?")):
+        return _without_needed(jobs, cluster)
+    notice = f"Keeping the {amount} that the program submitted; see --with-jobs."
+    click.echo(escape_line(notice), err=True)
+    return []
+
+
+def _find_jobs_of_runs(names: Sequence[str], cluster: Cluster) -> Iterator[JobSummary]:
+    """Yield the jobs of the runs among `names`, except those that have outlived their run."""
+    from peerdisco.client.ddfs import DDFS
+    from peerdisco.client.errors import NotFound
+    from peerdisco.client.runs.run import Run
+    from peerdisco.spec.reports.run_logs import journal_tag
+
+    chosen = frozenset(names)
+    # Only runs have journals, and one listing is cheaper than a request for each job.
+    prefix = commonprefix(names)  # noqa: RUF071 - These are not paths.
+    journals = frozenset(DDFS(cluster).list(journal_tag(prefix)))
+    for run in (name for name in names if journal_tag(name) in journals):
+        has_ended = cluster.job(run).state.is_final
+        for name in dict.fromkeys(Run(run, cluster).details().jobs):
+            with suppress(NotFound):
+                job = cluster.job(name)
+                is_left_running = has_ended and not job.state.is_final
+                if job.parent_run == run and name not in chosen and not is_left_running:
+                    yield job
+
+
+def purge_jobs(names: Sequence[str], cluster: Cluster, output: Printer, *, dry_run: bool) -> None:
+    """Purge the named jobs, and print their names."""
     from peerdisco_common.rest.space import PURGES_MAX
 
+    if dry_run:
+        for name in names:
+            output.value({"would_purge": name}, f"would purge {name}")
+        return
     with progress_line() as show:
         for done in range(0, len(names), PURGES_MAX):
             show(f"{done:,} of {len(names):,} jobs purged")
@@ -94,10 +152,10 @@ def _purge(names: Sequence[str], cluster: Cluster, output: Printer) -> None:
             cluster.purge_all(batch)
             show("")
             for name in batch:
-                report_purge(name, cluster, output)
+                _report_purge(name, cluster, output)
 
 
-def report_purge(name: str, cluster: Cluster, output: Printer) -> None:
+def _report_purge(name: str, cluster: Cluster, output: Printer) -> None:
     """Print that a job was purged.
 
     If the purge must wait for the program that submitted the job, a terminal shows that instead.

@@ -38,6 +38,11 @@ def confirm_rerun(cluster: Cluster, name: str) -> None:
         _ask(f"{name} appends to a table, so its rows could be there twice. Run it again?")
 
 
+def offer(question: str) -> bool:
+    """Return True if a user at a terminal answers yes to an optional further action."""
+    return _is_interactive() and click.confirm(escape_line(question), err=True)
+
+
 def _is_interactive() -> bool:
     """Return True if standard input, output and error are all terminals.
 

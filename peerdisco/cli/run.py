@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import signal
 import sys
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
+from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,6 +15,7 @@ import click
 
 from peerdisco.cli.disco_run import RunOrSubmit
 from peerdisco.cli.job import given_options, job_flags, resolve_job
+from peerdisco.cli.job_logs import print_run_output
 from peerdisco.cli.output import Printer, client_command, warnings_printed
 from peerdisco.spec.job_options import RUN_OPTIONS
 from peerdisco_common.plural import plural
@@ -158,20 +158,7 @@ def _follow(run: Run, output: Printer, *, timestamps: bool) -> int:
     from peerdisco.client.jobs.future import Outages
 
     _wait_for_start(run)
-    new_decoder = codecs.getincrementaldecoder("utf-8")
-    decoders = {"stdout": new_decoder("replace"), "stderr": new_decoder("replace")}
-    is_at_line_start = {"stdout": True, "stderr": True}
-    for chunk in run.output():
-        stream = chunk.stream
-        data = chunk.data
-        if output.json:
-            time = {"time": chunk.time or None} if timestamps else {}
-            output.value({"stream": stream, "text": decoders[stream].decode(data), **time})
-            continue
-        if timestamps:
-            data = _add_times(data, chunk.time, is_at_line_start=is_at_line_start[stream])
-            is_at_line_start[stream] = data.endswith((b"\n", b"\r"))
-        click.echo(data, nl=False, err=stream == "stderr")
+    print_run_output(run, output, follow=True, timestamps=timestamps)
     details = Outages(run.name, is_known=True).retry(run.details)
     fetched = _fetch_files(run, details.files) if details.files else {}
     output.value({"name": run.name, "exit_status": details.exit_status, **fetched})
@@ -194,16 +181,6 @@ def _fetch_files(run: Run, count: int) -> dict[str, str]:
         return {}
     click.echo(f"{left} in {folder}", err=True)
     return {"files": str(folder)}
-
-
-def _add_times(data: bytes, time: int, *, is_at_line_start: bool) -> bytes:
-    """Prefix each line that begins in `data` with a timestamp.
-
-    A dash is shown for output that nodes of 0.6.0 have stored, which has no times.
-    """
-    shown = f"{datetime.fromtimestamp(time, UTC):%Y-%m-%dT%H:%M:%SZ}" if time else "-"
-    prefix = f"{shown} ".encode()
-    return (prefix if is_at_line_start else b"") + prefix.join(data.splitlines(keepends=True))
 
 
 def _wait_for_start(run: Run) -> None:

@@ -83,7 +83,9 @@ def add_schedule(
     own = {key: flags.pop(key) for key in SCHEDULE_FLAGS}
     with warnings_printed():
         view = cluster.schedules.add(name, program, arguments, **own, **program_options(flags))
-    output.value(view, f"Stored the schedule {name}. {_describe_next(view)}")
+    output.value(
+        view, f"Stored the schedule {name}. {_describe_next(view)}{_describe_dropped(view)}"
+    )
 
 
 @schedule.command("list")
@@ -110,7 +112,7 @@ def list_schedules(cluster: Cluster, output: Printer) -> None:
 def show_schedule(name: str, cluster: Cluster, output: Printer) -> None:
     """Show a schedule and its recent runs.
 
-    To read a run's output, use `peerdisco run --attach RUN`.
+    To read a run's output, use `peerdisco job logs RUN`.
     """
     from peerdisco_common.rest.schedules import format_options
 
@@ -128,6 +130,9 @@ def show_schedule(name: str, cluster: Cluster, output: Printer) -> None:
         "Next run": view.next_time and view.format_time(view.next_time),
         "Done until": view.since and view.format_time(view.since),
         "Last error": view.error,
+        "Backfill": view.describe_backfill_error(),
+        "Trigger": view.is_triggered and "waiting to start",
+        "Dropped": view.describe_dropped(),
         "Blocked by": view.problem,
     }
     lines = [f"{key + ':':12}{fact}" for key, fact in facts.items() if fact]
@@ -144,7 +149,9 @@ def show_schedule(name: str, cluster: Cluster, output: Printer) -> None:
 def pause_schedule(name: str, cluster: Cluster, output: Printer) -> None:
     """Stop starting runs. An active run continues, but a waiting backfill is cancelled."""
     view = cluster.schedules.pause(name)
-    output.value(view, f"Paused the schedule {name}.{_describe_active(view)}")
+    output.value(
+        view, f"Paused the schedule {name}.{_describe_active(view)}{_describe_dropped(view)}"
+    )
 
 
 @schedule.command("resume")
@@ -163,8 +170,10 @@ def resume_schedule(name: str, cluster: Cluster, output: Printer) -> None:
 def trigger_schedule(name: str, wait: bool, cluster: Cluster, output: Printer) -> None:
     """Start a run now, even if the schedule is paused.
 
-    If a run is active, the new run starts after it.
+    If a run is active, the new run starts after it. Several waiting triggers start only one run.
     """
+    if cluster.schedules.show(name).is_triggered:
+        click.echo("An earlier trigger is still waiting, and one run will serve both.", err=True)
     with warnings_printed():
         view = cluster.schedules.trigger(name, wait=wait)
     if wait:
@@ -272,7 +281,7 @@ def roll_back_schedule(name: str, cluster: Cluster, output: Printer) -> None:
 def remove_schedule(name: str, cluster: Cluster, output: Printer) -> None:
     """Remove a schedule. Its runs remain as ordinary jobs."""
     view = cluster.schedules.remove(name)
-    text = f"Removed the schedule {name}.{_describe_active(view)}"
+    text = f"Removed the schedule {name}.{_describe_active(view)}{_describe_dropped(view)}"
     if view.since:
         since = datetime.fromtimestamp(view.since, UTC).isoformat()
         text += f"\nTo continue after its last successful run, add it again with --since {since}"
@@ -363,6 +372,10 @@ def _describe_next(view: ScheduleView) -> str:
     if view.next_time:
         return f"Its next run is due at {view.format_time(view.next_time)}."
     return f"It runs {view.describe_timing()}."
+
+
+def _describe_dropped(view: ScheduleView) -> str:
+    return f"\n{view.describe_dropped()}" if view.dropped else ""
 
 
 def _describe_active(view: ScheduleView) -> str:

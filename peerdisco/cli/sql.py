@@ -125,7 +125,7 @@ class _SqlCommand(click.Command):
     help="A column that identifies a row in an upsert. Can be repeated.",
 )
 @click.option("--explain", is_flag=True, help="Print the query's plan instead of running it.")
-@click.option("-n", "--name", help="Prefix of the job's name.  [default: sql]")
+@click.option("-n", "--name", help="Prefix of the job's name.  [default: sql-SOURCE]")
 @job_flags(_JOB_OPTIONS)
 @peer_command
 def sql_command(

@@ -23,6 +23,7 @@ from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.target import build_target
 from peerdisco.dataset.databases.writing import write_to_database
 from peerdisco.dataset.execution.head import compute_head
+from peerdisco.dataset.execution.naming import choose_name
 from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.execution.streams import KeptRows, reuse_or_collect
 from peerdisco.dataset.plan.nodes import Node, walk
@@ -119,6 +120,7 @@ class DatasetActions:
             allow_shrink,
             row_group_rows,
         )
+        options["name"] = choose_name(self._table, options)  # A write may take several jobs.
         return write(self._table, self._peer, request, options)
 
     def write_sql(

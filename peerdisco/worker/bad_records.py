@@ -19,7 +19,13 @@ from peerdisco.dataflow.snapshot_records import PairColumns
 from peerdisco.spec.bad_records import LISTED_MAX, SetAside, TooManyBadRecords, over_count
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.failed_record import record_text, without_addresses
-from peerdisco.worker.failure import add_note, is_fault_of_record, last_line
+from peerdisco.worker.failure import (
+    add_note,
+    describe_line,
+    find_raising_line,
+    is_fault_of_record,
+    last_line,
+)
 from peerdisco.worker.inputs.early_ends import watch_early_end
 from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.position import Place, rows_in
@@ -50,11 +56,17 @@ class BadRecords:
     """
 
     def __init__(
-        self, limit: float, retry_on: tuple[type[Exception], ...], entries: Callable[[], Entries]
+        self,
+        limit: float,
+        retry_on: tuple[type[Exception], ...],
+        entries: Callable[[], Entries],
+        sources: Callable[[], Iterable[bytes]],
     ) -> None:
         self._limit = limit
         self._retry_on = retry_on
         self._entries = entries
+        self._sources = sources
+        self._code: dict[tuple[str, int], str] = {("", 0): ""}
         self.skips = limit > 0
         self.count = self.unread = 0
         self.listed: list[SetAside] = []
@@ -110,12 +122,19 @@ class BadRecords:
                     given.rows,
                     _truncate(text),
                     _truncate(message),
+                    "" if isinstance(error, BadRow) else self._find_code(error),
                 )
             )
         if problem := over_count(self._limit, self.count):
             too_many = TooManyBadRecords(f"{problem}. The last error: {_message(error)}")
             too_many.add_note(listing(self.listed))
             raise too_many from error
+
+    def _find_code(self, error: Exception) -> str:
+        place = find_raising_line(error)
+        if place not in self._code:  # Unpacking the sources for every record would be slow.
+            self._code[place] = _truncate(describe_line(*place, self._sources()))
+        return self._code[place]
 
     def _list(self, record: SetAside) -> None:
         """Add a bad record to the list, keeping the list in the order of line numbers.

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import inspect
 import io
+import linecache
 import os
 import pickle
 import socket
@@ -80,6 +81,7 @@ _PUBLIC_ERRORS = ("peerdisco.errors", "peerdisco.client.errors", "peerdisco.disc
 _IS_BAD_RECORD = "_peerdisco_is_bad_record"
 _SHORTAGE = "_peerdisco_shortage"
 _STEPS = "_peerdisco_steps"
+_FRAMES = "_peerdisco_frames"
 _OF_THE_TASK = frozenset({"PerProcess._build", "_check_new", "put", "report_finding"})
 """Our functions whose errors are no fault of a record: a setup, and what tasks keep or report."""
 
@@ -112,6 +114,7 @@ def explain(
     """
     steps = vars(error).pop(_STEPS, ())
     shortage = vars(error).pop(_SHORTAGE, "")
+    frames = escape_surrogates(mask_credentials(vars(error).pop(_FRAMES, "")))
     kind = _kind_of(error)
     out_of_memory = isinstance(error, MemoryError)
     message = escape_surrogates(str(error) if _needs_no_type_name(error) else last_line(error))
@@ -120,7 +123,7 @@ def explain(
     is_format = isinstance(error, BadRow | UnreadableKind)  # the message names file and line
     has_trace = out_of_memory or (kind is ErrorKind.USER and not is_format)
     packed = functions.payload.sources if functions else b""
-    trace = traceback_of(error, (packed, *sources)) if has_trace else ""
+    trace = (frames or traceback_of(error, (packed, *sources))) if has_trace else ""
     if trace and functions and not out_of_memory:
         trace += _record_line(error, functions)
     if isinstance(error, TooManyBadRecords) and not trace:  # a reader's, so no frame is the user's
@@ -222,6 +225,26 @@ def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:
     return escape_surrogates(trace)[-TRACEBACK_CHARACTERS_MAX:]
 
 
+def find_raising_line(error: BaseException) -> tuple[str, int]:
+    """Return the file and line of the user's innermost frame, or ("", 0) if there is none.
+
+    A frame of an installed package is chosen only if no other is the user's.
+    """
+    walked = traceback.walk_tb(error.__traceback__)
+    lines = [(frame.f_code.co_filename, line) for frame, line in walked]
+    lines = [line for line in lines if not line[0].startswith((*_HIDDEN, "<frozen"))]
+    own = [line for line in lines if not line[0].startswith((_LIBRARY, _INSTALLED))]
+    installed = [line for line in lines if line[0].startswith(_INSTALLED)]
+    return (own[-1:] or installed[:1] or [("", 0)])[0]
+
+
+def describe_line(file: str, line: int, sources: Iterable[bytes]) -> str:
+    """Return the position and the code of a line, such as `load.py:7: n = int(text)`."""
+    with sources_shown(*sources):
+        code = mask_credentials(linecache.getline(file, line).strip())
+    return ": ".join(filter(None, [f"{os.path.basename(file)}:{line}", code]))
+
+
 def is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
     """Return True if retrying may succeed, as after a network error or an error in `retry_on`."""
     is_system_error = isinstance(error, OSError) and not isinstance(error, PERMANENT_OS_ERRORS)
@@ -244,6 +267,12 @@ def blame_record(error: Exception, is_bad_record: bool) -> None:
 def blame_steps(error: Exception, operators: tuple[int, ...]) -> None:
     """Record which operators of a query have raised an exception, unless that is known."""
     vars(error).setdefault(_STEPS, operators)
+
+
+def blame_program(error: Exception, frames: str) -> Exception:
+    """Mark and return an exception as the failure of a run's program, with its traceback lines."""
+    vars(error)[_FRAMES] = frames
+    return error
 
 
 def blame_shortage(error: Exception, reason: str) -> Exception:

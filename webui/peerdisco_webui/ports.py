@@ -89,6 +89,7 @@ class Jobs(Protocol):
         state: str = ...,
         owner: str = ...,
         name: str = ...,
+        text: str = ...,
         wait_s: float = ...,
         with_stages: bool = ...,
         is_periodic: bool = ...,

@@ -21,6 +21,8 @@ class BadRecordView(View, frozen=True, kw_only=True):
         count: The number of skipped rows, if a function raised an exception for a whole batch.
         text: The beginning of the record's line, or of the `repr` of the function's input.
         error: The error message, as one line.
+        code: The line of your code that raised the error, such as `load.py:7: n = int(text)`. It is
+            empty if a reader has rejected the record.
     """
 
     file: str
@@ -31,6 +33,7 @@ class BadRecordView(View, frozen=True, kw_only=True):
     error: str
     stage: str
     task: int
+    code: str = ""
 
     @property
     def place(self) -> str:

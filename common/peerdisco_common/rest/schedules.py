@@ -194,6 +194,9 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
         may_append: True if a recent run has appended or rewritten rows. It is also true if the node
             does not know whether one has.
         options: The options of the program, for display. A list of schedules omits them.
+        is_triggered: Whether a trigger waits for the start of its run.
+        dropped: The waiting requests that a pause, a hold or a new `since` has cancelled:
+            `trigger`, `backfill` or `trigger and backfill`. The next request or run clears it.
     """
 
     name: str
@@ -220,6 +223,19 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
     keep_runs: int = KEEP_RUNS_DEFAULT
     may_append: bool = False
     options: dict[str, str] = msgspec.field(default_factory=dict)
+    is_triggered: bool = False
+    dropped: str = ""
+
+    def describe_dropped(self) -> str:
+        """Return a sentence about the cancelled requests, or "" if there are none."""
+        return self.dropped and (
+            f"The waiting {self.dropped} will not run. Repeat the request if you still need it."
+        )
+
+    def describe_backfill_error(self) -> str:
+        """Return the name and the error of the latest backfill, or "" unless it has failed."""
+        run = next((run for run in self.runs if run.is_backfill), None)
+        return f"{run.name} did not succeed: {run.error}" if run and run.error else ""
 
     def describe_timing(self) -> str:
         """Return a phrase that says when the schedule runs."""

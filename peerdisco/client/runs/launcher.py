@@ -7,6 +7,7 @@ both names must remain importable.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import time
 from collections.abc import Sequence
@@ -29,9 +30,12 @@ from peerdisco.client.steps.current import RUN_VARIABLE, Attempt
 from peerdisco.spec.reports import run_logs
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.spec.running_task import RUNNING
+from peerdisco.worker.failure import blame_program
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 
 REASON_CHARACTERS_MAX = 1000
+FRAMES_MAX = 10
+"""How many of the program's innermost frames the error of a run shows."""
 CHECK_DELAY_S = 1.0
 """The pause before a restart is checked, so that a clock with whole seconds has moved on."""
 
@@ -88,8 +92,10 @@ def launch(command: Sequence[str], *arguments: object) -> None:
         output.close(status, *markers)
     program = command[1] if command[0] == "-m" else command[0]
     if status:
-        reason = _find_reason(output.error_tail.decode(errors="replace"))
-        raise ProgramFailed(f"{program} exited with status {status}{reason and ': '}{reason}")
+        errors = output.error_tail.decode(errors="replace")
+        reason = _find_reason(errors)
+        message = f"{program} exited with status {status}{reason and ': '}{reason}"
+        raise blame_program(ProgramFailed(message), _find_frames(errors, attempt.folder))
     for error in run_logs.find_markers(markers, run_logs.FILES_LOST):
         raise ProgramFailed(f"{program} has finished its work, but {unquote(error)}")
 
@@ -163,6 +169,18 @@ def _describe_attempt(number: int) -> Attempt:
         secret_names=tuple(name for _, name in spec.options.secrets),
         stop_file=f"{os.getcwd()}.stopped",
         allow_shrink=spec.run.allow_shrink,
+    )
+
+
+def _find_frames(errors: str, folder: str) -> str:
+    """Extract the frames in the program's own files from the last traceback that it has printed."""
+    last = errors.rpartition("Traceback (most recent call last):")[2]
+    frame = (
+        rf'File "{re.escape(folder)}(?:\.replay)?/(.*", line \d+.*)\n(?:(?:[ |]*\|)? {{4,}}(.*)\n)?'
+    )
+    return "".join(
+        f'  File "{place}\n' + (code and f"    {code}\n")
+        for place, code in re.findall(frame, last)[-FRAMES_MAX:]
     )
 
 

@@ -212,6 +212,11 @@ class Steps:
         del action, describe
         return perform()
 
+    @property
+    def names_queries(self) -> bool:
+        """False if the run began before 0.11.0, which gave all unnamed queries the same name."""
+        return True
+
     def may_read(self, action: str) -> bool:
         """Return False if the run may have begun in a release that did not make this kind of read.
 

@@ -250,7 +250,7 @@ def _plan_repeat(schedule: Schedule, now: Now) -> tuple[Cause, float]:
 def _add_run(schedule: Schedule, run: Run) -> Schedule:
     runs = (replace(run, version=schedule.definition.version), *schedule.runs)
     return trim_history(
-        replace(schedule, runs=runs, active=schedule.definition, is_cancelled=False)
+        replace(schedule, runs=runs, active=schedule.definition, is_cancelled=False, dropped="")
     )
 
 
@@ -298,7 +298,8 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
     if not run.is_backfill:
         ended = replace(ended, error=error)
     if must_hold(schedule, outcome):
-        return replace(ended, hold=_build_hold(run, outcome), is_triggered=False)
+        dropped = "trigger" if schedule.is_triggered else schedule.dropped
+        return replace(ended, hold=_build_hold(run, outcome), is_triggered=False, dropped=dropped)
     # Somebody has decided to stop a killed run, so only a failed run is repeated.
     may_repeat = run.state is RunState.FAILED and not (run.is_backfill or run.is_accepted)
     if (
@@ -342,7 +343,7 @@ def withdraw_run(schedule: Schedule) -> Schedule:
     )
     if run.is_backfill:
         if schedule.paused and schedule.is_cancelled:
-            return withdrawn
+            return replace(withdrawn, dropped=schedule.dropped or "backfill")
         interval = Interval(run.since, run.time, run.allow_shrink)
         return replace(withdrawn, backfills=(interval, *schedule.backfills))
     withdrawn = replace(withdrawn, allow_shrink=run.allow_shrink)
@@ -488,6 +489,8 @@ def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
         repeat_delay=policy.repeat_delay_s,
         keep_runs=policy.keep_runs,
         may_append=may_append(schedule),
+        is_triggered=schedule.is_triggered,
+        dropped=schedule.dropped,
     )
 
 

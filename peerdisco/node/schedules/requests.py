@@ -38,6 +38,7 @@ def redefine(old: Schedule, new: Schedule, *, keeps_place: bool) -> Schedule:
             old_tags=old.old_tags,
             previous_tag=old.previous_tag,
             previous_version=old.previous_version,
+            dropped=_name_waiting(old),
         )
     has_same_times = (before.cron, before.timezone) == (after.cron, after.timezone)
     changed = replace(
@@ -106,7 +107,20 @@ def pause(schedule: Schedule, reason: str) -> Schedule:
 
     No further runs start, except for triggers and backfills that are requested after this call.
     """
-    return replace(schedule, paused=reason, is_triggered=False, backfills=(), is_cancelled=True)
+    return replace(
+        schedule,
+        paused=reason,
+        is_triggered=False,
+        backfills=(),
+        is_cancelled=True,
+        dropped=_name_waiting(schedule) or schedule.dropped,
+    )
+
+
+def _name_waiting(schedule: Schedule) -> str:
+    """Return the kinds of requests that wait for their runs, such as `trigger`."""
+    waiting = {"trigger": schedule.is_triggered, "backfill": bool(schedule.backfills)}
+    return " and ".join(kind for kind, is_waiting in waiting.items() if is_waiting)
 
 
 def revoke(schedule: Schedule, token: str) -> Schedule:
@@ -124,7 +138,9 @@ def trigger(schedule: Schedule, request_id: str, now: Now) -> Schedule:
     if request_id and request_id == schedule.trigger_id:
         return schedule
     _refuse_if_held(schedule)
-    return replace(schedule, is_triggered=True, trigger_id=request_id, owed_at=now.earliest)
+    return replace(
+        schedule, is_triggered=True, trigger_id=request_id, owed_at=now.earliest, dropped=""
+    )
 
 
 def backfill(schedule: Schedule, interval: Interval, now: Now, *, is_confirmed: bool) -> Schedule:
@@ -140,7 +156,7 @@ def backfill(schedule: Schedule, interval: Interval, now: Now, *, is_confirmed: 
             "any rows that another run loads for the same interval. If you are sure, pass --yes "
             "(confirmed=True)"
         )
-    return replace(schedule, backfills=(interval,), owed_at=now.earliest)
+    return replace(schedule, backfills=(interval,), owed_at=now.earliest, dropped="")
 
 
 def _refuse_if_held(schedule: Schedule) -> None:

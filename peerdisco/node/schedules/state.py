@@ -167,6 +167,7 @@ class Schedule(Message, frozen=True, array_like=True):
             `hold`, by which its retries are recognized.
         allow_shrink: Whether the next regular run may remove rows of an earlier load.
         hidden: Set only in the stored form.
+        dropped: See `ScheduleView`.
     """
 
     definition: Definition
@@ -199,6 +200,7 @@ class Schedule(Message, frozen=True, array_like=True):
     request_id: str = ""
     allow_shrink: bool = False
     hidden: Hidden | None = None
+    dropped: str = ""
 
     @property
     def regular_runs(self) -> list[Run]:

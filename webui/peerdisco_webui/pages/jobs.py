@@ -32,7 +32,7 @@ EVENTS_PER_PAGE = 100
 BAD_RECORDS_SHOWN = 100
 INPUTS_PER_PAGE = 50
 OVERVIEW_ROWS_MAX = 5
-FILTERS = ("name", "owner", "state", "prefix")
+FILTERS = ("text", "name", "owner", "state", "prefix")
 SEARCH_WAIT_S = 0.05
 PREVIEW_WAIT_S = 0.15
 """How long a newly opened page waits for a preview. A later reload shows it in any case."""
@@ -84,6 +84,7 @@ class JobPages:
         filters = {key: request.query.get(key, "").strip() for key in FILTERS}
         page = await self._views.jobs.list(
             name=filters["name"],
+            text=filters["text"],
             owner=filters["owner"],
             state=filters["state"],
             prefix=filters["prefix"],

@@ -84,4 +84,5 @@ class BadRecordsApi:
 
 
 def _mask_record(record: BadRecordView, mask: Mask) -> BadRecordView:
-    return replace(record, file=mask(record.file), text=mask(record.text), error=mask(record.error))
+    fields = ("file", "text", "error", "code")
+    return replace(record, **{field: mask(getattr(record, field)) for field in fields})
