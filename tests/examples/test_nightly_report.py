@@ -23,7 +23,7 @@ EXAMPLE = Path(__file__).parents[2] / "examples/nightly_report.py"
 LOADS = int(os.environ.get("NIGHTLY_LOADS", "2"))
 LOAD_S_MAX = 150
 NEW_REVIEWS = 20
-STEPS = ("calls", "write_sql@", "read_sql@", "dataset-rows@", "dataset@")
+STEPS = ("calls", "write_sql@", "read_sql@", "dataset-reviews-rows@", "dataset-reviews@")
 """In each load, a node is killed soon after the API calls or one of these jobs have begun."""
 INSERT = "insert into reviews (product, body) values (%s, %s)"
 EXPECTED_REPORT = """

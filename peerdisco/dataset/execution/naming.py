@@ -13,7 +13,7 @@ from peerdisco.dataset.plan.nodes import Node, walk
 SOURCES_MAX = 2
 TOPIC_CHARACTERS_MAX = 48
 """This fits the name of any schedule, and leaves room for the suffixes of a write's jobs."""
-_HARMLESS = re.compile(r"tag://[\w:-]+|(?!https?:|raw:)\w+://[\w.-]*/[^@#;]*|(?:\w:)?[^@#;:]+")
+_HARMLESS = re.compile(r"tag://[\w:-]+|(?!(?i:https?|raw):)\w+://[\w.-]*/[^@#;]*|(?:\w:)?[^@#;:]+")
 """Tags, files and objects. Other URLs stay out of names, because even a path may hold a token."""
 _NO_LOCATION = re.compile(r"items|[\d,]+ inputs")
 

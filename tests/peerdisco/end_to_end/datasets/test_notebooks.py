@@ -110,9 +110,9 @@ def test_streams_of_a_dataset_share_one_job_until_something_changes(cluster, tmp
     assert pa.table(numbers).to_pydict() == {"n": [30]}
     plain = read(path, peer=cluster)
     assert pa.table(plain).to_pydict() == {"n": [10]}
-    name = cluster.jobs(prefix="dataset@", limit=1).jobs[0].name
+    name = cluster.jobs(prefix="dataset-numbers@", limit=1).jobs[0].name
     assert pa.table(plain).to_pydict() == {"n": [10]}
-    assert name == cluster.jobs(prefix="dataset@", limit=1).jobs[0].name
+    assert name == cluster.jobs(prefix="dataset-numbers@", limit=1).jobs[0].name
     cluster.purge(name)
     assert pa.table(plain).to_pydict() == {"n": [10]}
 

@@ -64,7 +64,7 @@ def test_a_list_of_jobs_shows_the_target_or_the_sources_of_a_query(cluster, tmp_
     (path := tmp_path / "orders.csv").write_text("k\n1\n")
     rows = read(path, peer=cluster).join(table(cluster, k=[1]), "k")
     jobs = rows.collect().jobs[0], rows.write("tag://queries:listed")
-    listed = {job.name: job.subject for job in cluster.jobs(prefix="dataset@").jobs}
+    listed = {job.name: job.subject for job in cluster.jobs(prefix="dataset-orders@").jobs}
     assert ["of orders.csv, items", "to tag://queries:listed"] == [listed[j.name] for j in jobs]
 
 

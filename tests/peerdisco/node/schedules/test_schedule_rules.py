@@ -9,7 +9,13 @@ from msgspec.structs import replace
 from peerdisco.node.schedules import core, requests
 from peerdisco.node.schedules.core import Authors, Now, Outcome
 from peerdisco.node.schedules.cron import latest_due, next_due
-from peerdisco.node.schedules.state import Contents, Definition, Interval, Policy, Schedule
+from peerdisco.node.schedules.state import (
+    Contents,
+    Definition,
+    Interval,
+    Policy,
+    Schedule,
+)
 from peerdisco.node.schedules.store import KEPT_RUNS_MAX, SCHEDULES_MAX
 from peerdisco.node.status.schedule_alerts import encode_alerts
 from peerdisco_common.codec import encode
@@ -121,6 +127,29 @@ def test_a_retried_trigger_starts_one_run():
     schedule, intervals = live([0.5], requests.trigger(DAILY, "id", on(0.5)))
     assert intervals == [(None, 0.5)]
     assert live([0.75, 1], requests.trigger(schedule, "id", on(0.75)))[1] == [(0.5, 1)]
+
+
+def test_a_waiting_request_that_a_pause_or_a_hold_drops_is_reported_until_the_next_run():
+    begun = core.begin_run(DAILY, "active", on(1), Contents())
+    waiting = requests.trigger(begun, "id", on(1))
+    assert core.describe("a", waiting, on(1)).is_triggered
+    assert not requests.pause(begun, "by ada").dropped
+    assert not core.end_run(begun, APPENDED, on(1)).dropped
+    assert core.end_run(waiting, APPENDED, on(1)).dropped == "trigger"
+    both = requests.backfill(waiting, Interval(1, 2), on(1), is_confirmed=True)
+    paused = core.end_run(requests.pause(both, "by ada"), Outcome(RunState.DONE), on(1))
+    assert "trigger and backfill will not" in core.describe("a", paused, on(1)).describe_dropped()
+    assert not requests.trigger(paused, "other", on(1)).dropped
+    assert not live([2], replace(paused, paused=""))[0].dropped
+
+
+def test_the_error_of_a_backfill_is_shown_until_a_later_backfill():
+    schedule = DAILY
+    for outcome in (Outcome(RunState.FAILED, "oops"), Outcome(RunState.DONE)):
+        schedule = requests.backfill(schedule, Interval(1, 2), on(0), is_confirmed=True)
+        schedule = core.end_run(core.begin_run(schedule, "past", on(0), Contents()), outcome, on(0))
+        shown = core.describe("a", schedule, on(0)).describe_backfill_error()
+        assert shown == (outcome.error and "past did not succeed: oops")
 
 
 def test_a_run_that_hangs_makes_its_schedule_overdue():
