@@ -410,9 +410,9 @@ def events(name: str, offset: int, cluster: Cluster, output: Printer) -> None:
 @click.option("--timestamps", is_flag=True, help="Begin each line with its time in UTC.")
 @client_command
 def logs(name: str, follow: bool, timestamps: bool, cluster: Cluster, output: Printer) -> None:
-    """Print the output of a run, or the last 200 lines that a job's tasks have printed.
+    """Print the output of a run or of a job's tasks.
 
-    The exit code does not depend on the job's outcome.
+    A job keeps at most its last 200 lines. The exit code does not depend on the job's outcome.
     """
     from peerdisco.client.runs.run import Run
 
