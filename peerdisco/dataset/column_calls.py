@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
@@ -20,11 +20,13 @@ from peerdisco.dataset.arguments import (
     declare_parallel,
 )
 from peerdisco.dataset.building import add_schema_step, add_step, check_depth, has_known_schema
-from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import ColumnFunction
 from peerdisco.dataset.plan.windows import plan_projection
 from peerdisco.dataset.sources.declared import declared_schema
+from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.dataset.terms import Terms
+from peerdisco.errors import BadQuery
 from peerdisco.spec.calls.call_options import CALL_OPTIONS
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
@@ -38,6 +40,9 @@ class ColumnCall:
     columns: tuple[str, ...]
     type: Any
     options: Mapping[str, Any]
+
+    def __repr__(self) -> str:
+        return "a call(...), which only with_columns accepts"
 
 
 @with_short_traceback
@@ -84,18 +89,39 @@ def call(
 
 
 def plan_columns(rows: Node, columns: Mapping[str, Result | ColumnCall]) -> Node:
-    """Return a plan that adds or replaces columns, each of which may use the earlier ones."""
-    for _, group in groupby(columns.items(), lambda pair: isinstance(pair[1], ColumnCall)):
-        expressions = {}
-        for name, definition in group:
-            if isinstance(definition, ColumnCall):
-                rows = _plan_call(rows, name, definition)
-            else:
-                expressions[name] = definition
-        if expressions:
-            results = Terms(rows).resolve_results(constants_to_sql(expressions))
+    """Return a plan that adds or replaces columns, each of which may use the earlier new ones."""
+    original = rows
+    replaced: set[str] = set()
+    for group in _group_expressions(columns):
+        before = rows
+        name, definition = next(iter(group.items()))
+        if isinstance(definition, ColumnCall):
+            rows = _plan_call(rows, name, definition)
+        else:
+            results = Terms(rows).resolve_results(constants_to_sql(group))
             rows = plan_projection(check_depth(rows), results, keeps_others=True)
+        if replaced:
+            _check_reads(set(walk(rows)).difference(walk(before)), replaced)
+        names = lowercase_names(group)
+        replaced |= names & original.names if has_known_schema(original) else names
     return rows
+
+
+def _group_expressions(columns: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield each call on its own, and consecutive SQL expressions together."""
+    for _, group in groupby(columns, lambda name: isinstance(columns[name], ColumnCall) and name):
+        yield {name: columns[name] for name in group}
+
+
+def _check_reads(nodes: Iterable[Node], replaced: Collection[str]) -> None:
+    """Raise BadQuery if a step would see a column's new values, where SQL alone sees the old."""
+    reads = (name for node in nodes for name in node.step.reads(0))
+    for name in sorted(name for name in reads if name.lower() in replaced):
+        raise BadQuery(
+            f"with_columns both defines and uses {name!r} beside a Python function, so it is "
+            "unclear whether the old or the new values are meant. Use one with_columns after the "
+            "other"
+        )
 
 
 def _plan_call(rows: Node, name: str, definition: ColumnCall) -> Node:

@@ -139,7 +139,11 @@ def read(
             )
             return with_filename(files, filename) if filename else files
 
-        return selection.build_source(LazyCluster(peer), inspect) if selection else inspect(inputs)
+        return (
+            selection.build_source(LazyCluster(peer), inspect, columns)
+            if selection
+            else inspect(inputs)
+        )
 
     def with_strings(original: Source, names: Sequence[str]) -> Source:
         columns = {**dict.fromkeys(names, str), **types_of(schema or {})}

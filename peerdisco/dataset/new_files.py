@@ -12,6 +12,8 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+import pyarrow as pa
+
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input
@@ -19,6 +21,7 @@ from peerdisco.client.resolve import Peer
 from peerdisco.client.steps.current import read_recorded
 from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import deferred_warnings
+from peerdisco.dataset.sources.declared import Columns
 from peerdisco.dataset.sources.deliveries import (
     NAME,
     VERSION,
@@ -31,9 +34,11 @@ from peerdisco.dataset.sources.filenames import name_in_rows, with_file_column
 from peerdisco.dataset.sources.listing import as_url
 from peerdisco.dataset.sources.reading import build_source
 from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.tables.schemas import UNKNOWN
 from peerdisco.dataset.writes.file_loads import read_record
 from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.dataset.writes.table import Table
+from peerdisco.errors import BadQuery
 from peerdisco.spec.table_changes import REPLACE_WHERE
 from peerdisco.spec.writing.write_target import WriteTarget
 from peerdisco_common.plural import plural
@@ -49,18 +54,42 @@ class Selection(NamedTuple):
     load: Load
     example: Delivery | None
 
-    def build_source(self, cluster: Cluster, inspect: Inspect) -> Source:
+    def build_source(self, cluster: Cluster, inspect: Inspect, declared: Columns | None) -> Source:
         """Return a source for the files, with their names and versions as columns."""
         load, source = _inspect_good_files(self.load, inspect)
-        if source is None and self.example:
-            with suppress(BadInput), deferred_warnings():
-                source = replace(inspect(self.example.inputs), inputs=[], drift=None)
-        # Without any file the columns are unknown, so every column name is valid.
-        source = source or build_source(cluster, [], "parquet", None, None, {})
+        if all(file.is_empty for file in load.files.values()):
+            source = None
+        if self.example and (source is None or _has_no_types(source)):
+            inputs = [] if source is None else load.inputs
+            with suppress(BadInput, BadQuery), deferred_warnings():
+                source = replace(
+                    inspect([*self.example.inputs, *inputs]), inputs=inputs, drift=None
+                )
+        source = source or _build_empty_source(cluster, declared)
         source = replace(source, name=f"the new files for {load.table}", loads=(load,))
         files = load.files.items()
         source = with_file_column(source, NAME, {key: file.name for key, file in files})
         return with_file_column(source, VERSION, {key: file.version for key, file in files})
+
+
+def _has_no_types(source: Source) -> bool:
+    """Return True if CSV files or sheets have no values in any column whose type is inferred."""
+    guess = source.read.guess
+    if not (source.is_from_csv and guess):
+        return False
+    inferred = [field for field in source.schema or () if field.name not in guess.declared]
+    are_empty = [field.type == pa.null() or field.name in guess.unseen for field in inferred]
+    return bool(are_empty) and all(are_empty)
+
+
+def _build_empty_source(cluster: Cluster, declared: Columns | None) -> Source:
+    """Return a source without files, in which every column name is valid."""
+    if not declared:  # As for any JSON, the query is checked only if it runs.
+        return build_source(cluster, [], "jsonl", None, None, {})
+    known = build_source(cluster, [], "csv", declared, None, {}).schema
+    schema = pa.schema([*(known or ()), (UNKNOWN, pa.null())])
+    source = build_source(cluster, [], "parquet", None, None, {})
+    return replace(source, schema=schema, read=replace(source.read, schema=schema))
 
 
 def select_new_files(
@@ -142,11 +171,12 @@ def _inspect_good_files(load: Load, inspect: Inspect) -> tuple[Load, Source | No
     if not load.files:
         return load, None
     try:
-        return load, inspect(load.inputs)
-    except BadInput:
-        errors = {key: _find_error(file, inspect) for key, file in load.files.items()}
-        if not any(errors.values()):
-            raise
+        source = inspect(load.inputs)
+        if not source.lacks_declared:  # Such a file would be an error if it arrived alone.
+            return load, source
+    except (BadInput, BadQuery):
+        pass  # If no single file is at fault, the last line raises the error again.
+    errors = {key: _find_error(file, inspect) for key, file in load.files.items()}
     load = load.without({key: error for key, error in errors.items() if error})
     return load, inspect(load.inputs) if load.files else None
 
@@ -155,6 +185,6 @@ def _find_error(file: Delivery, inspect: Inspect) -> str:
     try:
         with deferred_warnings():
             inspect(file.inputs)
-    except BadInput as error:
+    except (BadInput, BadQuery) as error:
         return str(error)
     return ""

@@ -25,6 +25,7 @@ from peerdisco.dataset.tables.rows import (
     convert_to_schema,
 )
 from peerdisco.dataset.tables.schemas import narrow_schema
+from peerdisco.errors import BadQuery
 from peerdisco.program.per_process import resolve_per_process
 
 Arguments = tuple[Any, ...]
@@ -121,11 +122,17 @@ class ColumnCalls:
 
     def _convert(self, values: list[Any], reject: Callable[[Exception, Any, int], None]) -> Any:
         name = self._step.name
-        if self._step.type is None:
-            return chunk_to_table(Chunk({name: values}, len(values)), self._schema)[name]
-        schema = pa.schema({name: self._step.type})
+        schema = None if self._step.type is None else pa.schema({name: self._step.type})
 
         def convert(some: list[Any]) -> pa.Table:
-            return convert_to_schema(Chunk({name: some}, len(some)), None, schema)
+            chunk = Chunk({name: some}, len(some))
+            try:
+                if schema is None:
+                    return chunk_to_table(chunk, self._schema)
+                return convert_to_schema(chunk, None, schema)
+            except BadQuery as error:
+                raise BadQuery(str(error).replace("in schema=", "in type=")) from None
 
+        if schema is None:
+            return convert(values)[name]
         return convert_valid_rows(values, convert, schema, reject)[name]

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from peerdisco.dataset.plan.estimates import Estimate, Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Limits, Sharing, SmallSide
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.nodes import Node, find_loads, walk
 from peerdisco.dataset.sources.statistics import Statistics
 
 BROADCAST_BYTES = 32 << 20
@@ -119,7 +119,8 @@ class JoinPlanner:
         small, large = self._sides(node, step)
         limits = None if step.broadcast is False else self._limits(step, small, large, name)
         apart = _side_with_own_failure_limit(node, step)
-        if apart is not None:
+        # A load limits its failed files itself, because its only new file may be the bad one.
+        if apart is not None and not find_loads(apart):
             self.sides_apart[name] = apart
         if in_place[large.number] and not step.broadcast:  # a broadcast would save nothing
             limits = None

@@ -19,7 +19,7 @@ from peerdisco.client.jobs.inputs import TablePattern
 from peerdisco.client.resolve import Peer
 from peerdisco.dataset.creating import from_items, read
 from peerdisco.dataset.dataset import Dataset
-from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.nodes import Node, find_loads, walk
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.query.file_functions import call_file_function
 from peerdisco.dataset.query.folder_columns import expand_home, list_folder_columns
@@ -27,6 +27,7 @@ from peerdisco.dataset.query.grammar import NAME_PARTS_MAX, refuse
 from peerdisco.dataset.query.script import Script, lowercase
 from peerdisco.dataset.query.statements import Name
 from peerdisco.dataset.results import Rows
+from peerdisco.dataset.sources.deliveries import COLUMNS
 from peerdisco.dataset.sql.expressions import Tree, tree_to_sql
 from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
 from peerdisco.errors import BadQuery
@@ -187,6 +188,9 @@ def _typed_node(name: str, dataset: Dataset) -> Node:
                 "pass schema= to the last step that has a function, or call persist() first"
             )
         node = replace(node, schema=dataset.schema)
+    if UNKNOWN in node.names and find_loads(node) and node.names - {UNKNOWN, *COLUMNS}:
+        # A load without files knows only the columns of its `schema=`.
+        node = replace(node, schema=pa.schema(f for f in node.schema or () if f.name != UNKNOWN))
     if UNKNOWN in node.names:
         raise BadQuery(
             f"the table {name!r} has no rows, so its columns are unknown: pass schema= where the "

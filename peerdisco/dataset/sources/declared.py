@@ -13,7 +13,7 @@ from peerdisco.dataflow.columns.casts import is_text
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.types import result_type
-from peerdisco.dataset.tables.schemas import unify_schemas
+from peerdisco.dataset.tables.schemas import lowercase_names, unify_schemas
 from peerdisco.errors import BadQuery
 
 Columns = Mapping[str, Any]
@@ -71,6 +71,12 @@ def types_of(columns: Any) -> Columns:
             f"schema= must map column names to types, as in {{'n': int}}; got {columns!r:.100}"
         )
     return columns
+
+
+def lacks_columns(files: Iterable[Iterable[str]], declared: Iterable[str]) -> bool:
+    """Return True if one of the files, given by their column names, lacks a declared column."""
+    names = lowercase_names(declared)
+    return bool(names) and any(not names <= lowercase_names(columns) for columns in files)
 
 
 def check_declared(name: str, declared: Iterable[str], known: Sequence[str]) -> None:

@@ -11,12 +11,11 @@ import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
-from pathlib import Path
 from typing import Any
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NoFiles
-from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.jobs.inputs import Input, TableFile
 from peerdisco.client.steps.current import current_attempt
 from peerdisco.client.table_ids import is_within
 from peerdisco.client.tagging.tagnames import istag, parse_tag
@@ -24,16 +23,27 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataset.sources.files import File, list_files, list_locations
 from peerdisco.dataset.sources.listing import as_url, read_entries
 from peerdisco.spec.input_versions import ID_KEYS, TIME_KEYS, validator_of_info
-from peerdisco.spec.writing.written_output import is_part, shown, without_credentials
+from peerdisco.spec.table_changes import parse_part_path
+from peerdisco.spec.writing.written_output import shown, without_credentials
 from peerdisco.stores.urls import locate
 from peerdisco_common.plural import plural
-from peerdisco_common.rest.file_names import file_name, printable_name, readable, stored_files
+from peerdisco_common.rest.file_names import (
+    file_name,
+    printable_name,
+    readable,
+    stored_files,
+)
 from peerdisco_common.urls import BLOB, TAG, WEB, has_scheme
 
 NAME, VERSION = COLUMNS = "source_file", "source_version"
 """The columns in which each loaded row names its file."""
 NAMED_FILES_MAX = 20
 """The number of skipped files that get a warning of their own."""
+
+NOT_FOR_TABLES = (
+    "not_in= is for delivered files, and not for a table, whose rows may move to other files. "
+    "Select its new rows with a filter, or write them with mode='upsert'"
+)
 
 Record = Mapping[str, frozenset[str]]
 """The versions of which a table has rows, by the name of their file."""
@@ -54,6 +64,11 @@ class Delivery:
     version: str
     input_name: str
     inputs: Sequence[Input]
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the version shows that the file has no bytes. That of a tag never does."""
+        return self.version.startswith("0-")
 
 
 @dataclass(frozen=True)
@@ -134,10 +149,12 @@ def _list_tag(
             yield from _list_tag(cluster, first, token, visited)
         elif stored.name is None or not urls[0].startswith(BLOB):
             raise _refuse(f"{TAG}{tag.name}", "it has an entry that is not a pushed file")
+        elif parse_part_path(stored.name.name):
+            raise _refuse_table(f"{TAG}{tag.name}/{stored.name.name}")
         elif stored.name.part and stored.name.part.first:
             raise _refuse(f"{TAG}{tag.name}", f"it has only {stored.name}")
         else:
-            name = _check_name(f"{TAG}{tag.name}/{stored.name.name}")
+            name = printable_name(f"{TAG}{tag.name}/{stored.name.name}")
             version = blake2b(" ".join(urls).encode(), digest_size=12).hexdigest()
             yield Delivery(name, version, str(file_name(stored.entries[0])), stored.entries)
 
@@ -152,7 +169,12 @@ def _identify(file: File, folders: dict[str, dict[str, Any]]) -> Delivery:
     attempt = current_attempt()
     if attempt and is_within(location, attempt.folder):
         raise _refuse(file.name, "it was sent with the program, and has another path in each run")
-    name = _check_name(shown(location) if has_scheme(location) else location)
+    if not has_scheme(location) and os.path.islink(location):  # such as `latest.csv`
+        location = os.path.realpath(location)
+    name = printable_name(shown(location) if has_scheme(location) else location)
+    part = parse_part_path(name.rpartition("/")[2])
+    if part and (part.write or isinstance(file.job_input, TableFile)):
+        raise _refuse_table(name)
     try:
         if has_scheme(location):
             version = _find_remote_version(location, folders)
@@ -181,10 +203,8 @@ def _find_remote_version(url: str, folders: dict[str, dict[str, Any]]) -> str:
     return f"{info['size']}-{validator}"
 
 
-def _check_name(name: str) -> str:
-    if is_part(Path(name).name):
-        raise _refuse(name, "it is a part of a table, whose rows a rewrite moves to other files")
-    return printable_name(name)
+def _refuse_table(name: str) -> BadInput:
+    return BadInput(f"{name} belongs to a table, as its name shows. {NOT_FOR_TABLES}")
 
 
 def _refuse(name: str, reason: str) -> BadInput:

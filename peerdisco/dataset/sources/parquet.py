@@ -22,7 +22,12 @@ from peerdisco.dataflow.columns.parquet_file import in_microseconds
 from peerdisco.dataflow.columns.value_ranges import empty_columns
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
-from peerdisco.dataset.sources.declared import Columns, check_declared, declared_schema
+from peerdisco.dataset.sources.declared import (
+    Columns,
+    check_declared,
+    declared_schema,
+    lacks_columns,
+)
 from peerdisco.dataset.sources.doubts import Doubts, doubt_renamed_columns
 from peerdisco.dataset.sources.drift import Drift, fingerprint_files
 from peerdisco.dataset.sources.far_times import Nanoseconds
@@ -124,6 +129,7 @@ def _with_columns(
         stored=stored,
         selects=True,
         spellings=others,
+        lacks_declared=lacks_columns((file_schema.names for file_schema in schemas), declared),
         uneven_columns=_find_uneven_columns(schema, schemas).difference(*folders.values()),
         folders=folders if all(folders.values()) else {},
     )

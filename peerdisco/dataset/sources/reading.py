@@ -28,6 +28,7 @@ from peerdisco.dataset.sources.anchor import Anchor
 from peerdisco.dataset.sources.arrow import arrow_source
 from peerdisco.dataset.sources.csv.source import csv_source
 from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
+from peerdisco.dataset.sources.deliveries import NOT_FOR_TABLES
 from peerdisco.dataset.sources.delta.direct_reads import check_direct_read
 from peerdisco.dataset.sources.delta.source import delta_source, is_delta_table
 from peerdisco.dataset.sources.excel.source import excel_source
@@ -170,10 +171,7 @@ def list_plain_inputs(
     inputs = list(map(_expand_home, entries))
     is_table = any(_is_from_pyiceberg(entry) or _is_delta(str(entry)) for entry in inputs)
     if is_table or file_format == DELTA or version is not None:
-        raise BadInput(
-            "not_in= is for delivered files, and not for a table, whose rows may move to other "
-            "files. Select its new rows with a filter, or write them with mode='upsert'"
-        )
+        raise BadInput(NOT_FOR_TABLES)
     for folder in filter(is_plain_folder, inputs) if file_format != "files" else ():
         with suppress(NoFiles):
             _check_folder(with_slashes(str(folder)), list_files(cluster, [folder]))

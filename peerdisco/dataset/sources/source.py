@@ -58,6 +58,7 @@ class Source:
         selects: Whether the reader accepts a `columns` argument.
         spellings: Variants of the column names, in another letter case, that some files use.
         uneven_columns: The columns that some Parquet files lack, or store with another type.
+        lacks_declared: Whether some CSV, Excel or Parquet file lacks a column of `schema=`.
         is_files: Whether `inputs` come from the user, and may be patterns, folders or tags.
         is_stored: Whether the files are read in place, instead of being uploaded for each action.
         options: The CSV and Excel options that the user passed, as text.
@@ -123,6 +124,7 @@ class Source:
     sample_column: Callable[[str], Sequence[Any]] | None = None
     doubts: Doubts = field(default_factory=dict)
     loads: Sequence[Load] = ()
+    lacks_declared: bool = False
 
     @property
     def anchored_inputs(self) -> Sequence[Input]:

@@ -1,28 +1,31 @@
 """Commits the rows of `read(..., not_in=table)` to that table, so that each file is loaded once.
 
-A load is a merge that replaces the rows of the files that it has read. Usually there are none. If
-another load has added the same files meanwhile, or if this load is repeated, the rows are therefore
-not doubled. The rows are stored and checked first, because any step may have changed the columns
-that name their files.
+A load is a merge, whose condition selects the rows of the files that it has read. Only changed
+files may have such rows, so a load fails if another write has added one of its files meanwhile. The
+new rows are stored and checked first, because any step may have changed the columns that name their
+files.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import pyarrow as pa
 
+from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.table_ids import table_id
+from peerdisco.dataset.building import add_schema_step
+from peerdisco.dataset.execution.running import pin_listings
 from peerdisco.dataset.execution.skipped_files import run_on_whole_files
 from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.nodes import Node, find_loads
-from peerdisco.dataset.plan.python_steps import Union
+from peerdisco.dataset.plan.nodes import Node, find_loads, walk
+from peerdisco.dataset.plan.python_steps import Limit, Union
 from peerdisco.dataset.plan.sql_steps import Sort
 from peerdisco.dataset.sources.deliveries import (
     COLUMNS,
@@ -39,13 +42,19 @@ from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.dataset.writes.matching import Compute, Match, aggregate
 from peerdisco.dataset.writes.merging import Merge, read_staged
 from peerdisco.dataset.writes.notices import warn_of_missing_columns
+from peerdisco.dataset.writes.reloading import report_load
 from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery
+from peerdisco.spec.amounts import share
+from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.table_changes import APPEND, REPLACE_WHERE
 from peerdisco.spec.writing.write_target import WriteTarget
+from peerdisco.spec.writing.written_output import shown
 
 NEARLY_ALL = 1 - 1e-9
+_DELETE_FIRST = f"delete the file's rows with replace_where on the column {NAME}, and load it again"
+_ONE_WRITE = "all rows of a file must come from one write, such as that of a union"
 
 
 def is_load(rows: Node, target: str, mode: str) -> bool:
@@ -58,44 +67,115 @@ def is_load(rows: Node, target: str, mode: str) -> bool:
     if others and mode == APPEND:
         raise BadJob(
             f"the query reads the files that {others[0]} lacks, so every run could append the same "
-            f"rows to {target}. Pass the same tag to not_in= and to write"
+            f"rows to {shown(target)}. Pass the same tag to not_in= and to write"
+        )
+    if others and (rows.schema is None or VERSION in rows.names):
+        raise BadJob(
+            f"the query reads the files that {others[0]} lacks, and only an append straight to "
+            "that table loads them once. To keep the rows meanwhile, use persist(). To export "
+            f"them, use persist().drop({VERSION!r})"
         )
     if len(others) < len(tables) and mode != APPEND:
         raise BadJob(
-            f"the query reads only the files that {target} lacks, so the table must keep all its "
-            "rows. Write it with mode='append'"
+            f"the query reads only the files that {shown(target)} lacks, so the table must keep "
+            "all its rows. Write it with mode='append'"
         )
     return len(others) < len(tables)
 
 
 def load_files(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) -> Job:
     """Add the rows of new files to a table, raising WriteConflict if another write interferes."""
-    fraction_max = options.get("max_failed_inputs")
-    query = rows
-    if fraction_max:
-        # The fraction applies to all files of the source, since the only new file may be the bad
-        # one. The job itself needs just one input that succeeds.
-        options = {**options, "max_failed_inputs": NEARLY_ALL}
-        nothing = items_source(pa.table({NAME: pa.array([], pa.string())}), None, 1)
-        query = build_node(Union(), rows, build_node(nothing.read, source=nothing))
-    jobs = WriteJobs(peer, REPLACE_WHERE, options)
+    fraction_max = _check_fraction(options.get("max_failed_inputs"))
+    jobs = WriteJobs(
+        peer, REPLACE_WHERE, {**options, "max_failed_inputs": fraction_max and NEARLY_ALL}
+    )
     table = Table(jobs.cluster, request.target)
     table.check_partitioning(request.partition_by or table.partition_by)
-    if rows.schema is not None:
-        _check_columns(rows.schema)
-    staged, loads = run_on_whole_files(query, jobs.stage, fraction_max)
+    _check_query(rows, jobs.cluster, request.target)
+    staged, loads = run_on_whole_files(_prepare(rows, fraction_max), jobs.stage, fraction_max)
     versions = {file.name: file.version for load in loads for file in load.files.values()}
-    replaced = {name: seen for load in loads for name, seen in load.replaced.items()}
-    if not len(staged.rows()) and versions.keys().isdisjoint(replaced):
+    replaced = {
+        name: load.replaced[name] for load in loads for name in versions.keys() & load.replaced
+    }
+    if not (len(staged.rows()) or replaced):
         return staged.job
     _check_columns(staged.schema)
     names = ", ".join(map(literal, versions)) or "NULL"
     condition = replace(expression(f"{NAME} IN ({names})"), shown="the files of the load")
     request = replace(request, mode=REPLACE_WHERE, condition=condition)
-    order = rows.step if isinstance(rows.step, Sort) else None
-    job = _FileMerge(jobs, request, table, staged, order).load(condition, versions, replaced)
+    merge = _FileMerge(
+        jobs, request, table, staged, rows.step if isinstance(rows.step, Sort) else None
+    )
+    emptied = replaced.keys() - merge.check_files(versions)
+    if emptied:
+        _check_files_are_empty(rows, emptied, partial(jobs.compute, "-check"))
+    job = merge.load(condition, versions, replaced)
     jobs.discard_staged(staged)
     return job
+
+
+def _check_fraction(fraction: object) -> float | None:
+    try:
+        return None if fraction is None else share("max_failed_inputs", fraction)
+    except BadOption as error:
+        raise BadJob(str(error)) from None
+
+
+def _check_query(rows: Node, cluster: Cluster, target: WriteTarget) -> None:
+    """Raise BadQuery if a query is known to lose rows of its files, before any job runs."""
+    if rows.schema is not None:
+        _check_columns(rows.schema)
+    if any(isinstance(node.step, Limit) and find_loads(node) for node in walk(rows)):
+        raise BadQuery(
+            "a limit would load only a part of a file, and the rest would never be read. To try a "
+            "load, use take() or show()"
+        )
+    changed = [name for load in find_loads(rows) for name in load.replaced]
+    if changed and pin_listings(rows, cluster, target.location)[1]:
+        raise BadQuery(
+            f"the query reads {target}, including the rows of {changed[0]} that the load would "
+            f"remove. Nothing was written. First {_DELETE_FIRST}"
+        )
+
+
+def _prepare(rows: Node, fraction_max: float | None) -> Node:
+    """Return the query that computes a load's rows."""
+    sources = [node.source for node in walk(rows) if node.source and node.source.loads]
+    if not any(source.inputs for source in sources):  # The query might not fit unknown columns.
+        nothing = replace(items_source([], None, 1), loads=find_loads(rows))
+        return add_schema_step(build_node(nothing.read, source=nothing), None)
+    if not fraction_max:
+        return rows
+    # The fraction applies to all files of the source, since the only new file may be the bad one.
+    # The job itself then needs just one input that succeeds.
+    nothing = items_source(pa.table({NAME: pa.array([], pa.string())}), None, 1)
+    return build_node(Union(), rows, build_node(nothing.read, source=nothing))
+
+
+def _check_files_are_empty(rows: Node, names: Collection[str], compute: Compute) -> None:
+    """Raise BadQuery unless the new versions of some changed files have no rows at all.
+
+    If only the query has dropped their rows, they may be bad, as an error page is.
+    """
+    for source in (node.source for node in walk(rows) if node.source and node.source.inputs):
+        files = [
+            file for load in source.loads for file in load.files.values() if file.name in names
+        ]
+        if files and source.is_files:
+            own = replace(
+                source, inputs=[entry for file in files for entry in file.inputs], loads=()
+            )
+            read = build_node(own.read, source=own)
+            found = dict(
+                _list_files(read if read.is_typed else add_schema_step(read, None), compute)
+            )
+            files = [file for file in files if file.name in found]
+        for file in (file for file in files if not file.is_empty):
+            raise BadQuery(
+                f"the query leaves no row of the new version of {file.name}, which may be bad, so "
+                f"its old rows stay. Nothing was written. Repair the file. If it is right, "
+                + _DELETE_FIRST
+            )
 
 
 def read_record(
@@ -138,21 +218,36 @@ def _refuse_rows(problem: str) -> BadQuery:
 class _FileMerge(Merge):
     """Replaces the rows of the files that a load has read."""
 
-    def load(self, condition: Expression, versions: Mapping[str, str], replaced: Record) -> Job:
-        """Commit the new rows, whose files have these `versions` and match `condition`.
-
-        Besides the same versions, only those in `replaced` may be removed.
-        """
-        target = self._request.target
-        compute = partial(self._jobs.compute, "-check")
-        match = Match(read_staged(self._staged, self._schema, self._layout), condition)
-        for name, version in _list_files(match.new_rows, compute):
+    def check_files(self, versions: Mapping[str, str]) -> set[str]:
+        """Return the files that have new rows. Raises BadQuery if one was not read."""
+        names = set()
+        for name, version in _list_files(
+            self._read_new_rows(), partial(self._jobs.compute, "-check")
+        ):
             if name is None or version is None or versions.get(name) != version:
                 raise _refuse_rows(f"a row names no file that was read: {(name, version)!r:.200}")
+            names.add(name)
+        return names
+
+    def load(self, condition: Expression, names: Collection[str], replaced: Record) -> Job:
+        """Commit the rows of the named files, and remove only the versions in `replaced`."""
+        target = self._request.target
+        match = Match(self._read_new_rows(), condition)
         rewritten, rows = self._plan_rows(match)
-        for name, found in read_record(self._table, target, rewritten, compute).items():
-            if name in versions and found - {versions[name], *replaced.get(name, ())}:
-                raise conflict(target, f"another write has loaded another version of {name}")
+        record = read_record(self._table, target, rewritten, partial(self._jobs.compute, "-check"))
+        for name, versions in record.items():
+            if name in names and not versions.issubset(replaced.get(name, ())):
+                raise conflict(target, f"another write has loaded {name}, and {_ONE_WRITE}")
         if self._new_rows:
             warn_of_missing_columns(target, self._layout, self._staged.schema)
-        return self._commit(match, rewritten, rows, "")
+        job = self._commit(match, rewritten, rows, "")
+        report_load(
+            replace(self._request, allow_shrink=True),
+            job.name,
+            self._replaced_rows or 0,
+            self._new_rows,
+        )
+        return job
+
+    def _read_new_rows(self) -> Node:
+        return read_staged(self._staged, self._schema, self._layout)

@@ -48,8 +48,9 @@ class WriteJobs:
         self.earlier: tuple[str, ...] = ()
         self.query_times: tuple[str, ...] = ()
         resumed = options.get("resume")
-        if resumed:
-            spec = ended_job_spec(self.cluster, getattr(resumed, "name", resumed))
+        name = getattr(resumed, "name", resumed)
+        if name and isinstance(name, str):  # The first job explains any other value.
+            spec = ended_job_spec(self.cluster, name)
             self.earlier = (*(spec.output_change or TableChange()).earlier, spec.name)
             self.query_times = recorded_query_times(spec)
             if not spec.name.partition("@")[0].endswith(_ROWS):

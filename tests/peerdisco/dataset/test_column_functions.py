@@ -51,11 +51,14 @@ def test_the_other_columns_keep_their_values_and_types(declared, condition):
 
 @pytest.mark.quick
 def test_columns_are_defined_in_order_and_may_use_the_earlier_ones():
-    rows = from_items({"a": [1, 2], "value": ["x", "y"], "z": [0, 0]}).with_columns(
-        b="a + 1",
-        A=call(lambda text, times: text * times, "value", "b"),
-        c=call(len, "a", type=int),
-        d="c * 10",
+    rows = (
+        from_items({"a": [1, 2], "value": ["x", "y"], "z": [0, 0]})
+        .with_columns(
+            b="a + 1",
+            A=call(lambda text, times: text * times, "value", "b"),
+        )
+        .with_columns(c=call(len, "a", type=int))
+        .with_columns(d="c * 10")
     )
     assert rows.take(2, **INLINE) == [
         {"A": "xx", "value": "x", "z": 0, "b": 2, "c": 2, "d": 20},
@@ -163,6 +166,9 @@ def test_mistakes_get_hints():
         rows.with_columns(y=call(abs, "m"))
     with pytest.raises(BadQuery, match="no column 'm'"):
         rows.map(dict).with_columns(y=call(abs, "m")).collect(**INLINE)
+    for columns in ({"n": "n + 1", "y": call(abs, "n")}, {"n": call(abs, "n"), "y": "n"}):
+        with pytest.raises(BadQuery, match="the old or the new values"):
+            rows.with_columns(**columns)
     with pytest.raises(TypeError, match="one argument for each of the columns n, m"):
         call(invert, "n", "m")
     with pytest.raises(TypeError, match="for call limits, use map"):

@@ -56,6 +56,7 @@ from peerdisco.dataset.sources.declared import (
     Columns,
     check_declared,
     declared_schema,
+    lacks_columns,
 )
 from peerdisco.dataset.sources.doubts import Doubts, doubt_renamed_columns
 from peerdisco.dataset.sources.drift import DoubtfulRows, Drift, fingerprint_files
@@ -167,6 +168,7 @@ def sampled_source(
     names = {name.lower(): name for name in columns} | {"": UNNAMED}
     layouts = ((sample.file, sample.texts.column_names) for sample in samples if len(sample.texts))
     renamed = doubt_renamed_columns(layouts, declared)
+    is_lacking = lacks_columns((sample.texts.column_names for sample in samples), declared)
     stored = [pair for sample in samples for pair in sample.types.items()]
     declared = {names.get(name.lower(), name): kind for name, kind in (*stored, *declared.items())}
     check_declared(source.name, declared, list(columns))
@@ -195,6 +197,7 @@ def sampled_source(
         may_widen=may_widen,
         drift=Drift(_column_names(samples), fingerprints, find_columns),
         is_from_csv=True,
+        lacks_declared=is_lacking,
         selects=True,
         doubts=doubts | {name: doubt.after(doubts.get(name)) for name, doubt in renamed.items()},
         sample_column=lambda name: examples.get(name, ()),

@@ -147,6 +147,57 @@ def test_a_bad_file_is_skipped_whole_named_and_tried_again(table):
     assert list_ids(table) == [1, 2]
 
 
+def test_old_rows_stay_unless_the_new_version_certainly_replaces_them(table):
+    deliver("a.jsonl", 1, 2)
+    load(table)
+    Path("in/a.jsonl").write_text('{"error": "quota"}')
+    with pytest.raises(BadQuery, match=r"leaves no row of the new version of .*a\.jsonl"):
+        load(table, replace_changed=True, schema={"id": int})
+    deliver("a.jsonl", 1, 2, 3)
+    grown = read("in", not_in=table, replace_changed=True)
+    with pytest.raises(BadQuery, match=r"rows of .* that the load would remove"):
+        grown.join(read(table), on="id", how="anti").write(table, mode="append")
+    assert list_ids(table) == [1, 2]
+
+
+@pytest.mark.filterwarnings("ignore:skipped")
+def test_a_file_without_the_declared_columns_is_bad_whatever_arrives_with_it(table):
+    names = from_items({"id": range(100), "name": ["x"] * 100})
+    Path("in/page.csv").write_text("<html>\n503\n")
+    Path("in/value.csv").write_text("id\nnine\n")
+    for ids in ([1, 2], [], [3]):
+        for number in ids:
+            deliver(f"part-0000{number}-20260101.csv", number)
+        rows = read("in", schema={"id": int}, not_in=table).join(names, on="id")
+        rows.write(table, mode="append", max_failed_inputs=0.5)
+    assert list_ids(table) == [1, 2, 3]
+    assert "<html>" not in read(table).columns
+
+
+@pytest.mark.filterwarnings("ignore:there is nothing to load")
+def test_a_program_succeeds_on_a_day_without_rows(table):
+    def run(schema=None, *, in_sql=False):
+        rows = read("in/*.csv", schema=schema, not_in=table)
+        if in_sql:
+            rows = peerdisco.query("select *, year(day) as y from t", t=rows)
+        rows.with_columns(y="year(day)").write(table, mode="append")
+
+    Path("in/a.csv").write_text("id,day\n1,2026-01-01\n")
+    os.symlink("a.csv", "in/latest.csv")
+    run()
+    os.remove("in/latest.csv")
+    for text in ("id,day\n", ""):
+        Path("in/b.csv").write_text(text)
+        run()
+        run(in_sql=True)
+    os.remove("in/a.csv")
+    run()
+    os.remove("in/b.csv")
+    run()
+    run({"day": "%d/%m/%Y"}, in_sql=True)
+    assert list_ids(table) == [1]
+
+
 def test_a_failed_input_of_another_source_fails_the_load(table):
     deliver("a.csv", 1)
     Path("names.jsonl").write_text('{"id": 1}\n{')
@@ -161,8 +212,11 @@ def test_loads_that_overlap_or_are_repeated_double_nothing(table):
     first = read("in", not_in=table)
     deliver("b.csv", 2)
     stored = read("in", not_in=table).persist()
-    for rows in (first, stored, first, stored):
-        rows.write(table, mode="append")
+    first.write(table, mode="append")
+    for rows in (stored, first, first.filter("id > 5").union(first.with_columns(id="7"))):
+        with pytest.raises(WriteConflict, match=r"another write has loaded .*a\.csv"):
+            rows.write(table, mode="append")
+    load(table)
     assert list_ids(table) == [1, 2]
 
     def load_or_give_way(_):
@@ -181,7 +235,7 @@ def test_a_load_never_replaces_a_version_that_it_has_not_seen(table):
     deliver("export.csv", 20)
     tuesday = read("in", not_in=table)
     monday.write(table, mode="append")
-    with pytest.raises(WriteConflict, match="another version of"):
+    with pytest.raises(WriteConflict, match="another write has loaded"):
         tuesday.write(table, mode="append")
     assert list_ids(table) == [1]
 
@@ -196,6 +250,13 @@ def test_writes_that_the_next_load_could_not_recognize_are_refused(table):
         rows.write("tag://other", mode="append")
     with pytest.raises(BadJob, match="the same tag"):
         rows.write_sql("orders", "postgresql://127.0.0.1:1/none")
+    with pytest.raises(BadJob, match="only an append straight to that table"):
+        rows.write("tag://staging", mode="replace")
+    rows.drop("source_version").write("report.csv")
+    with pytest.raises(BadQuery, match="a limit would load only a part"):
+        rows.limit(1).write(table, mode="append")
+    with pytest.raises(BadJob, match="must be a fraction"):
+        rows.write(table, mode="append", max_failed_inputs=10)
     for changed in (
         rows.select("id"),
         rows.map(lambda row: {"id": row["id"]}),
@@ -207,7 +268,7 @@ def test_writes_that_the_next_load_could_not_recognize_are_refused(table):
     from_items({"id": [1]}).write(table)
     with pytest.raises(BadQuery, match="cannot tell which files it has"):
         read("in", not_in=table)
-    with pytest.raises(BadInput, match="a part of a table"):
+    with pytest.raises(BadInput, match="belongs to a table"):
         read(table, not_in="tag://other")
     with pytest.raises(BadInput, match="needs a tag"):
         read("in", not_in=Path("table").resolve().as_uri())

@@ -95,7 +95,7 @@ def test_a_small_append_adds_one_file_to_a_folder(table, tmp_path):
         (lambda rows: rows, {"single_task": False}, 8),
         (lambda rows: rows, {"mode": "replace"}, 8),
         (lambda rows: rows.map(dict), {}, 8),
-        (lambda rows: rows.select(n="unnest([id, day])"), {}, 8),
+        (lambda rows: rows.select(n="unnest(range(day + 1))"), {}, 8),
         (lambda rows: rows.join(peerdisco.from_items(range(50)), how="cross"), {}, 8),
         (lambda rows: peerdisco.from_items(pa.table({"n": range(600_000)})), {}, 8),
     ],
