@@ -26,7 +26,7 @@ from peerdisco.dataset.plan.hints import (
     about_text_columns,
 )
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, walk
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_idle_load, walk
 from peerdisco.dataset.plan.python_steps import ColumnFunction, Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
@@ -110,6 +110,8 @@ def bind_on_client(node: Node) -> Binding | None:
     try:
         return bind(node, engine, attrgetter("schema"))
     except BadQuery as error:
+        if is_idle_load(node):  # Its columns are a guess, and its write does not run the query.
+            return None
         if not has_unsampled_column(node):
             raise
         try:

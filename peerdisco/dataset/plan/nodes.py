@@ -176,6 +176,12 @@ def find_loads(root: Node) -> list[Load]:
     return list({id(load): load for load in loads}.values())
 
 
+def is_idle_load(root: Node) -> bool:
+    """Return True if a query reads with `not_in`, and has found no file with rows."""
+    sources = [node.source for node in walk(root) if node.source and node.source.loads]
+    return bool(sources) and not any(source.inputs for source in sources)
+
+
 def has_unsampled_column(*roots: Node) -> bool:
     """Return True if the plans read a CSV column that had no values in the type sample."""
     return any(isinstance(node.step, Read) and node.step.unseen for node in walk(*roots))

@@ -24,7 +24,7 @@ from peerdisco.dataset.building import add_schema_step
 from peerdisco.dataset.execution.running import pin_listings
 from peerdisco.dataset.execution.skipped_files import run_on_whole_files
 from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.nodes import Node, find_loads, walk
+from peerdisco.dataset.plan.nodes import Node, find_loads, is_idle_load, walk
 from peerdisco.dataset.plan.python_steps import Limit, Union
 from peerdisco.dataset.plan.sql_steps import Sort
 from peerdisco.dataset.sources.deliveries import (
@@ -140,8 +140,7 @@ def _check_query(rows: Node, cluster: Cluster, target: WriteTarget) -> None:
 
 def _prepare(rows: Node, fraction_max: float | None) -> Node:
     """Return the query that computes a load's rows."""
-    sources = [node.source for node in walk(rows) if node.source and node.source.loads]
-    if not any(source.inputs for source in sources):  # The query might not fit unknown columns.
+    if is_idle_load(rows):  # The query might not fit the columns, which are only a guess.
         nothing = replace(items_source([], None, 1), loads=find_loads(rows))
         return add_schema_step(build_node(nothing.read, source=nothing), None)
     if not fraction_max:

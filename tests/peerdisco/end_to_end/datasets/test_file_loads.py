@@ -194,6 +194,7 @@ def test_a_program_succeeds_on_a_day_without_rows(table):
     run()
     os.remove("in/b.csv")
     run()
+    run({"id": int})
     run({"day": "%d/%m/%Y"}, in_sql=True)
     assert list_ids(table) == [1]
 
