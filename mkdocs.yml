@@ -49,15 +49,12 @@ nav:
       - docs/sql.md
       - docs/keeping-tables.md
       - docs/databases.md
-      - docs/delta.md
-      - docs/iceberg.md
-      - docs/recipes.md
+      - docs/other-sources.md
   - Programs and schedules:
       - docs/programs.md
       - docs/schedules.md
       - docs/nightly-report.md
       - docs/simulate-jobs.md
-      - docs/simulate-one-job.md
   - Compatibility:
       - docs/from-disco.md
       - docs/shell-commands.md
@@ -95,6 +92,7 @@ nav:
       - docs/reference/function-rules.md
       - docs/reference/inputs.md
       - docs/reference/job-options.md
+      - docs/reference/job-simulation.md
       - docs/reference/limits.md
       - docs/reference/metrics.md
       - docs/reference/nodes.md

@@ -9,12 +9,11 @@ import random
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from multiprocessing import Pool
 from pathlib import Path
 from typing import Any
 
 from common_parts.trial import usually
-from everyday_parts.program_workloads import COMMAND, Workload, count_keys, shell, sort_lines
+from everyday_parts.program_workloads import COMMAND, FORK, Workload, count_keys, shell, sort_lines
 
 import peerdisco
 
@@ -168,7 +167,7 @@ def _create_images(count: int) -> Workload:
 
     def in_pool() -> str:
         batches = [paths[start : start + BATCH_IMAGES] for start in range(0, count, BATCH_IMAGES)]
-        with Pool(2) as pool:
+        with FORK.Pool(2) as pool:
             pixels = np.concatenate(pool.map(_shrink_files, batches))
         column = pa.FixedSizeListArray.from_arrays(pixels.ravel(), pixels.shape[1])
         parquet.write_table(pa.table({"pixels": column}), "pool.parquet")

@@ -16,7 +16,7 @@ from datetime import date, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import groupby, islice
-from multiprocessing import Pool
+from multiprocessing import get_context
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -32,6 +32,9 @@ RECORDS = usually(4000, trial=40)
 ITEMS = usually(20, trial=1)
 ROUNDS = usually(2, trial=1)
 """The sizes of the small input. The medium input is ten times as large."""
+FORK = get_context("fork")
+"""The CPU time of a fork server's processes would not count as that of our children."""
+_POOL = "import multiprocessing\npool = multiprocessing.get_context('fork').Pool(2)\n"
 BATCH_RECORDS = 1000
 KEYS = 3000
 SCRIPTS = {
@@ -44,11 +47,11 @@ SCRIPTS = {
             "    reduce=lambda pairs, _: [('words', sum(n for _, n in pairs))])\n"
             "print(dict(job.result())['words'])"
         ),
-        "from multiprocessing import Pool\nprint(sum(Pool(2).map(len, 'a b a c'.split())))",
+        _POOL + "print(sum(pool.map(len, 'a b a c'.split())))",
     ),
     "map": (
         "import peerdisco; print(sum(peerdisco.map(abs, range(100))))",
-        "from multiprocessing import Pool; print(sum(Pool(2).map(abs, range(100))))",
+        _POOL + "print(sum(pool.map(abs, range(100))))",
     ),
     "query": (
         (
@@ -230,7 +233,7 @@ def _get_number(reading: Reading) -> int:
 
 
 def _map_in_pool(function: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
-    with Pool(2) as pool:
+    with FORK.Pool(2) as pool:
         return pool.map(function, items)
 
 
@@ -263,7 +266,7 @@ def _create_rounds(rounds: int) -> Iterator[Workload]:
         with kind() as executor:
             return [executor.submit(abs, -number).result() for number in range(3 * rounds)]
 
-    pool = partial(submit, partial(ProcessPoolExecutor, 2))
+    pool = partial(submit, partial(ProcessPoolExecutor, 2, FORK))
     yield Workload("submit", "a pool", pool, partial(submit, peerdisco.Executor))
 
     def step(pair: tuple[int, float], _: object) -> Pairs:

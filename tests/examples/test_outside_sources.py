@@ -22,7 +22,7 @@ from tests.iceberg import delete_positions, open_catalog
 
 pytestmark = pytest.mark.slow
 
-RECIPES = Path(__file__).parents[2] / "docs/recipes.md"
+RECIPES = Path(__file__).parents[2] / "docs/other-sources.md"
 IDS = pa.table({"id": [1, 2, 3], "shop": ["a/b c", "a/b c", "north"]})
 READ_AND_APPEND = """
 import sys, peerdisco, pyarrow as pa
