@@ -8,7 +8,7 @@ from typing import Any
 
 from peerdisco.client.names import DefaultName
 from peerdisco.client.steps.current import Steps, current_run
-from peerdisco.dataset.plan.nodes import Node, find_loads, walk
+from peerdisco.dataset.plan.nodes import Node, walk
 
 SOURCES_MAX = 2
 TOPIC_CHARACTERS_MAX = 48
@@ -26,9 +26,7 @@ def choose_name(query: Node, options: Mapping[str, Any]) -> str:
     # A cache is found by the name, so that name must not change with the files or the run.
     if not isinstance(name, DefaultName) or options.get("cache") or not Steps.current.names_queries:
         return str(name)
-    locations = [load.table for load in find_loads(query)]
-    locations += (node.source.name for node in walk(query) if node.source)
-    sources = dict.fromkeys(map(_find_stem, locations))
+    sources = dict.fromkeys(_find_stem(node.source.name) for node in walk(query) if node.source)
     topic = current_run().partition("@")[0] or "-".join([*filter(None, sources)][:SOURCES_MAX])
     topic = re.sub(r"[^A-Za-z0-9_-]+", "_", topic)[:TOPIC_CHARACTERS_MAX].strip("_-")
     # The ending `-rows` marks the first job of an upsert.
@@ -37,7 +35,7 @@ def choose_name(query: Node, options: Mapping[str, Any]) -> str:
 
 def _find_stem(source: str) -> str:
     """Return the last part of a location that is no pattern, without its extensions, or ""."""
-    location = re.sub(r" \((version|snapshot) \d+\)$", "", source)
+    location = re.sub(r"^the new files for | \((version|snapshot) \d+\)$", "", source)
     if _NO_LOCATION.fullmatch(location) or not _HARMLESS.fullmatch(location):
         return ""
     parts = location.rpartition("://")[2].split("/")

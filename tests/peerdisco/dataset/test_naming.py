@@ -32,6 +32,7 @@ def name_of(monkeypatch):
         ("C:/my data/Q1 sales.xlsx", "dataset-Q1_sales"),
         ("s3://bucket/logs/**/*.json", "dataset-logs"),
         ("tag://covid:daily (version 3)", "dataset-covid_daily"),
+        ("the new files for tag://sales", "dataset-sales"),
         ("file:///data/events/", "dataset-events"),
         ("bad-rows.csv", "dataset-bad_rows"),
         ("x" * 200, "dataset-" + "x" * 48),
