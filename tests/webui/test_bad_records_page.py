@@ -37,6 +37,6 @@ async def test_pages_and_commands_show_bad_records(web, whole_node, tmp_path):
     assert "2 bad records skipped" in printed("show", name)
     assert "2 bad records" in printed("list", name)
     rows = [line.split("\t") for line in (printed("bad-records", name)).splitlines()]
-    assert [("2", 4), ("3", 4)] == [(row[1], len(row)) for row in rows]
+    assert [("2", 5), ("3", 5)] == [(row[1], len(row)) for row in rows]
     found = json.loads(printed("bad-records", name, "--json"))
     assert (2, HOSTILE) == (found["total"], found["records"][0]["text"])

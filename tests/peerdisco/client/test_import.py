@@ -71,7 +71,8 @@ def test_the_version_is_that_of_the_package():
 
 
 def test_completion_and_help_show_public_names_and_real_defaults():
-    need_extra = {"read", "read_sql", "secret", "query", "from_items", "sql", "Dataset", "Lookup"}
+    functions = {"read", "read_sql", "secret", "query", "from_items", "sql", "call"}
+    need_extra = {*functions, "Dataset", "Lookup"}
     names = {*dir(peerdisco)} - need_extra
     assert {
         *peerdisco.__all__,
