@@ -35,7 +35,10 @@ def test_each_value_arrives_as_it_was_written(tmp_path, monkeypatch, name, draws
     assert list(range(count)) == found["id"]
     for kind, values in columns.items():
         if not any(f"the column {kind!r}" in str(one.message) for one in warned):
-            assert found[kind] in readings(exporter, values), path.read_bytes()
+            assert found[kind] == expected_values(exporter, values), path.read_bytes()
+            if is_mostly_typed(values):  # The order of its text would be wrong.
+                with pytest.raises((BadQuery, BadRow), match=kind):
+                    read(path, quoting=True).sort(kind).collect(runner="inline")
 
 
 def has_odd_text(kind, values):
@@ -44,13 +47,18 @@ def has_odd_text(kind, values):
     return kind in ODD and (str in usual and len(usual) > 1)
 
 
-def readings(exporter, values):
-    """The values; in a column that must be text, as they were spelled."""
+def expected_values(exporter, values):
+    """Return the values, or their spellings if the column must be text."""
     kinds = {type(one) for one in values if one is not None}
     if kinds and str not in kinds:
-        return [values]
+        return values
+    return [exporter.spelled(one) or None for one in values]
+
+
+def is_mostly_typed(values):
+    """Return True for a column that must be text, although most of its values are not."""
     # Beyond a sample that has text, tasks need more values than these tiny ones get.
     has_early_text = str in map(type, values[:SAMPLE_ROWS])
     judged = [one for one in values[: SAMPLE_ROWS if has_early_text else None] if one is not None]
-    is_mostly_typed = 2 * sum(not isinstance(one, str) for one in judged) > len(judged)
-    return [] if is_mostly_typed else [[exporter.spelled(one) or None for one in values]]
+    typed = sum(not isinstance(one, str) for one in judged)
+    return str in map(type, values) and 2 * typed > len(judged)
