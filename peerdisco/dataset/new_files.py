@@ -133,6 +133,7 @@ def _compare(
             "it a name of its own"
         )
     _check_none_has_moved(new, record, target)
+    _check_none_was_unfinished(new, record, record.keys() - current.keys(), target)
     files: dict[str, Delivery] = {}
     for file in new:
         other = files.setdefault(name_in_rows(file.input_name), file)
@@ -164,6 +165,19 @@ def _check_none_has_moved(new: Iterable[Delivery], record: Record, target: Write
                 "the same. If it was moved, move it back or out of the source, or update the "
                 f"column {NAME}. If it is another file, change its time with `touch`"
             )
+
+
+def _check_none_was_unfinished(
+    new: Iterable[Delivery], record: Record, gone: Iterable[str], target: WriteTarget
+) -> None:
+    """Raise BadInput if a new file was loaded during its upload, as `a.csv.tmp` for example."""
+    uploads = {os.path.splitext(name)[0]: name for name in gone}
+    for file in (file for file in new if file.name in uploads and file.name not in record):
+        raise BadInput(
+            f"{target} has rows of {uploads[file.name]}, which seems to have been an earlier form "
+            f"of {file.name}. If so, delete those rows with replace_where on the column {NAME}, "
+            "and read a pattern that matches only one form. Otherwise, rename the new file"
+        )
 
 
 def _inspect_good_files(load: Load, inspect: Inspect) -> tuple[Load, Source | None]:

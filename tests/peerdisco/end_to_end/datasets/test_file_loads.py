@@ -301,6 +301,19 @@ def test_a_loaded_file_that_was_moved_is_refused(table):
         load(table, "moved")
 
 
+def test_a_file_that_was_loaded_during_its_upload_is_refused(table):
+    upload = Path("in/a.csv.tmp")
+    upload.write_text("id\n1\n")
+    read("in", "csv", not_in=table).write(table, mode="append")
+    upload.write_text("id\n1\n2\n")
+    upload.rename("in/a.csv")
+    with pytest.raises(BadInput, match=r"a\.csv\.tmp, which seems to have been an earlier form"):
+        load(table)
+    from_items([]).write(table, replace_where="source_file like '%.tmp'")
+    load(table)
+    assert list_ids(table) == [1, 2]
+
+
 def test_codes_that_look_like_numbers_on_one_day_stay_strings(table):
     Path("in/a.csv").write_text("id,code\n1,A\n")
     load(table)
