@@ -157,7 +157,7 @@ class DatasetActions:
         """
         warn_if_random_step_repeats(self._table)
         target = build_target(table, connection, mode, key)
-        is_load(self._table, str(target), mode)
+        is_load(self._table, str(target), mode)  # This refuses a write that would double files.
         return write_to_database(self._table, self._peer, target, options)
 
     def collect(self, **options: Any) -> Rows:

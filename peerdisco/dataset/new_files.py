@@ -49,14 +49,24 @@ Inspect = Callable[[Sequence[Input]], Source]
 
 
 class Selection(NamedTuple):
-    """The files to load. `example` is a loaded file that shows the columns if there are none."""
+    """The files to load.
+
+    Attributes:
+        example: A loaded file that shows the columns if no new file does.
+        is_checked: Whether the bad files have already been set aside.
+    """
 
     load: Load
     example: Delivery | None
+    is_checked: bool = False
 
     def build_source(self, cluster: Cluster, inspect: Inspect, declared: Columns | None) -> Source:
         """Return a source for the files, with their names and versions as columns."""
-        load, source = _inspect_good_files(self.load, inspect)
+        source: Source | None
+        if self.is_checked and self.load.files:
+            load, source = self.load, inspect(self.load.inputs)
+        else:
+            load, source = _inspect_good_files(self.load, inspect)
         if all(file.is_empty for file in load.files.values()):
             source = None
         if self.example and (source is None or _has_no_types(source)):

@@ -6,6 +6,7 @@ tasks would count the file as loaded.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
@@ -20,6 +21,8 @@ from peerdisco.errors import BadQuery
 from peerdisco_common.rest.tasks import AttemptState, TaskView
 
 TASKS_PER_PAGE = 1000
+_PART = re.compile(r"^part \d+/\d+ of ")
+"""Precedes the name of a Parquet file if a task reads only some of its row groups."""
 
 
 def run_on_whole_files(
@@ -68,11 +71,12 @@ def _sort_inputs(result: Result) -> tuple[dict[str, str], set[str]]:
     for number, stage in enumerate(result.status.stages):
         failed = 0
         for task in _list_tasks(result, number) if stage.skipped else ():
+            name = name_in_rows(_PART.sub("", task.input))
             if task.history and all(run.state is not AttemptState.DONE for run in task.history):
-                errors[name_in_rows(task.input)] = task.history[-1].reason
+                errors[name] = task.history[-1].reason
                 failed += 1
             else:
-                succeeded.add(name_in_rows(task.input))
+                succeeded.add(name)
         if failed < stage.skipped:
             errors[f"of a task in {result.job.name}"] = "see the job's events"
     return errors, succeeded

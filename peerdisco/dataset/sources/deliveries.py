@@ -26,6 +26,7 @@ from peerdisco.spec.input_versions import ID_KEYS, TIME_KEYS, validator_of_info
 from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.writing.written_output import shown, without_credentials
 from peerdisco.stores.urls import locate
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.file_names import (
     file_name,
@@ -170,7 +171,7 @@ def _identify(file: File, folders: dict[str, dict[str, Any]]) -> Delivery:
     if attempt and is_within(location, attempt.folder):
         raise _refuse(file.name, "it was sent with the program, and has another path in each run")
     if not has_scheme(location) and os.path.islink(location):  # such as `latest.csv`
-        location = os.path.realpath(location)
+        location = with_slashes(os.path.realpath(location))
     name = printable_name(shown(location) if has_scheme(location) else location)
     part = parse_part_path(name.rpartition("/")[2])
     if part and (part.write or isinstance(file.job_input, TableFile)):

@@ -318,8 +318,32 @@ def test_codes_that_look_like_numbers_on_one_day_stay_strings(table):
     Path("in/a.csv").write_text("id,code\n1,A\n")
     load(table)
     Path("in/b.csv").write_text("id,code\n2,1.10\n")
+    deliver("c.csv", 3)
     load(table)
-    assert sorted(read(table).select(value="code").collect()) == ["1.10", "A"]
+    assert list(read(table).sort("id").select(value="code").collect()) == ["A", "1.10", None]
+
+
+def test_a_change_of_directory_never_loads_another_file(table, monkeypatch):
+    Path("in/a.csv").write_text("id,code\n1,A\n")
+    load(table)
+    Path("in/b.csv").write_text("id,code\n2,1.10\n")
+    rows = read("in", not_in=table)
+    os.makedirs("other/in")
+    monkeypatch.chdir("other")
+    Path("in/b.csv").write_text("id,code\n99,7\n")
+    with pytest.raises(BadQuery, match="code"):
+        rows.write(table, mode="append")
+    assert list_ids(table) == [1]
+
+
+def test_a_parquet_file_is_skipped_whole_if_one_of_its_parts_fails(table):
+    pd.DataFrame({"id": range(2, 200_000)}).to_parquet("in/a.parquet", row_group_size=50_000)
+    deliver("b.parquet", 1)
+    rows = read(Path("in").resolve().as_uri(), not_in=table)
+    rows = rows.with_columns(y=peerdisco.call(lambda n: 1 // (n - 199_999), "id", type=int))
+    with pytest.warns(UserWarning, match=r"skipped .*a\.parquet"):
+        rows.write(table, mode="append", max_failed_inputs=0.5, split_size=300_000)
+    assert list_ids(table) == [1]
 
 
 def test_the_files_of_tags_are_loaded_once(table):
