@@ -16,7 +16,7 @@ from peerdisco.dataset.arguments import (
 from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.reading import database_source
 from peerdisco.dataset.dataset import ITEM_TASKS, Dataset, dataset_from_source
-from peerdisco.dataset.new_files import Selection, select_new_files
+from peerdisco.dataset.new_files import select_new_files
 from peerdisco.dataset.sources.declared import Columns, types_of
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.items import items_source
@@ -132,41 +132,26 @@ def read(
     if resolved and filename:
         raise BadQuery(f"{resolved.name} holds remembered results, not files: leave out filename=")
 
-    def resolve(
-        inputs: Input | Iterable[Input], columns: Columns | None, selection: Selection | None = None
-    ) -> Source:
-        def inspect(chosen: Input | Iterable[Input]) -> Source:
-            files = build_source(
-                LazyCluster(peer), chosen, format, columns, encoding, options, version, peer=peer
-            )
-            return with_filename(files, filename) if filename else files
-
-        return (
-            selection.build_source(LazyCluster(peer), inspect, columns)
-            if selection
-            else inspect(inputs)
+    def resolve(inputs: Input | Iterable[Input], columns: Columns | None) -> Source:
+        files = build_source(
+            LazyCluster(peer), inputs, format, columns, encoding, options, version, peer=peer
         )
+        return with_filename(files, filename) if filename else files
 
     def with_strings(original: Source, names: Sequence[str]) -> Source:
         columns = {**dict.fromkeys(names, str), **types_of(schema or {})}
-        if selection and original.anchor.has_moved:  # The paths would now name other files.
-            return original
-        if selection:  # A file may lack these columns, which the user has not declared.
-            return resolve(
-                source, columns, Selection(original.loads[0], selection.example, is_checked=True)
-            )
         if not original.anchor.has_moved:
             return resolve(source, columns)
         files = original.with_fixed_files(LazyCluster(peer)).inputs
         return replace(resolve(files, columns), name=original.name)
 
     source = list(source) if isinstance(source, Iterator) else source
-    selection = None
     if not_in is not None:
         inputs = list_plain_inputs(LazyCluster(peer), source, format, version)
         selection = select_new_files(inputs, not_in, peer, replaces_changed=replace_changed)
-    resolved = resolved or resolve(source, schema, selection)
-    if resolved.is_from_csv:
+        resolved = selection.read(LazyCluster(peer), resolve, schema)
+    resolved = resolved or resolve(source, schema)
+    if resolved.is_from_csv and not_in is None:
         resolved = replace(resolved, with_strings=partial(with_strings, resolved))
     return dataset_from_source(resolved, peer, schema if resolved.schema is None else None)
 

@@ -21,7 +21,7 @@ from peerdisco.client.resolve import Peer
 from peerdisco.client.steps.current import read_recorded
 from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import deferred_warnings
-from peerdisco.dataset.sources.declared import Columns
+from peerdisco.dataset.sources.declared import Columns, types_of
 from peerdisco.dataset.sources.deliveries import (
     NAME,
     VERSION,
@@ -49,24 +49,44 @@ Inspect = Callable[[Sequence[Input]], Source]
 
 
 class Selection(NamedTuple):
-    """The files to load.
-
-    Attributes:
-        example: A loaded file that shows the columns if no new file does.
-        is_checked: Whether the bad files have already been set aside.
-    """
+    """The files to load. `example` is a loaded file that shows the columns if no new file does."""
 
     load: Load
     example: Delivery | None
-    is_checked: bool = False
 
-    def build_source(self, cluster: Cluster, inspect: Inspect, declared: Columns | None) -> Source:
-        """Return a source for the files, with their names and versions as columns."""
-        source: Source | None
-        if self.is_checked and self.load.files:
-            load, source = self.load, inspect(self.load.inputs)
-        else:
-            load, source = _inspect_good_files(self.load, inspect)
+    def read(
+        self,
+        cluster: Cluster,
+        resolve: Callable[[Sequence[Input], Columns | None], Source],
+        declared: Columns | None,
+    ) -> Source:
+        """Return a source for the good files, with their names and versions as columns."""
+        load, inspected = _inspect_good_files(self.load, lambda inputs: resolve(inputs, declared))
+
+        def build(source: Source | None, columns: Columns | None) -> Source:
+            return self._complete(
+                cluster, load, source, lambda files: resolve(files, columns), columns
+            )
+
+        def with_strings(names: Sequence[str]) -> Source:
+            if original.anchor.has_moved:  # The relative paths would now name other files.
+                return original
+            # The user has not declared these columns, so a file that lacks them is not bad.
+            columns = {**dict.fromkeys(names, str), **types_of(declared or {})}
+            return build(resolve(load.inputs, columns), columns) if original.inputs else original
+
+        original = build(inspected, declared)
+        return replace(original, with_strings=with_strings) if original.is_from_csv else original
+
+    def _complete(
+        self,
+        cluster: Cluster,
+        load: Load,
+        source: Source | None,
+        inspect: Inspect,
+        declared: Columns | None,
+    ) -> Source:
+        """Find the columns if the new files do not show them, and add those that name the files."""
         if all(file.is_empty for file in load.files.values()):
             source = None
         if self.example and (source is None or _has_no_types(source)):
