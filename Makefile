@@ -112,7 +112,8 @@ planted-bugs: $(QUICK_STAMP) ## Check that `make test` finds the bugs in tests/p
 fuzz: $(DATA_STAMP) $(FUZZ_STAMP) ## Fuzz each parser for MINUTES=10. TARGETS=native selects one.
 	@$(BIN)/python -m tests.fuzz.run --minutes $(MINUTES) --jobs $(JOBS) $(TARGETS)
 
-bench: $(DATA_STAMP) ## Run a benchmark, such as NAME=raft. Without NAME, list the benchmarks.
+bench: $(if $(filter commit,$(NAME)),$(MINIO_STAMP))
+bench: $(if $(NAME),$(DATA_STAMP)) ## Run a benchmark, such as NAME=raft. Without NAME, list the benchmarks.
 	@test -n "$(NAME)" || { echo "make bench NAME=... where NAME is one of:"; \
 	  ls benchmarks | sed -n 's/^\([a-z][a-z_]*\)\.py$$/  \1/p'; exit 2; }
 	@$(BIN)/python benchmarks/$(NAME).py $(ARGS)
@@ -139,6 +140,7 @@ reference: $(QUICK_STAMP) ## Regenerate docs/reference/ from help texts and docs
 	$(BIN)/python docs/reference/generate.py
 
 screenshot: $(STAMP) ## Regenerate docs/screenshot.png with Chromium.
+	@command -v chromium >/dev/null || { echo "Run: sudo apt-get install chromium" >&2; exit 1; }
 	$(BIN)/python -m tests.webui.screenshot docs/screenshot.png
 
 wheel: ## Build the wheel in dist/.

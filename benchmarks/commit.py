@@ -2,7 +2,7 @@
 
 The output is committed twice: to an empty location, and then in place of the first output. The
 access key is limited to one prefix of a versioned bucket. For comparison, s3fs then moves a few
-parts one by one. The benchmark uses the MinIO server that `make test-all` uses.
+parts one by one. `make bench NAME=commit` installs MinIO with micromamba.
 """
 
 from __future__ import annotations

@@ -1,21 +1,19 @@
 """Measures Raft's throughput, latency, failover and idle cost, in three processes on loopback.
 
-    python benchmarks/raft.py [--rounds 3] [--seconds 3] [--kills 20] [--idle 15] [--no-planted]
+    make bench NAME=raft
+    make bench NAME=raft ARGS="--rounds 1 --peers= --no-planted"    a quick run
 
 Each node runs `Groups` on peerdisco's real links, datagrams and store. It uses mutual TLS, and
-syncs to disk before every acknowledgement. If PySyncObj is installed, it takes turns with peerdisco
-in the same run, both unchanged and patched to sync. To install it in this environment, run
-
-    uv pip install --group bench        or        pip install 'pysyncobj==0.3.*'
+syncs to disk before every acknowledgement. The first run installs PySyncObj, which takes turns with
+peerdisco, both unchanged and patched to sync.
 
 The figures are medians over the rounds. The last line of output is a JSON object, in which
-PySyncObj's figures are null if it is not installed. The nodes' code is in `raft_parts/`.
+PySyncObj's figures are null if it did not run. The nodes' code is in `raft_parts/`.
 """
 
 from __future__ import annotations
 
 import argparse
-import importlib.util
 import itertools
 import json
 import os
@@ -32,6 +30,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from common_parts import peers
+from common_parts.options import add_list_option
 from common_parts.trial import usually
 from raft_parts.children import Answer, Child, ask_all
 
@@ -106,7 +106,7 @@ class Cluster:
         log = self._directory / f"{number}.log"
         inherited = os.environ.get("PYTHONPATH", "")
         return Child(
-            HERE / "raft_parts" / "peerdisco_node.py",
+            [sys.executable, HERE / "raft_parts" / "peerdisco_node.py"],
             settings,
             log,
             {"PYTHONPATH": os.pathsep.join(filter(None, (paths, inherited)))},
@@ -256,7 +256,8 @@ def measure_pysyncobj(root: Path, seconds: float, *, synced: bool) -> float:
             "synced": synced,
         }
         program = HERE / "raft_parts" / "pysyncobj_node.py"
-        nodes.append(Child(program, settings, directory / f"{number}.log", {}))
+        log = directory / f"{number}.log"
+        nodes.append(Child([peers.python("pysyncobj"), program], settings, log, {}))
     try:
         for node in nodes:
             node.answer()
@@ -308,11 +309,8 @@ def compute_medians(rounds: list[dict[str, float]]) -> dict[str, float]:
     return {key: statistics.median(figures[key] for figures in rounds) for key in rounds[0]}
 
 
-def compare(root: Path, rounds: int, seconds: float) -> dict[str, Any]:
+def compare(root: Path, rounds: int, seconds: float, *, has_peer: bool) -> dict[str, Any]:
     """Measure peerdisco and PySyncObj alternately, and return the medians over the rounds."""
-    has_peer = importlib.util.find_spec("pysyncobj") is not None
-    if not has_peer:
-        print("PySyncObj is not installed: uv pip install --group bench, or pip install pysyncobj")
     ours: list[dict[str, float]] = []
     unsynced: list[float] = []
     synced: list[float] = []
@@ -355,10 +353,12 @@ def main() -> None:
         default=True,
         help="also run the tests that plant bugs in Raft",
     )
+    add_list_option(parser, "--peers", ["pysyncobj"], "the systems to compare with")
     arguments = parser.parse_args()
+    has_peer = bool(peers.available(arguments.peers))
     with tempfile.TemporaryDirectory(prefix="raft-bench-") as name:
         root = Path(name)
-        figures = compare(root, arguments.rounds, arguments.seconds)
+        figures = compare(root, arguments.rounds, arguments.seconds, has_peer=has_peer)
         if arguments.kills:
             took = measure_failover(root, arguments.kills)
             figures |= took

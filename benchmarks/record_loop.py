@@ -1,6 +1,6 @@
 """Measures the record loop's MB/s per core, with the README's word count and without a cluster.
 
-    python benchmarks/record_loop.py [--megabytes 20] [--maps 4] [--partitions 4] [FILE...]
+    make bench NAME=record_loop ARGS="--megabytes 20 --maps 4 --partitions 4 [FILE...]"
 
 Without files, the input is the source of this interpreter's standard library. The benchmark calls
 the worker's `Service` as a node does, and measures the CPU time of this process. The last line of

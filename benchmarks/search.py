@@ -3,8 +3,8 @@
     make bench NAME=search                       everything, about 10 minutes
     make bench NAME=search ARGS="--size 0.02"    a quick run
 
-The benchmark needs `w3lib`, `selectolax` and `wget`, and `apt-get` unless you pass `--pages`. The
-last line of output is a JSON object with these figures:
+The benchmark needs `wget`, and `apt-get` unless you pass `--pages`. The last line of output is a
+JSON object with these figures:
 
     wrong_queries    The queries, out of 200, whose pages differ from those of SQLite's FTS5, in an
                      index that was built without a failure or in one built with a node killed.
@@ -20,6 +20,8 @@ from __future__ import annotations
 
 import argparse
 import json
+import shutil
+import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -36,6 +38,10 @@ def main() -> None:
     )
     parser.add_argument("--pages", type=Path, help="a folder of HTML files to crawl instead")
     options = parser.parse_args()
+    if not shutil.which("wget"):
+        sys.exit("This benchmark needs wget. Run `apt-get install wget`.")
+    if not options.pages and not shutil.which("apt-get"):
+        sys.exit("This machine cannot download Debian's packages. Pass a folder with --pages.")
     figures = {"reference_s": print_machine()}
     with TemporaryDirectory(prefix="peerdisco-bench-") as name:
         folder = Path(name)

@@ -35,7 +35,6 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
-from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -44,13 +43,8 @@ from common_parts import peers
 from common_parts.options import build_comparison_parser
 from common_parts.reference import print_machine, reference_s
 from common_parts.system import SystemFailed
-
-LIBRARIES = ("fsspec", "numpy", "pyarrow")
-if not all(map(find_spec, LIBRARIES)):
-    sys.exit(f"Libraries are missing. Run: .venv/bin/python -m pip install {' '.join(LIBRARIES)}")
-
-from volume_parts import feed, lines, simulated, table, wide, words  # noqa: E402
-from volume_parts.run import Figures, Run  # noqa: E402
+from volume_parts import feed, lines, simulated, table, wide, words
+from volume_parts.run import Figures, Run
 
 PARTS: dict[str, tuple[Callable[[Run], Figures], tuple[str, ...]]] = {
     "wide": (wide.measure, ("wide_1000_x_spark", "wide_daemon_mb")),

@@ -9,6 +9,7 @@ import sys
 import tomllib
 import venv
 from collections.abc import Iterable, Sequence
+from functools import cache
 from pathlib import Path
 
 REPOSITORY = Path(__file__).parents[2]
@@ -23,33 +24,47 @@ PACKAGES = {
     "sail_local": "pysail",
     "polars": "polars",
     "joblib": "joblib",
+    "pysyncobj": "pysyncobj",
 }
 """The module to import in order to check that each system is installed."""
-ISOLATED = ("sail", "inference")
+ISOLATED = ("sail", "inference", "pysyncobj")
 """The systems and benchmarks that have a virtual environment of their own."""
+INSTALLED = "installed.txt"
+"""The file in which an environment lists its requirements, once all of them are installed."""
 
 
 def python(system: str) -> Path:
     """Return the path of the Python interpreter for a system, installing its packages on first use.
 
     Packages that cannot be installed, for this Python version or without a network, are skipped.
+    The next run of a benchmark tries them again.
     """
     system = system.removesuffix("_local")
-    suffix = f"-{system}" if system in ISOLATED else ""
+    return _prepare_environment(f"-{system}" if system in ISOLATED else "")
+
+
+@cache
+def _prepare_environment(suffix: str) -> Path:
+    """Install a dependency group, unless it is complete and unchanged. Return the interpreter."""
     folder = FOLDER.with_name(FOLDER.name + suffix)
     program = folder / "bin" / "python"
-    if not program.exists():
-        description = system if suffix else "Ray, Dask, Spark and others"
-        print(f"installing {description} in {folder}, which takes a few minutes", flush=True)
-        venv.create(folder, with_pip=True)
-        with (REPOSITORY / "pyproject.toml").open("rb") as file:
-            requirements = tomllib.load(file)["dependency-groups"][GROUP + suffix]
-        if system == "inference":  # peerdisco's workers need the model's libraries too.
-            requirements.append(f"--editable={REPOSITORY}[data]")
-        for requirement in requirements:
-            # pip compiles the modules now, because Ray gives its processes a fixed time to start.
-            command = [program, "-m", "pip", "install", "-q", requirement]
-            subprocess.run(command, stdout=sys.stderr, check=False)
+    with (REPOSITORY / "pyproject.toml").open("rb") as file:
+        requirements = tomllib.load(file)["dependency-groups"][GROUP + suffix]
+    if suffix == "-inference":  # peerdisco's workers need the model's libraries too.
+        requirements.append(f"--editable={REPOSITORY}[data]")
+    record = folder / INSTALLED
+    if record.exists() and record.read_text().splitlines() == requirements:
+        return program
+    venv.create(folder, with_pip=True)
+    is_complete = True
+    for requirement in requirements:
+        print(f"installing {requirement} in {folder}", flush=True)
+        # pip compiles the modules now, because Ray gives its processes a fixed time to start.
+        command = [program, "-m", "pip", "install", "-q", requirement]
+        if subprocess.run(command, stdout=sys.stderr, check=False).returncode:
+            is_complete = False
+    if is_complete:
+        record.write_text("\n".join(requirements))
     return program
 
 
@@ -83,7 +98,7 @@ def available(systems: Iterable[str]) -> list[str]:
 def _find_obstacle(system: str) -> str:
     """Return the reason why a system cannot run here, or "" if it can."""
     if system == "spark" and shutil.which("java") is None:
-        return "Java is not installed"
+        return "Java is not installed; run `apt-get install default-jre-headless`"
     command = [python(system), "-c", f"import {PACKAGES[system]}"]
     environment = os.environ | build_environment()
     if subprocess.run(command, capture_output=True, check=False, env=environment).returncode:

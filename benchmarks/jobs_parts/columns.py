@@ -9,7 +9,6 @@ work.
 from __future__ import annotations
 
 from contextlib import closing
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +23,6 @@ COUNTRIES = 200
 PARTS = 8
 """The number of files that hold the orders. The customers are in a single file."""
 WORKS = ("groupby", "join")
-LIBRARIES = ("numpy", "polars", "pyarrow")
 JOBS = {"polars_jobs": "columns", "arrow_jobs": "columns_arrow"}
 """Maps each variant of the peerdisco jobs to the prefix of its keys in the results."""
 KEYS = [f"{key}_{work}_x_polars" for key in JOBS.values() for work in WORKS]
@@ -33,13 +31,9 @@ KEYS = [f"{key}_{work}_x_polars" for key in JOBS.values() for work in WORKS]
 def measure(folder: Path, size: float, rounds_max: int, limit_s: float) -> dict[str, Any]:
     """Return the CPU time of the jobs relative to polars alone.
 
-    Figures are missing if a library is not installed or polars fails. Raises SystemFailed if a job
-    fails or returns a different result.
+    Figures are missing if polars fails. Raises SystemFailed if a job fails or returns a different
+    result.
     """
-    if any(find_spec(name) is None for name in LIBRARIES):
-        command = f".venv/bin/python -m pip install {' '.join(LIBRARIES)}"
-        print(f"skipping columns: run `{command}`", flush=True)
-        return {}
     tables = folder.with_name(f"tables-{size:g}")
     make_once(tables, make, size)
     figures: dict[str, Any] = {}

@@ -7,8 +7,8 @@ import os
 import select
 import signal
 import subprocess
-import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -21,10 +21,16 @@ Answer = dict[str, Any]
 class Child:
     """One node of a cluster under test, in its own process."""
 
-    def __init__(self, program: Path, settings: Answer, log: Path, environment: dict[str, str]):
+    def __init__(
+        self,
+        command: Sequence[str | Path],
+        settings: Answer,
+        log: Path,
+        environment: dict[str, str],
+    ) -> None:
         with log.open("ab") as errors:
             self._process = subprocess.Popen(
-                [sys.executable, str(program), json.dumps(settings)],
+                [*command, json.dumps(settings)],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
