@@ -1,8 +1,9 @@
 """Models how much faster six machines with eight cores each are than one core.
 
-    make bench NAME=scaling                                  everything, over an hour
+    make bench NAME=scaling                                  all parts but `large`, over an hour
     make bench NAME=scaling ARGS="--only queries --peers="   the part for tuning, 15 minutes
     make bench NAME=scaling ARGS="--only queries --works tpch9"
+    make bench NAME=scaling ARGS="--only large"              needs 60 GB of disk and 24 GB of memory
     make bench NAME=scaling ARGS="--only jobs,queries --before main"   compare with a commit
 
 Real jobs run on six daemons with eight slots each, which share this machine's cores. The benchmark
@@ -13,7 +14,8 @@ does, so that uploads do not count. Run the benchmark as root, so that it can gi
 priority over the 48 workers.
 
 The last line of output is a JSON object. Ratios are geometric means, and PART is `jobs`, `queries`
-(twelve queries at scale 5) or `large` (six at scale 20):
+(twelve queries at scale 5), `small` (the six TPC-H queries among them) or `large` (those six at
+scale 100). `--only large` runs the last two parts.
 
     PART_path_speedup      One core's time over the critical path of the client and the tasks.
     PART_speedup_10gbit    One core's time over the full model's, also with `_1gbit`.
@@ -21,6 +23,8 @@ The last line of output is a JSON object. Ratios are geometric means, and PART i
     PART_cpu_x_one_core    Our CPU time over one core's.
     PART_loop_ms_per_task  The CPU time of the busiest event loop, for each task.
     PART_x_spark           Our modelled time over Spark's. `elapsed_x_spark` is the worse part.
+    PART_fractions         The mean fraction of the modelled time that each cause takes.
+    speedup_large          The full model's speed-up for the six queries, at scales 5 and 100.
     PART_model_x_real      The range of the modelled time for this machine, over the real time.
     sleep_model_x_real     The same range for sleeping tasks, which do run on all slots at once.
     path_x_url             The CPU time of a repeated query on a plain path, over `file://`.
@@ -43,9 +47,10 @@ from __future__ import annotations
 import json
 import os
 import tempfile
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from statistics import geometric_mean
+from statistics import geometric_mean, mean
 from typing import Any
 
 from common_parts import peers
@@ -57,7 +62,7 @@ from jobs_parts.data import make_once
 from scaling_parts import data
 from scaling_parts.commits import check_out, compare_commits
 from scaling_parts.idle import measure_idle
-from scaling_parts.model import SLOTS, Trace, compute_critical_path, compute_elapsed
+from scaling_parts.model import SLOTS, Trace, compute_critical_path, compute_elapsed, split_elapsed
 from scaling_parts.paths import measure_paths
 from scaling_parts.running import Runs, Workloads
 from scaling_parts.shuffles import measure_shuffles
@@ -66,8 +71,10 @@ from scaling_parts.texts import measure_texts
 JOBS = ("wordcount", "sort", "join")
 TPCH = tuple(f"tpch{number}" for number in (1, 3, 9, 13, 18, 21))
 TPCDS = tuple(f"tpcds{number}" for number in (4, 14, 28, 51, 64, 67))
-WORKS = {"jobs": JOBS, "queries": TPCH + TPCDS, "large": TPCH}
-SCALES = {"queries": 5, "large": 20}
+WORKS = {"jobs": JOBS, "queries": TPCH + TPCDS, "small": TPCH, "large": TPCH}
+SCALES = {"queries": 5, "small": 5, "large": 100}
+COMPARED = ("jobs", "queries")
+"""The parts that also run on Spark and on an earlier commit."""
 SLEEPS = {"one wave": (2.0, SLOTS, 1), "three waves": (1.0, 3 * SLOTS), "uneven": (1.0, 60, 3, 20)}
 """How long each task sleeps, followed by the number of tasks in each stage."""
 WORK_S_MAX = 1800
@@ -77,8 +84,9 @@ Figures = dict[str, Any]
 
 def main() -> None:
     """Measure and print the results."""
-    parts = [*WORKS, "shuffles", "texts", "idle", "sleep", "paths"]
+    parts = [*COMPARED, "large", "shuffles", "texts", "idle", "sleep", "paths"]
     parser = build_comparison_parser(__doc__, parts, ["spark"], WORK_S_MAX)
+    parser.set_defaults(only=",".join(part for part in parts if part != "large"))
     add_list_option(parser, "--works", JOBS + TPCH + TPCDS, "the workloads to run")
     parser.add_argument("--form", choices=("url", "path"), default="url", help="of queries' inputs")
     parser.add_argument("--before", help="a commit to compare this checkout with")
@@ -90,8 +98,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         options.inputs = options.inputs or Path(directory)
         earlier = check_out(options.before, Path(directory)) if options.before else []
-        for part in filter(options.only.__contains__, WORKS):
-            figures |= _measure(part, options, () if part == "large" else earlier)
+        for part in filter(options.only.__contains__, COMPARED):
+            figures |= _measure(part, options, earlier)
+        if "large" in options.only:
+            figures |= _measure_both_sizes(options)
         if "shuffles" in options.only:
             figures |= measure_shuffles()
         if "texts" in options.only:
@@ -140,7 +150,7 @@ def _measure(part: str, options: Any, earlier: Sequence[Path]) -> Figures:
     figures["speedup_48"] = figures["speedup_10gbit" if part == "jobs" else "path_speedup"]
     if before:
         figures["before"] = _compare_with_one_core(before, single)
-    if part != "large" and peers.available(options.peers):
+    if part in COMPARED and peers.available(options.peers):
         spark = workloads.run("spark", single)
         figures["x_spark"] = _average(
             compute_elapsed(ours.traces[work], 10) / compute_elapsed(trace, 10)
@@ -149,6 +159,16 @@ def _measure(part: str, options: Any, earlier: Sequence[Path]) -> Figures:
     prefix = "" if part == "queries" else f"{part}_"
     named = {f"{part}_{key}": value for key, value in figures.items()}
     return named | {prefix + key: value for key, value in ratios.items()}
+
+
+def _measure_both_sizes(options: Any) -> Figures:
+    """Run the same queries on a small and a large input, to show how the speed-up grows."""
+    figures: Figures = {}
+    speedups = {}
+    for part in ("small", "large"):
+        figures |= _measure(part, options, ())
+        speedups[f"{SCALES[part] * options.size:g}"] = figures.get(f"{part}_speedup_10gbit")
+    return figures | {"speedup_large": speedups}
 
 
 def _compare_with_one_core(runs: Runs, single: Runs) -> Figures:
@@ -168,7 +188,17 @@ def _compare_with_one_core(runs: Runs, single: Runs) -> Figures:
         "loop_ms_per_task": _average(1000 * trace.loop_s_per_task for trace in traces),
         "wide_wait_ms": _average(1000 * trace.wide_wait_s for trace in traces),
         "model_x_real": [round(min(ratios), 2), round(max(ratios), 2)],
+        "fractions": _average_fractions(traces),
     }
+
+
+def _average_fractions(traces: Iterable[Trace]) -> dict[str, float]:
+    fractions = defaultdict(list)
+    for trace in traces:
+        elapsed_s = compute_elapsed(trace, 10)
+        for cause, seconds in split_elapsed(trace, 10).items():
+            fractions[cause].append(seconds / elapsed_s)
+    return {cause: round(mean(values), 2) for cause, values in fractions.items()}
 
 
 def _check_with_sleeping_tasks(options: Any) -> list[float]:

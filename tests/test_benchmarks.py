@@ -66,7 +66,7 @@ DIFFERENCES = ("full_query_extra_s",)
         ("scale", "--only operations", ()),
         (
             "raft",
-            "--rounds 1 --seconds 0.2 --kills 1 --idle 0.2 --no-planted",
+            "--rounds 1 --seconds 0.2 --kills 1 --idle 0.2 --no-planted --peers=",
             ("fsync_ops_w256", "fsync_ops_100_groups", "failover_ms_p50", "idle_1000_formed_s"),
         ),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
@@ -148,6 +148,8 @@ def test_the_model_counts_waves_links_cores_and_the_busiest_event_loop(monkeypat
     trace.loop_s = [5.0, 1.0]
     assert model.compute_elapsed(trace) == pytest.approx(0.5 + 4.8 + 1 + 1)
     assert model.compute_critical_path(trace) == 3.5
+    causes = {"client": 0.5, "tasks": 50 / 48, "idle_slots": 3 - 50 / 48, "daemons": 3.8}
+    assert model.split_elapsed(trace, gigabits=1) == pytest.approx(causes | {"links": 4})
 
 
 @pytest.mark.slow

@@ -109,6 +109,24 @@ def compute_critical_path(trace: Trace) -> float:
     return compute_elapsed(Trace(stages, trace.client_s, trace.real_s))
 
 
+def split_elapsed(trace: Trace, gigabits: float) -> dict[str, float]:
+    """Return the seconds that each cause adds to the modelled elapsed time.
+
+    `tasks` is the time if the tasks kept all slots busy, and `idle_slots` is what narrow stages and
+    uneven tasks add. `daemons` covers dispatching, starting processes and the waits between stages.
+    """
+    tasks_s = trace.task_s / SLOTS
+    path_s = compute_critical_path(trace)
+    without_links_s = compute_elapsed(trace)
+    return {
+        "client": trace.client_s,
+        "tasks": tasks_s,
+        "idle_slots": path_s - trace.client_s - tasks_s,
+        "daemons": without_links_s - path_s,
+        "links": compute_elapsed(trace, gigabits) - without_links_s,
+    }
+
+
 def compute_elapsed(trace: Trace, gigabits: float = math.inf, cores: float = math.inf) -> float:
     """Return the modelled elapsed time, given the speed of each node's link.
 
