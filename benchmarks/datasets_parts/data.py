@@ -43,6 +43,8 @@ def generate_with_floats(folder: Path, scale: float) -> None:
 def generate_tpcds(folder: Path, scale: float) -> None:
     """Write all tables of TPC-DS; scale 1 has three million store sales."""
     generator = peers.python("sail").with_name("tpcgen-cli")
+    if not generator.exists():
+        raise SystemExit(f"TPC-DS needs tpcgen-cli, which pip could not install as {generator}.")
     subprocess.run(
         [generator, "tpcds", "parquet", "-q", "-s", str(scale), "-o", folder], check=True
     )

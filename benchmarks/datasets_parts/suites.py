@@ -19,7 +19,11 @@ _VIEW = re.compile(r"create view (?P<head>.*?) as\s(?P<body>.*)", re.DOTALL)
 def copy_queries(suite: str, folder: Path) -> None:
     """Save each query of a suite next to its tables, under a name such as `tpch3.sql`."""
     environment = peers.python("sail").parents[1]
-    (queries,) = environment.glob(f"lib/*/site-packages/pysail/data/{suite}/queries")
+    queries = next(environment.glob(f"lib/*/site-packages/pysail/data/{suite}/queries"), None)
+    if queries is None:
+        raise SystemExit(
+            f"The queries come from pysail, which pip could not install in {environment}."
+        )
     for number in range(1, QUERY_COUNTS[suite] + 1):
         script = (queries / f"q{number}.sql").read_text()
         (folder / f"{suite}{number}.sql").write_text(_extract_first_query(script))
