@@ -192,7 +192,7 @@ class Api:
     ) -> None:
         self.blobs: BlobsApi = self._add(BlobsApi(storage, peers.movers, name_of))
         self.tags: TagsApi = TagsApi(storage)
-        self._add(BatchesApi(self.blobs))
+        self._add(BatchesApi(self.blobs, storage.health.usable_bytes))
         self._add(TagRoutes(self.tags, self.blobs))
         self.files = self._add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
 

@@ -7,6 +7,7 @@ ordinary blobs, and pass the same checks as in `blobs.py`.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 
 from aiohttp import web
@@ -38,6 +39,12 @@ BODY_BYTES_MAX = 2 << 20
 """The limit on the JSON body of an upload, whose contents are a third larger in Base64."""
 PUTS_AT_ONCE = 50
 """Concurrent writes share a sync of the disk."""
+USABLE_BYTES_PER_PUT = 16 << 20
+"""A batch writes one blob at a time for each 16 MiB of usable disk space.
+
+The check of the free space cannot see the writes in progress. Several batches could otherwise
+overrun a nearly full disk together, which would stop the node.
+"""
 READ_TIMEOUT_S = 5.0
 """A download omits the blobs that it has not read by then, for example from a silent node."""
 
@@ -45,8 +52,9 @@ READ_TIMEOUT_S = 5.0
 class BatchesApi:
     """Stores and serves batches of small blobs."""
 
-    def __init__(self, blobs: BlobsApi) -> None:
+    def __init__(self, blobs: BlobsApi, usable_bytes: Callable[[], int]) -> None:
         self._blobs = blobs
+        self._usable_bytes = usable_bytes
 
     @Operation(
         "upload_blobs",
@@ -70,7 +78,8 @@ class BatchesApi:
         async def store(data: bytes) -> None:
             stored[data] = await put(yield_once(data), size=len(data))
 
-        await each(list(dict.fromkeys(contents)), store, PUTS_AT_ONCE)
+        puts_that_fit = max(1, self._usable_bytes() // USABLE_BYTES_PER_PUT)
+        await each(list(dict.fromkeys(contents)), store, min(PUTS_AT_ONCE, puts_that_fit))
         return json_response(BlobList(blobs=tuple(stored[data] for data in contents)), status=201)
 
     @Operation(
