@@ -2,8 +2,10 @@
 
 import re
 import warnings
+from random import Random
 
 import pytest
+from hypothesis import example
 from hypothesis import strategies as st
 
 pytest.importorskip("duckdb")
@@ -18,6 +20,7 @@ SAMPLE_ROWS = 8
 
 
 @differential(30, name=st.sampled_from(list(EXPORTERS)), draws=st.randoms(use_true_random=True))
+@example(name="spreadsheet online, Dutch", draws=Random(3474754080))  # "42,75" stays text
 def test_each_value_arrives_as_it_was_written(tmp_path, monkeypatch, name, draws):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", SAMPLE_ROWS)
     exporter, count = EXPORTERS[name], draws.choice([3, SAMPLE_ROWS, 40])
@@ -30,15 +33,26 @@ def test_each_value_arrives_as_it_was_written(tmp_path, monkeypatch, name, draws
         except (BadQuery, BadRow) as error:
             (kind,) = re.findall(r"the column '(\w+)'", str(error))[:1]
             is_ambiguous = "two ways" in str(error) and kind not in ("word", "flag")
+            is_ambiguous |= "may be lists" in str(error) and may_be_lists(exporter, columns[kind])
             assert is_ambiguous or has_odd_text(kind, columns[kind]), path.read_bytes()
             return
     assert list(range(count)) == found["id"]
     for kind, values in columns.items():
-        if not any(f"the column {kind!r}" in str(one.message) for one in warned):
+        if may_be_lists(exporter, values) and str in map(type, found[kind]):
+            assert found[kind] == [exporter.spelled(one) or None for one in values]
+            with pytest.raises(BadQuery, match=f"{kind}.*(lists|read as text)"):
+                read(path, quoting=True).sort(kind).collect(runner="inline")
+        elif not any(f"the column {kind!r}" in str(one.message) for one in warned):
             assert found[kind] == expected_values(exporter, values), path.read_bytes()
             if is_mostly_typed(values):  # The order of its text would be wrong.
                 with pytest.raises((BadQuery, BadRow), match=kind):
                     read(path, quoting=True).sort(kind).collect(runner="inline")
+
+
+def may_be_lists(exporter, values):
+    """Without semicolons between the fields, `"2,3"` can be a list as well as a decimal number."""
+    has_fractions = {type(one) for one in values if one is not None} - {int} == {float}
+    return has_fractions and exporter.point == "," and exporter.delimiter != ";"
 
 
 def has_odd_text(kind, values):
