@@ -20,6 +20,7 @@ from pathlib import Path
 from peerdisco.config import LOOPBACK, NodeConfig
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host.free_ports import free_ports
+from peerdisco.host.gevent_loop import GeventLoop, is_patched_by_gevent
 from peerdisco.host.machine import host_machine
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore
 from peerdisco.machine import Machine
@@ -73,8 +74,9 @@ class Embedded:
         self._thread = threading.Thread(target=self._run, name="peerdisco", daemon=True)
         self._thread.start()
         if not self._ready.wait(START_TIMEOUT_S) or self._failure is not None:
+            reason = self._failure or "timed out"  # Closing would record its own cancellation.
             self.close()
-            raise PeerdiscoError(f"the embedded node did not start: {self._failure or 'timed out'}")
+            raise PeerdiscoError(f"the embedded node did not start: {reason}")
 
     def close(self) -> None:
         """Stop the node, and delete all data that does not last. Calling this again is harmless."""
@@ -110,7 +112,9 @@ class Embedded:
                     program_environment=os.environ.copy,
                     check_tag=self._check_tag,
                 )
-                asyncio.run(self._main(embedded))
+                loop_factory = GeventLoop if is_patched_by_gevent() else None
+                with asyncio.Runner(loop_factory=loop_factory) as runner:
+                    runner.run(self._main(embedded))
         except BaseException as error:
             self._failure = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
             self._ready.set()
