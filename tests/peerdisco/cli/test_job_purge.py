@@ -25,7 +25,6 @@ from peerdisco.node.coordination.state.record_messages import JobRecord, RecordS
 from peerdisco.node.coordination.state.status_messages import JobSummaries
 from peerdisco.node.coordination.stray_uploads import StrayUploads
 from peerdisco.node.status.facts import CLOCK_KEY, NodeClock
-from peerdisco.node.status.retention_warning import RetentionWarning
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB_TAG
 from tests.whole_node import WholeNode, two_nodes
@@ -411,9 +410,11 @@ def test_the_status_says_when_ended_jobs_fill_disks_without_retention(run, jobs,
     jobs.node.do(watch, True)
     assert advice not in run("status").stdout
     jobs.node.do(watch, False)
-    monkeypatch.setattr(RetentionWarning, "_disk_bytes", lambda _: 1000)
-    jobs.node.do(watch, True)
-    assert advice in run("status").stdout
+    # The nodes' own sweeps would announce the warning again while a disk seems small.
+    with monkeypatch.context() as small_disks:
+        small_disks.setattr(watch.__self__, "_disk_bytes", lambda: 1000)
+        jobs.node.do(watch, True)
+        assert advice in run("status").stdout
     jobs.node.do(watch, False)
     assert advice not in run("status").stdout
 
