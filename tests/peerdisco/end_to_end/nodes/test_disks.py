@@ -150,6 +150,24 @@ def test_a_disk_that_small_files_have_filled_can_be_emptied(
     peerdisco("status", "--check", peer=node.http)
 
 
+@pytest.mark.slow
+def test_small_files_from_another_node_do_not_overrun_a_replicas_disk(
+    small_disk, nodes, connect_to, tmp_path
+):
+    small = nodes("small")
+    nodes.root = tmp_path
+    large = [nodes(name, join=join_token_of(small)) for name in ("first", "second")]
+    large[0].wait_ready(3)
+    ddfs = DDFS(connect_to(large[0]))
+    contents = [os.urandom(50_000) for _ in range(SIZE_MB * 25)]
+
+    ddfs.push("small", [(BytesIO(data), f"f{n}") for n, data in enumerate(contents)])
+
+    assert sorted(contents) == sorted(file.read() for file in ddfs.pull("small"))
+    assert "event=disk_space state=low" in small.log.read_text()
+    assert small.process.poll() is None
+
+
 def test_damaged_metadata_is_reported_and_not_replaced(nodes, peerdisco):
     node = nodes("damaged")
     node.stop()
