@@ -339,7 +339,7 @@ def windows_spellings():
         assert ["day", "n"] == sorted(read(table).take(1)[0]), table
         assert 3 == read(join(table, "*", "*.parquet")).count(), table
     for url in (f"file://{slashes}", f"file:///{here}"):
-        DDFS().push(new_tag(), [f"{url}/table/day=1/a.parquet"])
+        DDFS().push(new_tag(), [(f"{url}/table/day=1/a.parquet", "day=1/a.parquet")])
     # Consoles of editors give the main module a file name that Windows cannot open.
     program = "__file__ = '<input>'; import peerdisco; print(*peerdisco.map(lambda n: -n, [1]))"
     assert "-1" == python("-c", program).strip()
