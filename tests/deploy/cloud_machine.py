@@ -127,6 +127,7 @@ class CloudMachine:
         words += ["-nodefaults", "-display", "none", "-serial", f"file:{folder}/console"]
         options = "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet mitigations=off tsc=reliable"
         options += " cryptomgr.notests net.ifnames=0 systemd.default_device_timeout_sec=600"
+        options += " no_timer_check"  # On a busy host, the kernel's test of its timer would panic.
         words += ["-kernel", self._image.folder / "kernel", "-append", options, "-monitor", "stdio"]
         words += ["-drive", f"id=disk,file={folder}/disk,format=raw,if=none,cache=unsafe"]
         words += ["-device", "nvme,drive=disk,serial=disk"]

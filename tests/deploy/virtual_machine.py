@@ -89,6 +89,7 @@ class Machine:
         words = ["qemu-system-x86_64", "-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "1536"]
         words += ["-nodefaults", "-display", "none", "-serial", "file:console"]
         options = "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet mitigations=off tsc=reliable"
+        options += " no_timer_check"  # On a busy host, the kernel's test of its timer would panic.
         words += ["-kernel", "kernel", "-append", f"{options} cryptomgr.notests loglevel=7"]
         # Killing QEMU loses the guest's page cache, but not this machine's: no need to sync here.
         words += ["-drive", "id=disk,file=disk,format=raw,if=none,cache=unsafe"]
