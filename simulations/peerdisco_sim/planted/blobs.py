@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
-from peerdisco_dht.blobs.acknowledgement import Targets
+from peerdisco_dht.blobs import putting
+from peerdisco_dht.blobs.acknowledgement import Targets, choose_targets
 from peerdisco_dht.blobs.messages import BlobRow, Keep, Trashed, Verdict, Where
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.putting import BlobInfo, Putter, _Results
@@ -139,12 +141,19 @@ def _lacking_third_copies(seed: int) -> Schedule:
 
 @bug("B1 blob lost", schedule=_lacking_third_copies)
 def two_promised_early() -> None:
-    """Plant a bug that claims two nodes may fail while some blobs have only two copies."""
+    """Plant a bug that claims two nodes may fail while some blobs have only two copies.
+
+    Such blobs are rare, because an upload waits for a third copy, so the bug also removes that wait.
+    """
     original = repair_rules.is_at_risk
 
     def is_at_risk(copies: int, wanted: int, _tolerated: int) -> bool:
         return original(copies, wanted, 0)
 
+    def choose_two_targets(**arguments: Any) -> Targets:
+        return choose_targets(**{**arguments, "survives": 0})
+
+    put(putting, "choose_targets", choose_two_targets)
     put(repair_rules, "is_at_risk", is_at_risk)
     put(missing, "is_at_risk", is_at_risk)
 
