@@ -9,7 +9,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from os.path import commonprefix
 from typing import TYPE_CHECKING
 
 import click
@@ -19,6 +18,7 @@ from peerdisco.cli.job_questions import offer
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, progress_line
 from peerdisco_common.plural import plural
+from peerdisco_common.prefixes import common_prefix
 from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import duration, size, span
 
@@ -125,8 +125,7 @@ def _find_jobs_of_runs(names: Sequence[str], cluster: Cluster) -> Iterator[JobSu
 
     chosen = frozenset(names)
     # Only runs have journals, and one listing is cheaper than a request for each job.
-    prefix = commonprefix(names)  # noqa: RUF071 - These are not paths.
-    journals = frozenset(DDFS(cluster).list(journal_tag(prefix)))
+    journals = frozenset(DDFS(cluster).list(journal_tag(common_prefix(names))))
     for run in (name for name in names if journal_tag(name) in journals):
         has_ended = cluster.job(run).state.is_final
         for name in dict.fromkeys(Run(run, cluster).details().jobs):

@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import takewhile
 
+from peerdisco_common.prefixes import common_prefix
 from peerdisco_dht.blobs.bloom_filter import BloomFilter
 from peerdisco_dht.blobs.identity import digest_of, partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, Ids
@@ -100,7 +100,7 @@ class Usage:
         BLOBS_MAX blobs.
         """
         tallies = [_UsageTally(query) for query in queries]
-        prefix = _common_prefix([query.prefix for query in queries])
+        prefix = common_prefix([query.prefix for query in queries])
         seen: dict[str, None] = {}
         after: str | None = ""
         while after is not None:
@@ -198,9 +198,3 @@ async def _tally(
         await asyncio.sleep(0)
     if len(seen) > BLOBS_MAX:
         raise Limit(f"too many blobs to count (more than {BLOBS_MAX}): use a narrower prefix")
-
-
-def _common_prefix(texts: Sequence[str]) -> str:
-    columns = zip(*texts, strict=False)
-    shared = takewhile(lambda column: min(column) == max(column), columns)
-    return "".join(column[0] for column in shared)
