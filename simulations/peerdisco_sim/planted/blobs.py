@@ -143,7 +143,7 @@ def _lacking_third_copies(seed: int) -> Schedule:
 def two_promised_early() -> None:
     """Plant a bug that claims two nodes may fail while some blobs have only two copies.
 
-    Such blobs are rare, because an upload waits for a third copy, so the bug also removes that wait.
+    To create such blobs, the bug also keeps uploads from waiting for a third copy.
     """
     original = repair_rules.is_at_risk
 
