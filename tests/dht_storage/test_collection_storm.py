@@ -216,6 +216,8 @@ def takes_the_word_of_one_home(patch):
 
 
 def ignores_leases_and_touches(patch):
+    """This alone is harmless, because a write that overlaps a collection pins its blobs again."""
+
     def decide(row, generation, *, is_replica, is_referenced, **seen):
         if is_referenced or not is_replica:
             return Decision(Verdict.KEEP, "named")
@@ -224,6 +226,7 @@ def ignores_leases_and_touches(patch):
         return Decision(Verdict.REMOVE, "")
 
     patch.setattr(rules, "decide", decide)
+    patch.setattr(pinning.Pinner, "forget_uploads", lambda _: None)
 
 
 def leaves_the_named_in_the_trash(patch):
