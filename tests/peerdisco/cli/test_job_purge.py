@@ -406,17 +406,24 @@ def test_uploads_without_a_job_are_deleted_by_the_second_check(jobs, tmp_path):
 @pytest.mark.quick
 def test_the_status_says_when_ended_jobs_fill_disks_without_retention(run, jobs, monkeypatch):
     watch, advice = jobs.retention._update_warning, "`peerdisco job retention set --max-age 30d`"
+
+    def wait_for_status(*, has_advice):
+        """The command may ask the other node, which hears of the warning through gossip."""
+        deadline = time.monotonic() + 60
+        while (advice in run("status").stdout) != has_advice:
+            assert time.monotonic() < deadline, run("status").stdout
+            time.sleep(0.05)
+
     jobs.ready("old")
     jobs.node.do(watch, True)
-    assert advice not in run("status").stdout
+    assert advice not in str(jobs.node.do(jobs.node.node.api.cluster.status).notices)
     jobs.node.do(watch, False)
-    # The nodes' own sweeps would announce the warning again while a disk seems small.
     with monkeypatch.context() as small_disks:
         small_disks.setattr(watch.__self__, "_disk_bytes", lambda: 1000)
         jobs.node.do(watch, True)
-        assert advice in run("status").stdout
+        wait_for_status(has_advice=True)
     jobs.node.do(watch, False)
-    assert advice not in run("status").stdout
+    wait_for_status(has_advice=False)
 
 
 @pytest.mark.ci
