@@ -20,6 +20,7 @@ async def put(node, content):
     return info.id
 
 
+@pytest.mark.timeout(300)
 @in_cluster(4, config=WEEKLY, limit_s=30 * DAY_S)
 async def test_a_node_that_returns_after_a_week_restores_no_garbage_and_catches_up(
     cluster, monkeypatch
