@@ -216,7 +216,7 @@ def takes_the_word_of_one_home(patch):
 
 
 def ignores_leases_and_touches(patch):
-    """This alone is harmless, because a write that overlaps a collection pins its blobs again."""
+    """Also skip the second pin of a write that overlaps a collection, which would hide the bug."""
 
     def decide(row, generation, *, is_replica, is_referenced, **seen):
         if is_referenced or not is_replica:
