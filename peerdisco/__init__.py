@@ -73,7 +73,7 @@ if TYPE_CHECKING:
     from peerdisco.items.shared import shared as shared
     from peerdisco.program.per_process import per_process
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 __all__ = [
     "Job",

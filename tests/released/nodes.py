@@ -34,6 +34,7 @@ RELEASES = {
     "0.8.0": Release("8faf9927", 8),
     "0.9.0": Release("4864e9bf", 9),
     "0.10.0": Release("b77a7b1c", 10),
+    "0.11.0": Release("c0b28578", 11),
 }
 RELEASE = RELEASES["0.1.0"].commit
 """The first release, whose data every later commit must open."""
