@@ -1,4 +1,4 @@
-"""Nodes and clients of 0.9.0 are refused, and a stopped cluster of 0.9.0 can be upgraded."""
+"""Nodes and clients of 0.10.0 are refused, and a stopped cluster of 0.10.0 can be upgraded."""
 
 import os
 import subprocess
@@ -14,7 +14,7 @@ from tests.released.nodes import ROOT, Node, environment, run_three
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-WAY_FORWARD = "Upgrade every node to 0.10.0 first, or stop all nodes and upgrade them together"
+WAY_FORWARD = "Upgrade every node to 0.11.0 first, or stop all nodes and upgrade them together"
 SUBMIT = """
 import os, sys, time
 from peerdisco import Job
@@ -39,7 +39,7 @@ from_items([{"n": 1}], peer=sys.argv[1]).map(lambda row: time.sleep(600)).collec
 
 @pytest.fixture
 def outdated(source_of):
-    return source_of("0.9.0")
+    return source_of("0.10.0")
 
 
 @pytest.fixture
@@ -84,7 +84,7 @@ def test_a_rolling_upgrade_is_refused_and_a_joint_upgrade_loses_nothing(outdated
     gate.touch()
     assert list(Job(held, first.http).result(timeout=90)) == [("lines", 1)] * 6
     assert sorted(DDFS(first.http).urls("kept")) == [["raw://a"], ["raw://b"]]
-    with pytest.raises(BadJob, match=r"a release before 0\.10\.0\. Run it without resume"):
+    with pytest.raises(BadJob, match=r"a release before 0\.11\.0\. Run it without resume"):
         Job("again", first.http).run(input=["raw://free"], map=lambda *_: (), resume=failed)
     assert not any("Traceback" in node.log.read_text() for node in three)
 
@@ -95,7 +95,7 @@ def test_an_outdated_node_and_client_are_refused_until_they_are_upgraded(outdate
     run_three(three, ROOT)
     cluster = connect(first.http)
     refused = submit(outdated, first, tmp_path)
-    assert "Upgrade peerdisco to 0.10.0 or later on the machine that submits" in refused.stderr
+    assert "Upgrade peerdisco to 0.11.0 or later on the machine that submits" in refused.stderr
     assert not cluster.jobs().jobs
 
     last.run(outdated, join_token_of(first))

@@ -84,7 +84,7 @@ def _take_batches(items: Iterator[T]) -> Iterator[list[T]]:
 
 def _download(cluster: Cluster, ids: Sequence[str]) -> dict[str, bytes]:
     if len(ids) >= BLOBS_MIN:
-        with suppress(Refused, Unavailable):  # A node of release 0.10 lacks this route.
+        with suppress(Refused, Unavailable):  # The caller then reads each blob by itself.
             query = {"ids": ",".join(dict.fromkeys(ids))}
             return cluster.session.call("GET", BATCH_PATH, FoundBlobs, query=query).contents
     return {}

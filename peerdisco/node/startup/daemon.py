@@ -105,8 +105,6 @@ STOP_CUT_SHORT = "stop_cut_short"
 """The last log event of a node that did not stop in time."""
 
 NICENESS = "execution.niceness"
-LOCAL_USERS_PATH = "local-users"
-"""Without this file, a node that returns to 0.10.0 would admit every user of its machine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,8 +249,6 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
     stop_signals = _StopSignals(_get_current_task().cancel)
     try:
         _check_worker_user(options)
-        if await machine.disk.size(LOCAL_USERS_PATH) is None:
-            await machine.disk.write(LOCAL_USERS_PATH, b"own")
         others = await _wait_for_network(machine, options, invitation)
         config = _build_config(root, options, invitation, others)
         await accept_invitation(invitation, machine, config)

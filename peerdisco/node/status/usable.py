@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from peerdisco.node.status.facts import FACTS_KEY, facts_of
 from peerdisco.node.status.faults import find_faults, has_findings
-from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_gossip import MemberChanged, Membership
 
 
@@ -31,12 +29,6 @@ class Faults:
             self._has_findings = any(map(has_findings, members))
             self._found = find_faults(members)
         return self._found
-
-    def knows_rule(self, node: str) -> bool:
-        """Return True if a node's release assigns duties to usable nodes."""
-        member = self._membership.member(node)
-        facts = facts_of(member.metadata.get(FACTS_KEY) if member else None)
-        return supports(facts.wire[1], Feature.USABLE_NODES)
 
     def _on_member(self, change: MemberChanged) -> None:
         if self._has_findings or has_findings(change.member):
@@ -63,16 +55,8 @@ class UsableMembers:
         return [node for node in live if node not in faults] or live
 
     def choose_performer(self, nodes: Iterable[str]) -> str:
-        """Return the first usable node, which performs a duty, or "" if all nodes are down.
-
-        Release 0.10.0 takes the first live node. A duty therefore neither leaves nor reaches a node
-        of that release because of a fault, or it would have two performers or none.
-        """
-        live = self._select_live(nodes)
-        first = next(iter(live), "")
-        if self.faults and first in self.faults.find() and self.faults.knows_rule(first):
-            return next(filter(self.faults.knows_rule, self.usable(live)), first)
-        return first
+        """Return the first usable node, which performs a duty, or "" if all nodes are down."""
+        return next(iter(self.usable(nodes)), "")
 
     def _select_live(self, nodes: Iterable[str] | None) -> list[str]:
         alive = self.alive()

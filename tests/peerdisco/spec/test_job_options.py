@@ -9,6 +9,7 @@ import pytest
 from peerdisco import Job
 from peerdisco.messages import JobSpec, RunOptions
 from peerdisco.spec.job_options import OPTIONS, Destination, Source, checked, wire_version
+from peerdisco.spec.wire_versions import OLDEST_WIRE
 from peerdisco.worker.loading import WorkerOptions
 
 pytestmark = pytest.mark.ci
@@ -55,17 +56,12 @@ def test_only_the_listed_class_and_module_attributes_are_read_as_options(source,
     assert set(names.split()) == {name for name, one in OPTIONS.items() if source in one.sources}
 
 
-@pytest.mark.parametrize(
-    ("given", "wire"),
-    [
-        ({}, 10),
-        ({"map": len, "retries": 0, "temporary": True}, 10),
-        ({"decimal_context": {"prec": 5}}, 11),
-    ],
-)
-def test_only_options_that_have_an_effect_need_newer_nodes(given, wire):
+def test_only_options_that_have_an_effect_need_newer_nodes(monkeypatch):
     defaults = {name: option.default for name, option in OPTIONS.items()}
-    assert wire == wire_version(checked(defaults | given))
+    newer = OPTIONS["temporary"]._replace(wire=OLDEST_WIRE + 1)
+    monkeypatch.setattr("peerdisco.spec.job_options._TABLE", [OPTIONS["retries"], newer])
+    assert OLDEST_WIRE == wire_version(checked(defaults | {"retries": 0}))
+    assert OLDEST_WIRE + 1 == wire_version(checked(defaults | {"temporary": True}))
 
 
 def test_attributes_choose_the_format_and_the_columns_of_an_output(tmp_path):

@@ -145,7 +145,7 @@ def test_a_data_directory_of_the_first_release_admits_no_other_users(
 ) -> None:
     with tarfile.open(ARCHIVE) as archive:
         unpack(archive, tmp_path)
-    if stored_setting:  # Releases up to 0.10.0 have added this file.
+    if stored_setting:  # Releases up to 0.11.0 have added this file.
         (tmp_path / "n1" / "local-users").write_text(stored_setting)
     node = nodes("n1", wait=False)
     until(lambda: is_node(address_of(node)), "the node answers")

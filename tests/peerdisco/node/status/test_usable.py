@@ -1,10 +1,8 @@
 """A faulty node loses its duties and its clients, and a false alarm stops nothing."""
 
 import pytest
-from msgspec.structs import replace
 
 from peerdisco.node.status import faults
-from peerdisco.node.status.facts import FACTS_KEY, facts_of
 from peerdisco.node.status.faults import Findings
 from peerdisco_common.codec import encode
 from peerdisco_dht import NodeState, SetState
@@ -89,18 +87,6 @@ def test_a_false_alarm_stops_nothing_if_the_blamed_node_is_needed(site, blamed, 
         site.write(name, name)
         site.do(name, site.node(name).storage.blobs.put_bytes(name.encode()))
         assert site.read(site.order[1]) == name
-
-
-@pytest.mark.ci
-@pytest.mark.parametrize(("old", "performer"), [([0], 0), ([1], 2), ([1, 2], 0)])
-def test_a_duty_neither_leaves_nor_reaches_a_node_of_the_last_release(site, old, performer):
-    """Such a node performs a duty if and only if it is the first live node."""
-    for name in (site.order[index] for index in old):
-        node = site.node(name)
-        facts = facts_of(node.membership.member(node.identity.node_id).metadata[FACTS_KEY])
-        site.announce(name, FACTS_KEY, replace(facts, wire=(facts.wire[0], 10)))
-    site.blame(site.order[0])
-    assert site.list_performers() == [site.order[performer]]
 
 
 @pytest.mark.ci
