@@ -293,7 +293,7 @@ _PARQUET_TASKS = {
         lambda: read("changes.parquet").write("tag://upserted", mode="upsert", key="trip"),
         lambda: _copy(_UPSERT),
         _upsert_polars,
-        prepare=lambda: read("trips.parquet").write("tag://upserted"),
+        prepare=lambda: read("trips.parquet").write("tag://upserted", mode="replace"),
         fetch=lambda: read("tag://upserted").to_arrow(),
     ),
     "parquet_to_pandas": Task(

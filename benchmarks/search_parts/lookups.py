@@ -85,7 +85,9 @@ def measure_failures(table: str, words: Sequence[str], node: DaemonProcess) -> d
             time.sleep(1)
             if len(connect().members()) > 1:
                 node.kill()
-            read(table).with_columns(score="-score").write(table, row_group_rows=4096)
+            read(table).with_columns(score="-score").write(
+                table, mode="replace", row_group_rows=4096
+            )
         finally:
             is_replaced.set()
         for seen in readers:

@@ -62,6 +62,9 @@ if TYPE_CHECKING:
     help="The tag (tag://name) or directory to write the results to.",
 )
 @click.option(
+    "--mode", metavar="replace|append", help="Replace the rows in the output, or append to them."
+)
+@click.option(
     "--output-format",
     metavar="FORMAT",
     help="text, csv, jsonl or parquet.  [default: by extension]",
@@ -92,6 +95,7 @@ def stream(
     name: str,
     partitions: int | Literal["auto"],
     target: str | None,
+    mode: str | None,
     output_format: str | None,
     resume: str | None,
     packages: str | list[str] | None,
@@ -116,7 +120,7 @@ def stream(
     commands: dict[str, Any] = {
         key: Command(line, codes) for key, line in (("map", mapping), ("reduce", reducing)) if line
     }
-    written = {"output": target, "output_format": output_format}
+    written = {"output": target, "mode": mode, "output_format": output_format}
     commands |= {key: value for key, value in written.items() if value is not None}
     job = Job(name, cluster).run(
         input=list(inputs),

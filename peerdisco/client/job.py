@@ -49,9 +49,11 @@ from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.simulating import check_write, refuse_if_simulating
+from peerdisco.client.steps.appends import note_addition
 from peerdisco.client.steps.current import Parts, Steps, current_run
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.spec.job_options import DISCO_PACK
+from peerdisco.spec.table_changes import APPEND
 from peerdisco.spec.writing import written_output
 from peerdisco.worker.process.waits import WAITS
 from peerdisco_common.rest.jobs import JobState, JobView
@@ -167,6 +169,7 @@ class Job(Future):
         max_cores: int | None = None,
         priority: int | None = None,
         output: str | None = None,
+        mode: Literal["replace", "append"] | None = None,
         output_format: Literal["parquet", "csv", "jsonl", "text"] | None = None,
         output_columns: Sequence[str] | None = None,
         row_group_rows: int | None = None,
@@ -251,6 +254,8 @@ class Job(Future):
             self._shown_forecasts = ()
             return self
         plan = plan_job(arguments)
+        if plan.values.get("mode") == APPEND:
+            note_addition(plan.values["output"])
 
         def describe() -> Parts:
             from peerdisco.client.jobs.job_requests import describe_job  # only runs load it

@@ -84,8 +84,9 @@ class DatasetActions:
             mode: What happens to existing rows. `replace` replaces all of them.
                 `replace_partitions` replaces only the partitions that receive new rows. `append`
                 keeps all of them. `upsert` replaces the rows that have the same key as a new row.
-                Without a mode, the write replaces all rows. It is refused if that would erase a
-                partition, appended rows, or the rows of another interval.
+                Without a mode, the write creates the table, or replaces a table that was last
+                written as a whole. It is refused if the query reads the table, drops a partition,
+                or may have only the rows of a run's interval.
             key: For an upsert, the columns that identify a row in the whole table.
             replace_where: A SQL condition. The write replaces only the rows that match it, and all
                 new rows must match it. With no new rows, it deletes the matching rows.

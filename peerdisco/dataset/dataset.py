@@ -110,7 +110,7 @@ from peerdisco.dataset.tables.schemas import (
     visible_schema,
 )
 from peerdisco.dataset.terms import Terms
-from peerdisco.dataset.writes.reloading import is_filtered_by_interval
+from peerdisco.dataset.writes.reloading import is_filtered_by_interval, list_whole_tables
 from peerdisco.dataset.writes.repeating import note_filters
 from peerdisco.dataset.writes.rewriting import may_compute_values
 from peerdisco.errors import BadQuery
@@ -769,6 +769,7 @@ class Dataset(DatasetActions):
             is_from_csv=is_from_csv(query),
             may_hide_totals=may_compute_values(query),
             is_interval=is_filtered_by_interval(query),
+            whole_tables=frozenset(list_whole_tables(self._table)),
             doubts=inherit_doubts(query),
             sample_column=partial(sample_times, query),
         )

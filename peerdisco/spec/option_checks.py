@@ -272,6 +272,16 @@ def output_url(name: str, value: Any) -> str:
     return url
 
 
+def output_mode(name: str, value: Any) -> Any:
+    """Check that a value is a mode in which a job can write its output."""
+    if value not in ("replace", "append"):
+        raise BadOption(
+            f"{name} must be 'replace' or 'append'; got {value!r:.100}. For the other modes, write "
+            "to another output, and then call read(OTHER).write(TABLE, ...)"
+        )
+    return value
+
+
 def output_format(name: str, value: Any) -> Any:
     """Check that a value is one of `FORMATS`."""
     if not isinstance(value, str) or value not in FORMATS:

@@ -34,10 +34,14 @@ from peerdisco.spec.writing.written_output import DIGITS_MIN, FORMATS, is_part, 
 REPLACE, REPLACE_PARTITIONS, APPEND = MODES = "replace", "replace_partitions", "append"
 UPSERT, REPLACE_WHERE = MERGES = "upsert", "replace_where"
 """The writes that replace single rows; the client finds the parts that contain them."""
+REWRITE = "rewrite"
+"""The kind of a `REPLACE` that has read its table. The kind of any other write is its mode."""
 CONFLICT = "conflict with another write"
 """Clients recognize the error of a conflict by these words."""
 REPLACING = "0000"
-"""Begins the id of a write that replaces rows, so that later writes can tell it from an append."""
+"""Begins the id of a write that replaces some rows, or that replaces a table which it has read."""
+REPLACING_ALL = "0001"
+"""Begins the id of a write that replaces a table without reading it."""
 FOLDERS_MAX = 10_000
 """The most partitions of one write. Each is a file to move, or an output in the job's log."""
 TOO_MANY_FOLDERS = (
@@ -88,6 +92,17 @@ def parse_part_path(path: str) -> PartName | None:
 def kind_of(columns: bytes) -> str:
     """Return a short hash of a table's encoded columns, for use in the names of its part files."""
     return blake2b(columns, digest_size=4).hexdigest()
+
+
+def kind_of_write(change: TableChange | None) -> str:
+    """Return a write's mode, or `REWRITE`.
+
+    A replacement asks for `SAFE_WRITES` exactly if it has read its table.
+    """
+    if change is None:
+        return REPLACE
+    has_read = change.snapshot is not None or supports(change.wire, Feature.SAFE_WRITES)
+    return REWRITE if change.mode == REPLACE and has_read else change.mode
 
 
 def trim_fraction(timestamp: str) -> str:
@@ -148,6 +163,8 @@ class Write(NamedTuple):
         It is longer than a job's mark, because a collision would cause an append to be skipped.
         """
         digits = blake2b(self.first_job.encode(), digest_size=8).hexdigest()
+        if kind_of_write(self.change) == REPLACE:
+            return REPLACING_ALL + digits[len(REPLACING_ALL) :]
         if self.change.mode == APPEND or not supports(self.change.wire, Feature.SAFE_WRITES):
             return digits
         return REPLACING + digits[len(REPLACING) :]

@@ -2,7 +2,7 @@
 
     day=2026-01-01/part-00001-MARK-WRITE-KIND.parquet    see `spec/table_changes.py`
     _writes/MARK-WRITE                                   shows that this job has committed
-    _writes/00000000-0000000000000000                    shows that the table has appended rows
+    _writes/00000000-0000000000000000                    shows that the last write was partial
 
 A part file belongs to the table once its job has written such a *commit record*, and until a record
 lists the file as removed. A record is emptied once those files are deleted. No two jobs write the

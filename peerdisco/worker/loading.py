@@ -130,6 +130,7 @@ class WorkerOptions:
     output: str = ""
     output_format: str = ""
     output_columns: Sequence[str] = ()
+    output_shape: bytes = b""
     row_group_rows: int | None = None
     by_input: Mapping[str, WorkerOptions] = field(default_factory=dict)
     items: tuple[Any, ...] = ()

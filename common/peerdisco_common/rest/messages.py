@@ -495,6 +495,8 @@ class TagEvent(View, frozen=True, kw_only=True):
         removed: How many entries a replace or a revert removed.
         readable: Whether this version can still be read and restored.
         summary: For a write of a dataset, what happened to the rows, such as `upserted 3 rows`.
+        kind: For a write of a table, `replace`, `replace_partitions`, `replace_where`, `append` or
+            `upsert`. A replacement that has read the table is a `rewrite`.
     """
 
     version: int
@@ -507,6 +509,7 @@ class TagEvent(View, frozen=True, kw_only=True):
     removed: int = 0
     readable: bool = False
     summary: str = ""
+    kind: str = ""
 
 
 class TagHistory(View, frozen=True, kw_only=True):
@@ -612,12 +615,14 @@ class Replace(View, frozen=True, kw_only=True):
         as_append: Whether the tag's history records the change as an append, provided that no entry
             is removed. The default is true if `if_version` names an existing version.
         summary: A short description of the change, for the tag's history.
+        kind: The kind of the write, if the tag is a table; see `TagEvent`.
     """
 
     urls: tuple[tuple[str, ...], ...]
     if_version: int | None = None
     as_append: bool | None = None
     summary: str = ""
+    kind: str = ""
 
 
 class Revert(View, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -98,6 +98,7 @@ class Event(Message, frozen=True, array_like=True):
         removed: The number of entries that were removed.
         creates: True if the change created the tag.
         summary: The writer's description of the change, for display.
+        kind: How the writer has changed the tag's table, such as `upsert`. Storage ignores it.
     """
 
     version: int
@@ -109,6 +110,7 @@ class Event(Message, frozen=True, array_like=True):
     removed: int = 0
     creates: bool = False
     summary: str = ""
+    kind: str = ""
 
 
 Range = tuple[int, int | None]
@@ -281,7 +283,7 @@ class Replace(Message, frozen=True, array_like=True, tag="replace"):
     Attributes:
         comparison: How the new entries differ from the old. Ignored if the tag has changed since.
         as_append: True if the history should show an append, provided that nothing is removed.
-        summary: A description of the change, for the tag's history.
+        summary, kind: See `Event`.
     """
 
     items: tuple[Item, ...]
@@ -293,6 +295,7 @@ class Replace(Message, frozen=True, array_like=True, tag="replace"):
     as_append: bool = False
     is_internal: bool = False
     summary: str = ""
+    kind: str = ""
 
 
 class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
@@ -537,6 +540,7 @@ def _replace(head: TagHead | None, version: int, request: Replace) -> Decision:
         removed=removed,
         creates=head is None,
         summary=request.summary[:DETAIL_CHARACTERS_MAX],
+        kind=request.kind[:DETAIL_CHARACTERS_MAX],
     )
     return _make_change(head or _make_head(request.claim), event, items=request.items)
 

@@ -160,7 +160,7 @@ def find_inputs(
         table_files: list[str] = []
         return _locate(cluster, group, schemes, protected, table_files.append), table_files
 
-    note_reads(_identify_tables(listed))  # A missing table counts too.
+    note_reads(identify_tables(listed))  # A missing table counts too.
     # A run records its listings of external files, so that it sees the same files after a restart.
     locations: list[Location] = []
     for is_recorded, members in groupby(listed, is_external):
@@ -170,16 +170,16 @@ def find_inputs(
         locations += places
         for name in names:
             in_table(name)
-    note_reads(_identify_tables(locations))
+    note_reads(identify_tables(locations))
     return locations
 
 
-def _identify_tables(inputs: Iterable[Input]) -> Iterator[str]:
-    """Yield the `table_id` of each input that a later write could replace."""
+def identify_tables(inputs: Iterable[Input]) -> Iterator[str]:
+    """Yield the `table_id` of each input that a later write could replace, and "" for others."""
     for entry in inputs:
         name = str(entry[0] if isinstance(entry, list | tuple) and entry else entry)
-        if name.startswith((TAG, FILE)) or is_foreign(name) or not has_scheme(name):
-            yield table_id(name)
+        is_table = name.startswith((TAG, FILE)) or is_foreign(name) or not has_scheme(name)
+        yield table_id(name) if is_table else ""
 
 
 def _locate(

@@ -28,8 +28,15 @@ from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_toke
 from peerdisco.client.warnings import warn
 from peerdisco.messages import Input, JobSpec
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
-from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parse_part_path
-from peerdisco.spec.writing.output_guards import APPENDED, Refusal, check_tag
+from peerdisco.spec.table_changes import (
+    APPEND,
+    REPLACE,
+    Misfit,
+    Write,
+    kind_of_write,
+    parse_part_path,
+)
+from peerdisco.spec.writing.output_guards import APPENDED, Refusal, check, find_last_write
 from peerdisco.spec.writing.table_folders import PARQUET, partition_folders
 from peerdisco.spec.writing.write_summaries import summarize_write
 from peerdisco.spec.writing.write_target import WriteTarget
@@ -69,7 +76,7 @@ def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[
     the output options are invalid.
     """
     if (output := values.get("output")) is None:
-        for name in values.keys() & {"output_format", "output_columns", "row_group_rows"}:
+        for name in values.keys() & {"output_format", "output_columns", "row_group_rows", "mode"}:
             raise BadJob(f"{name} needs an output: pass output='tag://name' or a URL")
         return stages
     for name in values.keys() & {"temporary", "save", "save_results"}:
@@ -169,9 +176,6 @@ def store_parts(
     change = spec.output_change
     if paths is None or change is None:
         new_paths = list(part_names(spec.name, spec.output_format, len(parts)))
-        if not spec.output_guard:
-            cluster.replace(name, list(map(entry_of, blobs, new_paths)))
-            return
     else:
         new_paths = decode(Path(file_path(paths.urls[0])).read_bytes(), list[str])
     for _ in range(RACES_MAX):
@@ -181,7 +185,9 @@ def store_parts(
         try:
             if change is not None:
                 removed, added = Write(spec.name, change).in_tag(names, new_paths)
-            check_tag(spec.output_guard, removed, added)
+            if spec.output_guard and removed:
+                last_write = last_write_of(cluster, WriteTarget.parse(spec.output))
+                check(spec.output_guard, removed, added, last_write)
         except (Misfit, Refusal) as error:
             raise BadJob(f"cannot write the output {spec.output}: {error}") from None
         kept = [entry for entry, path in zip(entries, names, strict=True) if path not in removed]
@@ -192,6 +198,7 @@ def store_parts(
                 if_version=version,
                 as_append=change is not None and change.mode != REPLACE,
                 summary=summarize_write(change, None),
+                kind=kind_of_write(change),
             )
             return
         except Refused as refusal:
@@ -231,9 +238,13 @@ def _parts_in_folder(output: str) -> dict[str, Sequence[str]]:
     return {path: (_join_path(output, path),) for path in ledger.parts}
 
 
-def has_appended_record(folder: str) -> bool:
-    """Return True if a folder's ledger shows an append since the table was last replaced."""
-    return APPENDED in _list_folder(f"{folder.rstrip('/')}/{WRITES}/")[0]
+def last_write_of(cluster: Cluster, target: WriteTarget) -> str:
+    """Return the kind of the last write to an existing table, as `output_guards.check` takes it."""
+    if target.is_tag:
+        history = cluster.tag_history(target.tag, token=default_token(write=False))
+        return find_last_write(history.events)
+    records = _list_folder(f"{target.location.rstrip('/')}/{WRITES}/")[0]
+    return APPEND if APPENDED in records else REPLACE
 
 
 def is_external(entry: object) -> bool:

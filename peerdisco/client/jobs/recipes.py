@@ -65,7 +65,7 @@ NOT_IN_KEY = frozenset(
             "texts_in_place",
         ),  # they only choose how the inputs are divided
         "query_times",  # the stages that use one have it in their SQL
-        *("output_change", "output_guard"),  # only the commit reads them
+        *("mode", "output_change", "output_guard"),  # only the commit reads them
         *("retries", "retry_on", "timeout", "max_failed_inputs", "max_bad_records", "backups"),
         *("cpus", "gpus", "labels", "memory", "max_cores", "priority", "runner", "wheels"),
         "is_small",  # only the nodes' scheduling reads it
@@ -74,7 +74,9 @@ NOT_IN_KEY = frozenset(
     }
 )
 """The options that do not affect the output of a successful task."""
-OF_RESULTS = frozenset({"output", "output_format", "output_columns", "row_group_rows", "temporary"})
+OF_RESULTS = frozenset(
+    {"output", "output_format", "output_columns", "output_shape", "row_group_rows", "temporary"}
+)
 """The options that affect only the last stage."""
 _HASHED_IN_PARTS = frozenset({"pipeline", STAGES, "by_input", DISCO_PACK})
 _READER_OPTIONS = ("reader", "input_stream")

@@ -22,6 +22,20 @@ from peerdisco_common.urls import tag_url
 
 T = TypeVar("T")
 
+_added_to: set[str] = set()
+"""The tables to which this run has added. A restarted run notes them again."""
+
+
+def note_addition(location: str) -> None:
+    """Note that this run adds to a table, which therefore has the rows of earlier runs too."""
+    if current_attempt():
+        _added_to.add(table_id(location))
+
+
+def has_added_to(table: str) -> bool:
+    """Return True if `note_addition` was called for the table with this `table_id`."""
+    return table in _added_to
+
 
 def announce_job(spec: JobSpec) -> None:
     """Record in the run's journal that a job is about to append or rewrite rows, if it does so."""

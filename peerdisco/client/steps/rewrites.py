@@ -21,7 +21,7 @@ _is_rewrite: ContextVar[bool | None] = ContextVar("is_rewrite", default=None)
 def note_reads(tables: Iterable[str]) -> None:
     """Note that the program reads these tables. Outside a schedule, they are not even iterated."""
     if _is_rewrite.get() is None and not is_peeking():
-        Steps.current.note_reads(tables)
+        Steps.current.note_reads(filter(None, tables))
 
 
 def was_read(table: str) -> bool:

@@ -58,6 +58,7 @@ def send_for_run(
         return send(value, fence)
     if isinstance(value, Append):
         value = msgspec.structs.replace(value, session="", sequence=0)  # The header has the ID.
+        appends.note_addition(TAG + tag)
 
     def describe() -> Parts:
         parts = {"request": f"{method} {tag}{detail}", **_describe_body(value)}

@@ -49,7 +49,6 @@ class Listing:
         has_filtered: Whether the table may already have excluded rows from a source that is the
             stored result of an earlier query.
         known: For the result of `persist`, the paths as updated by the dataset's own writes.
-        unread: The paths that the input leaves out, as the folder of one partition does.
     """
 
     table: str
@@ -58,7 +57,6 @@ class Listing:
     changed_columns: str = ""
     has_filtered: bool = False
     known: KnownParts | None = None
-    unread: frozenset[str] = frozenset()
 
     def tracking_own_writes(self) -> Listing:
         """Return a listing for a dataset that may be written back to this table several times."""
@@ -137,10 +135,8 @@ class Lister:
         parts = {root: frozenset(committed_parts(root)) for root in roots}
         inputs = pin_files(self._cluster, original)
         read = self._by_folder(inputs)
-        named = {root: frozenset(read.get(root, ())) for root in roots}
         return inputs, [
-            Listing(table_id(root), parts[root] | named[root], unread=parts[root] - named[root])
-            for root in roots
+            Listing(table_id(root), parts[root].union(read.get(root, ()))) for root in roots
         ]
 
     def _by_folder(self, inputs: Sequence[Input]) -> dict[str, list[str]]:

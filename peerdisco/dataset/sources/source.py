@@ -84,6 +84,7 @@ class Source:
         stored_rows: The job that holds the rows, if they are the result of an earlier query.
         may_hide_totals: Whether that query may have aggregated or changed the values that it read.
         is_interval: Whether that query has selected rows with `run_interval().contains`.
+        whole_tables: The tables which that query has read; see `reloading.list_whole_tables`.
         has_chosen_tasks: Whether the user has chosen among how many tasks the items are divided.
         loads: The files that the rows come from, if they were read with `not_in`.
         libraries: What the reader imports. A job with `packages` receives these too.
@@ -118,6 +119,7 @@ class Source:
     stored_rows: StoredRows | None = None
     may_hide_totals: bool = False
     is_interval: bool = False
+    whole_tables: frozenset[str] = frozenset()
     libraries: Sequence[str] = ()
     uneven_columns: Collection[str] = ()
     has_chosen_tasks: bool = False

@@ -13,9 +13,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
+from datetime import UTC, date
 
 import pyarrow as pa
 
+from peerdisco.client.jobs.inputs import identify_tables
 from peerdisco.client.runs.interval import find_bounds
 from peerdisco.client.steps.current import (
     Steps,
@@ -30,6 +32,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.sql_steps import Filter
+from peerdisco.dataset.sources.listing import as_url
 from peerdisco.dataset.sql.conditions import implied_bounds
 from peerdisco.dataset.sql.engine import literal, quoted
 from peerdisco.dataset.sql.expressions import Expression, expression
@@ -63,6 +66,36 @@ def is_filtered_by_interval(rows: Node) -> bool:
         (node.source is not None and node.source.is_interval)
         or (isinstance(node.step, Filter) and find_interval_column(node.step.condition))
         for node in walk(rows)
+    )
+
+
+def list_whole_tables(rows: Node) -> set[str]:
+    """Return the IDs of the tables that a query reads.
+
+    The set also contains "" if the query has other input, or selects only the rows since the day on
+    which the run's interval begins.
+    """
+    tables = set()
+    for node in walk(rows):
+        source = node.source
+        if source is None:
+            tables |= {""} if _selects_recent_rows(node) else set()
+        else:
+            inputs = source.anchored_inputs if source.is_files else ()
+            tables |= source.whole_tables or set(identify_tables(map(as_url, inputs))) or {""}
+    return tables
+
+
+def _selects_recent_rows(node: Node) -> bool:
+    start = find_bounds()[0]
+    if start is None or not isinstance(node.step, Filter) or node.schema is None:
+        return False
+    first_day = min(start.date(), start.astimezone(UTC).date())
+    return any(
+        "<" not in operator
+        and isinstance(bound, date)
+        and bound.toordinal() >= first_day.toordinal()
+        for _, operator, bound in implied_bounds(node.step.condition, node.schema)
     )
 
 

@@ -23,7 +23,7 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
 from peerdisco.client.simulating import check_write
-from peerdisco.client.steps.appends import announce_file
+from peerdisco.client.steps.appends import announce_file, has_added_to, note_addition
 from peerdisco.client.steps.rewrites import classified_write
 from peerdisco.client.table_ids import table_id
 from peerdisco.dataflow.columns.folders import decode_note
@@ -80,7 +80,12 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
     with classified_write(is_rewrite=not adds_files and is_rewrite(rows, request)):
         if request.target.is_file:
             return _write_file(run, rows, request.target.location, request.format)
-        return _write_table(run, rows, peer, request, options)
+        job = _write_table(run, rows, peer, request, options)
+    if request.mode != REPLACE or (
+        not request.is_mode_given and all(map(has_added_to, reloading.list_whole_tables(rows)))
+    ):
+        note_addition(request.target.location)
+    return job
 
 
 def _write_table(
@@ -97,9 +102,13 @@ def _write_table(
     if is_cleanup:  # There is no source that could have forgotten rows.
         request = dataclasses.replace(request, allow_shrink=True)
     listings: Sequence[Listing] = ()
+    query = rows
     if request.mode != APPEND:  # an append removes nothing, whatever it has read
         rows, listings = pin_listings(rows, run.cluster, request.target.location)
         listings = [listing.after_own_writes() for listing in listings]
+    if not request.is_mode_given:
+        guard = forgotten_mode.check_write(run.cluster, query, request, listings)
+        request = dataclasses.replace(request, guard=guard)
     if request.mode in MERGES:
         return merge(rows, peer, request, options, listings)
     write_parts = partial(_write_parts, request=request, listings=listings)
@@ -109,16 +118,7 @@ def _write_table(
     return write_parts(run, rows)
 
 
-def _reads_whole_table(listings: Sequence[Listing]) -> bool:
-    if not listings:
-        return False
-    return not parts_with_rows(frozenset.intersection(*(listing.unread for listing in listings)))
-
-
 def _write_parts(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
-    if not (request.is_mode_given or _reads_whole_table(listings)):
-        guard = forgotten_mode.choose_guard(run.cluster, rows, request)
-        request = dataclasses.replace(request, guard=guard)
     rows = add_partition_step(rows, request.partition_by)
     notices.warn_if_later_parts_stay(run.cluster, request, listings)
     if request.mode == REPLACE:

@@ -8,10 +8,7 @@ from __future__ import annotations
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import APPEND, REPLACE_PARTITIONS, REPLACE_WHERE, UPSERT
 
-_REPLACED_PARTITIONS = "replaced partitions"
-_REPLACED_TABLE = "replaced the table"
-_DELETED = "deleted"
-_REWROTE = "rewrote the table"
+REPLACED_TABLE = "replaced the table"
 
 
 def summarize_write(change: TableChange | None, written_rows: int | None) -> str:
@@ -20,33 +17,18 @@ def summarize_write(change: TableChange | None, written_rows: int | None) -> str
     if change.mode == APPEND:
         return f"appended {_rows(written_rows)}"
     if change.mode == REPLACE_PARTITIONS:
-        return f"{_REPLACED_PARTITIONS} with {_rows(written_rows)}"
+        return f"replaced partitions with {_rows(written_rows)}"
     # A merge also rewrites the rows that stay, so the client counts the added and removed rows.
     if change.mode == UPSERT:
         replaced = f", replacing {change.replaced_rows:,}" if change.replaced_rows else ""
         return f"upserted {_rows(change.new_rows)}{replaced}"
     if change.mode == REPLACE_WHERE:
         if change.new_rows == 0:
-            return f"{_DELETED} {_rows(change.replaced_rows)}"
+            return f"deleted {_rows(change.replaced_rows)}"
         return f"replaced {_rows(change.replaced_rows)} with {_rows(change.new_rows)}"
     if change.snapshot is not None:
-        return f"{_REWROTE} with {_rows(written_rows)}"
-    return f"{_REPLACED_TABLE} with {_rows(written_rows)}" if written_rows else ""
-
-
-def adds_rows(kind: str, summary: str) -> bool:
-    """Return True if a change in a tag's history has added rows to those that the table had.
-
-    `kind` is "append" unless the change has removed files, as an upsert may.
-    """
-    if summary.startswith((_REPLACED_PARTITIONS, _REPLACED_TABLE, _REWROTE, _DELETED)):
-        return False
-    return kind == APPEND or bool(summary)
-
-
-def keeps_rows(summary: str) -> bool:
-    """Return True if a write that has removed files may have kept the table's earlier rows."""
-    return summary.startswith((_REWROTE, _DELETED))
+        return f"rewrote the table with {_rows(written_rows)}"
+    return f"{REPLACED_TABLE} with {_rows(written_rows)}" if written_rows else ""
 
 
 def _rows(count: int | None) -> str:

@@ -26,9 +26,10 @@ from peerdisco.spec.table_changes import (
     PartName,
     Write,
     in_partitions,
+    kind_of_write,
     parse_part_path,
 )
-from peerdisco.spec.writing.output_guards import APPENDED, parts_with_rows
+from peerdisco.spec.writing.output_guards import APPENDED
 from peerdisco.spec.writing.written_output import (
     SUCCESS,
     TEMPORARY,
@@ -141,16 +142,16 @@ class ChangedFolder(Folder):
         yield from self._move_in({path: parts[path] for path in plan.added}, prepared)
         self._require(plan.added, self._present())
         if not self._is_done():
-            self._track_appends(plan, attempt)
+            self._record_kind(attempt)
             listing = "".join(f"{path}\n" for path in sorted(plan.removed))
             self._save(f"{WRITES}/{self._record}", listing.encode(), attempt)
 
-    def _track_appends(self, plan: Plan, attempt: int) -> None:
-        """Record whether the table will have appended rows, which a compaction would hide."""
-        if self._write.replaces_all:
+    def _record_kind(self, attempt: int) -> None:
+        """Record whether a later write without a mode may replace the table."""
+        if kind_of_write(self._write.change) == REPLACE:
             with self._explained():
                 self._store.remove([f"{WRITES}/{APPENDED}"])
-        elif self._write.change.mode == APPEND and parts_with_rows(plan.added):
+        else:
             self._save(f"{WRITES}/{APPENDED}", b"", attempt)
 
     def _plan(self, claim: Claim, parts: Mapping[str, str]) -> Plan:
@@ -163,7 +164,7 @@ class ChangedFolder(Folder):
         staging = self._names(TEMPORARY)
         claims = self._claims()
         ledger = self._ledger()
-        objections = [self._foreign(ledger.others)]
+        objections = [self._foreign(ledger.others), self._find_loss(ledger, parts)]
         try:
             removed, added = self._write.applied(ledger.parts, list(parts))
         except Misfit as error:

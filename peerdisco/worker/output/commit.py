@@ -68,8 +68,7 @@ class CommitTask(Task):
             if own.folder is None:
                 outputs.append(self._save("paths", PATHS, encode(names)))
         if own.folder is not None:
-            if self._spec is not None and self._spec.output_guard:
-                own.folder.check_guard(self._spec.output_guard, names)
+            own.folder.guard = self._spec.output_guard if self._spec else ""
             prepared = partial(_prepare_part, own, own.folder, shape, narrow)
             staged = dict(zip(names, (path for path, _ in parts), strict=True))
             yield from own.folder.commit(staged, prepared, self._assignment.attempt, self._warn)

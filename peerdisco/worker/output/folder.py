@@ -15,13 +15,13 @@ then looks at `_SUCCESS`. So one of the two removes that file.
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.spec.reports.library_notes import WHERE_NEEDED
-from peerdisco.spec.table_changes import parse_part_path
+from peerdisco.spec.table_changes import APPEND, REPLACE, parse_part_path
 from peerdisco.spec.writing import output_guards
 from peerdisco.spec.writing.table_folders import is_marker, is_partition
 from peerdisco.spec.writing.written_output import (
@@ -34,7 +34,7 @@ from peerdisco.spec.writing.written_output import (
     shown,
     without_credentials,
 )
-from peerdisco.stores.ledger import read_ledger
+from peerdisco.stores.ledger import Ledger, read_ledger
 from peerdisco.stores.objects import NoBucket, Upload
 from peerdisco.stores.store import NewFile
 from peerdisco.stores.urls import open_store
@@ -54,7 +54,12 @@ class Folder:
     """A job's output folder. Its `Files` methods work on that job's temporary files.
 
     Errors of the file system are raised as WorkerFailed, which is retried, without credentials.
+
+    Attributes:
+        guard: The job's `output_guard`, which the commit obeys.
     """
+
+    guard = ""
 
     def __init__(self, url: str, job: str) -> None:
         self._url = url
@@ -185,17 +190,14 @@ class Folder:
             raise BadFunctions(objection)
         return list(filter(is_part, names))
 
-    def check_guard(self, guard: str, new: Sequence[str]) -> None:
-        """Raise BadFunctions if the `new` parts would erase what `guard` protects."""
-        if guard != output_guards.ROWS and not self.has_ledger():
-            return
-        with self._explained():
-            ledger = read_ledger(self._store)
-        if self._is_committed():  # Another attempt has passed this check.
-            return
-        has_appends = output_guards.APPENDED in ledger.records
-        if loss := output_guards.describe_loss(guard, ledger.parts, new, has_appends=has_appends):
-            raise BadFunctions(loss)
+    def _find_loss(self, ledger: Ledger, new: Iterable[str]) -> str:
+        """Return an error message if the `new` parts would erase what `guard` protects."""
+        last_write = APPEND if output_guards.APPENDED in ledger.records else REPLACE
+        try:
+            output_guards.check(self.guard, ledger.parts, new, last_write)
+        except output_guards.Refusal as refusal:
+            return str(refusal)
+        return ""
 
     def _foreign(self, paths: Sequence[str]) -> str:
         """Return an error message if any of these files was not written by a job, or else ""."""
@@ -222,6 +224,11 @@ class Folder:
         """
         # List now: later, the folder may have the next job's files.
         before = self.check()
+        if self.guard and before:
+            with self._explained():
+                loss = self._find_loss(read_ledger(self._store), parts)
+            if loss and not self._is_committed():  # Another attempt may have passed this check.
+                raise BadFunctions(loss)
         staged = self._names(TEMPORARY)
         listing = "".join(f"{name}\n" for name in parts).encode()
         try:

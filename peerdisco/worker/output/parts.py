@@ -97,6 +97,7 @@ class Parts:
         self.form = options.output_format
         self.columns = options.output_columns or COLUMNS
         self._group_rows = options.row_group_rows
+        self._shape = options.output_shape
         job = request.assignment.job
         self.write = None if change is None else Write(job, change)
         self._url = options.output
@@ -105,8 +106,7 @@ class Parts:
             self.folder = ChangedFolder(url, self.write) if self.write else Folder(url, job)
         place = "" if self.folder is None else shown_url(options.output)
         basis: list[object] = [place, self.form, self.columns]
-        if self._group_rows:
-            basis.append(self._group_rows)
+        basis += filter(None, (self._group_rows, self._shape))
         if change is not None and change.checked is not None:
             # The commit accepts any evolved schema, so the parts must be made for today's table.
             basis += [change.kind, change.checked if change.depends_on_values else ()]
@@ -133,10 +133,11 @@ class Parts:
                 writer.exact = ExactCsv(is_known=True)
             return writer
         try:
-            from peerdisco.dataflow.writing.parquet import ParquetWriter
+            from peerdisco.dataflow.writing.parquet import ParquetWriter, decode_shape
         except ImportError as error:
             raise MissingHere(f"Parquet needs 'peerdisco[arrow]' {WHERE_NEEDED}: {error}") from None
-        return ParquetWriter(self._next_file, PART_BYTES, group_rows=self._group_rows)
+        shape = decode_shape(self._shape) if self._shape else None
+        return ParquetWriter(self._next_file, PART_BYTES, shape, self._group_rows)
 
     def enter(self, place: str, note: bytes) -> None:
         """Write later rows to the given partition folder.
@@ -293,8 +294,10 @@ class Parts:
         writer = self.writer
         if isinstance(writer, TextWriter):
             return PartsManifest(tuple(parts), self._yielded)
-        from peerdisco.dataflow.writing.parquet import encode_shape
+        from peerdisco.dataflow.writing.parquet import decode_shape, encode_shape
 
+        if self._shape:
+            _check_types(decode_shape(self._shape).schema, writer.shape.schema)
         for place, (name, count) in enumerate(parts[: writer.narrow]):
             self._place = self._places[name]
             parts[place] = self.rewritten(partial(self._reading, name), writer.shape), count
@@ -378,6 +381,17 @@ class TableParts:
 
     def finish(self) -> list[Segment]:
         return []
+
+
+def _check_types(table: Any, written: Any) -> None:
+    """Raise BadRecord if appended rows have needed a wider type than their table has."""
+    for field in table:
+        wider = written.field(field.name).type
+        if wider != field.type and str(field.type) != "null":
+            raise BadRecord(
+                f"cannot append {wider} values to the column {field.name!r}, which is "
+                f"{field.type} in the table. Convert the values before you yield them"
+            )
 
 
 def check_same_columns(manifests: Sequence[PartsManifest], form: str, named: Sequence[str]) -> None:

@@ -125,6 +125,7 @@ class TagsApi:
                 removed=event.removed,
                 readable=readable,
                 summary=event.summary,
+                kind=event.kind,
             )
             for event, readable in history.versions
         )
@@ -197,6 +198,7 @@ class TagsApi:
                 caller=storage_caller,
                 as_append=change.as_append,
                 summary=change.summary,
+                kind=change.kind,
                 source=caller.run,
             )
             return await self._read_after_write(info, storage_caller)

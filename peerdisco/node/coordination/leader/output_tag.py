@@ -11,9 +11,9 @@ from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.parts.commit import list_written_blobs
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
-from peerdisco.spec.table_changes import REPLACE, Misfit, Write
-from peerdisco.spec.writing.output_guards import Refusal, check_tag
-from peerdisco.spec.writing.write_summaries import adds_rows, summarize_write
+from peerdisco.spec.table_changes import REPLACE, Misfit, Write, kind_of_write
+from peerdisco.spec.writing.output_guards import Refusal, check, find_last_write
+from peerdisco.spec.writing.write_summaries import summarize_write
 from peerdisco.spec.writing.written_output import PATHS, final_parts, part_names
 from peerdisco_common.codec import decode
 from peerdisco_common.rest.file_names import file_name, file_url, written_part_url
@@ -142,13 +142,11 @@ async def _check_guard(
     """Raise Refusal if a write without a mode would erase rows that it must keep."""
     if not (spec.output_guard and removed):
         return
-    # The client has checked the earlier history, but an append may have followed since.
     try:
-        latest = (await tags.history(tag_name(spec.output))).events[:1]
+        events = (await tags.history(tag_name(spec.output))).events
     except (NoSuchTag, Denied):
-        latest = ()
-    has_appends = any(event.entries and adds_rows(event.what, event.summary) for event in latest)
-    check_tag(spec.output_guard, removed, added, has_appends=has_appends)
+        events = ()
+    check(spec.output_guard, removed, added, find_last_write(events))
 
 
 def _names_of(entries: Entries) -> list[str]:
@@ -177,6 +175,7 @@ async def _replace_entries(
         source=spec.name,
         as_append=spec.output_change is not None and spec.output_change.mode != REPLACE,
         summary=_summarize(state, spec),
+        kind=kind_of_write(spec.output_change),
     )
 
 
