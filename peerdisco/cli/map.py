@@ -343,15 +343,12 @@ def _choose_directory(workdir: str | None) -> str:
 
 
 def _shell(settings: dict[str, Any], *, is_embedded: bool) -> Shell:
-    from peerdisco.client.leaks import note_passed
-
     is_scratch = settings["scratch"] or settings["files"]
     if is_scratch and settings["workdir"] is not None:
         raise click.UsageError("with --scratch or --file, commands cannot have a --workdir")
     names: Sequence[str] = settings["variables"]
     if unset := [name for name in names if name not in os.environ]:
         raise click.UsageError(f"--env takes the name of an exported variable; got {unset[0]!r}")
-    note_passed(os.environ[name] for name in names)
     return Shell(
         directory=None if is_scratch else _choose_directory(settings["workdir"]),
         variables={

@@ -25,6 +25,7 @@ from peerdisco.dataflow.writing.cells import COLUMNS
 from peerdisco.dataflow.writing.content import Content
 from peerdisco.exporter.link import Sources
 from peerdisco.spec.messages.export_messages import Export
+from peerdisco.spec.reports.safe_texts import HIDDEN
 from peerdisco.spec.writing.written_output import is_part
 
 ITEM_COLUMNS = ("item", "value", "error")
@@ -57,7 +58,9 @@ def content(export: Export, sources: Sources, rows_max: int | None = None) -> Co
     """Open the sources as a table. With `rows_max`, only that many rows will be read."""
     if export.has_items:
         return Content(
-            export.columns or ITEM_COLUMNS, _Reiterable(partial(_items, sources)), _no_tables
+            export.columns or ITEM_COLUMNS,
+            _Reiterable(partial(_items, export, sources)),
+            _no_tables,
         )
     if _are_tables(sources, rows_max):
         return Content(
@@ -131,13 +134,17 @@ def _records(files: Iterable[BinaryIO]) -> Iterator[Any]:
         yield from form.records(whole, options)
 
 
-def _items(sources: Sources) -> Iterator[tuple[int, Any, str | None]]:
+def _items(export: Export, sources: Sources) -> Iterator[tuple[int, Any, str | None]]:
     for opened, file in sources:
         if opened.lost is not None:
             yield opened.lost[0], None, opened.lost[1]
         for number, value in _records([file] if opened.size else []):
             if isinstance(value, Failure):
-                yield number, None, f"{type(value.exception).__name__}: {value.exception}"
+                message = HIDDEN if export.hides_errors else value.exception
+                yield number, None, f"{type(value.exception).__name__}: {message}"
+            elif export.hides_commands:
+                stdout = value["stdout"] if value["exit_code"] == 0 else b""
+                yield number, {"exit_code": value["exit_code"], "stdout": stdout}, None
             else:
                 yield number, _to_field(value), None
 

@@ -29,9 +29,6 @@ The jobs of a run name the run's secrets in this way.
 _VARIABLE = re.compile(r"[A-Za-z_]\w{0,127}", re.ASCII)
 _RESERVED = re.compile(r"PEERDISCO(_\w*)?|PYTHON(HASHSEED|PATH|HOME)")
 _URL_WITH_PASSWORD = re.compile(r"[\w+]+://[^\s/:@]*:[^\s/]+@")
-_PASSWORD_NAME = re.compile(
-    r"(\w*(password|passwd|_pwd)|pwd|(db|pg|sql|\w*_db)_?pass)", re.IGNORECASE
-)
 
 
 class MissingSecret(ValueError):
@@ -85,19 +82,9 @@ def checked_secrets(option: str, given: Any) -> Variables | None:
     return tuple(sorted(dict(pairs).items())) or None
 
 
-def is_password_name(name: str) -> bool:
-    """Return True if a variable or a keyword with this name usually holds a password."""
-    # The environment variable PWD is the working directory.
-    return name not in ("PWD", "OLDPWD") and _PASSWORD_NAME.fullmatch(name) is not None
-
-
 def find_passwords(env: Variables) -> Variables:
-    """Return the variables of `env=` that are named like a password, or hold a URL with one."""
-    return tuple(
-        (name, value)
-        for name, value in env
-        if value and (is_password_name(name) or _URL_WITH_PASSWORD.match(value))
-    )
+    """Return the variables of `env=` that hold a URL with a password."""
+    return tuple((name, value) for name, value in env if _URL_WITH_PASSWORD.match(value))
 
 
 def is_valid_value(value: object) -> bool:

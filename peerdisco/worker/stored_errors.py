@@ -1,6 +1,6 @@
 """Removes credentials from exceptions before they are stored.
 
-The holder of any access token can read stored exceptions.
+They are stored without encryption, and every user with full access can read them.
 
 The exception of an HTTP client holds its request, and so the API key. A copy is stored instead. In
 the copy, a request keeps only its method and URL, and a response its status, headers and body. All

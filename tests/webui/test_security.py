@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import re
+from dataclasses import replace
 
 import aiohttp
 import pytest
@@ -63,9 +64,9 @@ async def test_every_route_demands_its_access(whole_node):
         for route in app[ROUTES]:
             for token, access in [("", Access.PUBLIC), ("forged", Access.PUBLIC), *TOKENS.items()]:
                 headers = {"Authorization": f"Bearer {token}"} if token else {}
-                async with client.request(
-                    route.method, address_of(route), headers=headers
-                ) as response:
+                # Of the outputs under Disco's paths, a read-only token may read only results.
+                path = address_of(replace(route, path=route.path.replace("{attempt}", "result")))
+                async with client.request(route.method, path, headers=headers) as response:
                     # Disco's REST refuses bad names with the same code; only we speak of tokens so.
                     text = await response.text()
                     ours = "authentication required" in text or "this token has" in text

@@ -12,6 +12,7 @@ import logging
 import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Middleware
@@ -42,6 +43,7 @@ from peerdisco_webui.http.security import (
     Policy,
     check_exposure,
     is_disco_path,
+    may_write,
     public_policy,
 )
 from peerdisco_webui.http.wire import IS_LAST, problem_response
@@ -95,8 +97,9 @@ def make_app(
         serves: Returns True for the paths to serve. Other routes are left out.
     """
     pages = Pages(views, wall_time)
+    read_only_pages = Pages(views.restrict(), wall_time)
     all_routes = (
-        *pages.routes,
+        *map(_choose_by_access, pages.routes, read_only_pages.routes),
         *api,
         *(_make_login_routes(logins, pages.frame) if logins else ()),
     )
@@ -109,15 +112,24 @@ def make_app(
     app[UNAUTHENTICATED] = UnauthenticatedConnections()
     app[RELAYED] = RelayedConnections()
     app.cleanup_ctx.append(app[UNAUTHENTICATED].serve)
-    app.cleanup_ctx.append(pages.newest.serve)
+    app.cleanup_ctx.extend((pages.newest.serve, read_only_pages.newest.serve))
     app.cleanup_ctx.extend(services)
-    app.cleanup_ctx.append(pages.readings.serve)
+    app.cleanup_ctx.extend((pages.readings.serve, read_only_pages.readings.serve))
     app.on_response_prepare.extend((_add_isolating_headers, _close_after_last))
     for route in table:
         head_methods = (hdrs.METH_HEAD,) if route.method == hdrs.METH_GET else ()
         for method in (route.method, *head_methods):
             app.router.add_route(method, route.path, route.handler, expect_handler=_defer_continue)
     return app
+
+
+def _choose_by_access(full: Route, read_only: Route) -> Route:
+    """Return a route that serves read-only sessions from their own pages, which share no cache."""
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        return await (full if may_write(request) else read_only).handler(request)
+
+    return replace(full, handler=handle) if full.access is Access.READ else full
 
 
 def _make_login_routes(logins: Logins, frame: Frame) -> tuple[Route, ...]:

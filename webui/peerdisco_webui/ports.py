@@ -262,6 +262,9 @@ class Runs(Protocol):
 class Views(Protocol):
     """Gives the pages access to all of a node's data."""
 
+    def restrict(self) -> Views:
+        """Return views that contain only what a read-only session may see."""
+
     @property
     def cluster(self) -> Cluster:
         """The cluster and its nodes."""

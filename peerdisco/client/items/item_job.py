@@ -137,7 +137,6 @@ class ItemJob:
         self._traits: tuple[tuple[int, str, str], ...] = ()
         self.echo = Echo(name)
         self._function_name = ""
-        self._env: Sequence[str] = ()
         """The values of the job's `env`."""
         self._shown_warnings: set[str] = set()
         self._is_trusted = trusted
@@ -287,7 +286,6 @@ class ItemJob:
         self = cls(unique_job_name(name), peer, trusted=True)
         self.echo = Echo(self.job.name, options.get("show_output"))
         self._packages = Packages(self.job.cluster, values)
-        self._env = [value.strip() for value in dict(values.get("env") or ()).values()]
         if calls is None:
             by_value = ByValue(PICKLING, resumes=resumes, provided=self._packages.provided)
             sharer = Sharer(by_value, copies=is_open, warn=lambda text: sys.stderr.write(text))
@@ -469,7 +467,7 @@ class ItemJob:
         self.count = maker.count
 
     def _check_secrets(self, pieces: Iterable[Part]) -> None:
-        check_secrets(f"the job {self.job.name.partition('@')[0]}", pieces, self._env)
+        check_secrets(f"the job {self.job.name.partition('@')[0]}", pieces)
 
     def _show_warnings(self) -> None:
         for message in list(self._warnings):  # another thread may add some

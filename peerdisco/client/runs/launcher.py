@@ -71,7 +71,7 @@ def launch(command: Sequence[str], *arguments: object) -> None:
         os.chmod(name, mode)
     attempt = _describe_attempt(RUNNING.facts.attempt)
     os.environ[RUN_VARIABLE] = msgspec.json.encode(attempt).decode()
-    # Read-only users can see the output, so a printed environment must not reveal the access token.
+    # The output is stored, so a printed environment must not reveal the access token.
     token = connect().session.target.token
     secrets = [token, *(os.environ[name] for name in attempt.secrets)]
     Mask.current = Mask(secrets)

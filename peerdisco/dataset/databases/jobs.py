@@ -10,14 +10,13 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.planning import collect_arguments
 from peerdisco.client.submitting.stages import Stage
-from peerdisco.client.warnings import warn
 from peerdisco.dataset.databases.address import Address, DatabaseUnavailable, Secret
 from peerdisco.dataset.execution.running import _missing_libraries
 from peerdisco.functions.readers import arrow_reader
 from peerdisco.messages import TableChange
 from peerdisco.spec.inputs.stage_inputs import NO_INPUT
 from peerdisco.spec.job_options import BadOption
-from peerdisco.spec.variables import checked_env, checked_secrets, find_passwords
+from peerdisco.spec.variables import checked_secrets
 
 OPTIONS = (
     *("name", "peer", "show", "runner", "owner", "profile", "secrets", "env"),
@@ -26,19 +25,6 @@ OPTIONS = (
 )
 """The options of a database job. None of them can reuse an earlier result or skip rows."""
 DRIVER = "psycopg[binary]"
-
-
-def warn_of_passwords(options: Mapping[str, Any]) -> None:
-    """Warn if the option `env` of a read or a write contains a password."""
-    try:
-        passwords = find_passwords(checked_env("env", options.get("env") or {}) or ())
-    except BadOption as error:
-        raise BadJob(str(error)) from None
-    for name, _ in passwords:
-        warn(
-            f"env contains a password in {name}. It is masked in output and errors, but is stored "
-            f"with the job. Use `peerdisco secret set {name}` and secrets=[{name!r}] instead"
-        )
 
 
 def run_database_job(

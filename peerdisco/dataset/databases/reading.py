@@ -24,9 +24,8 @@ from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataset.databases import dbapi
 from peerdisco.dataset.databases.address import Address, check_address
 from peerdisco.dataset.databases.arrow_batches import ArrowDriver
-from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job, warn_of_passwords
+from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job
 from peerdisco.dataset.databases.lineage import list_read_tables
-from peerdisco.dataset.databases.passwords import contains_password
 from peerdisco.dataset.databases.read_tables import note_statement, note_used_tables
 from peerdisco.dataset.databases.statement import Parameters, Statement
 from peerdisco.dataset.execution.finished import Result
@@ -68,7 +67,6 @@ def database_source(
     }
     database = _check_connection(connection)
     driver = _choose_driver(database, arrow)
-    warn_of_passwords(options)
     note_statement(query)
     job = run_database_job(
         "read",
@@ -103,11 +101,6 @@ def _only_selects(query: str) -> bool:
 def _check_connection(connection: object) -> Address | Callable[[], Any]:
     if not callable(connection) or hasattr(connection, "cursor"):  # SQLite's is callable.
         return check_address(connection)
-    if contains_password(connection):
-        raise BadInput(
-            "the connection function contains a password, and every user of the cluster can read "
-            "a job. Pass secrets=['NAME'], and read os.environ['NAME'] inside the function"
-        )
     return connection
 
 

@@ -27,7 +27,7 @@ from peerdisco.client.steps.current import current_run
 from peerdisco.client.steps.rewrites import classified_write
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.databases.address import Secret
-from peerdisco.dataset.databases.jobs import run_database_job, warn_of_passwords
+from peerdisco.dataset.databases.jobs import run_database_job
 from peerdisco.dataset.databases.lineage import identify_table, is_repeatable
 from peerdisco.dataset.databases.read_tables import was_target_read
 from peerdisco.dataset.databases.target import TableReport, Target
@@ -67,7 +67,6 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
         "name": options.get("name") or "write_sql",
         "peer": options.get("peer") or peer,
     }
-    warn_of_passwords(options)
     jobs = WriteJobs(peer, target.mode, options)
     description = f"{target.mode} in the PostgreSQL table {target}"
     expected = _check_columns(target, None if has_unsampled_column(rows) else rows.schema)

@@ -11,7 +11,6 @@ from typing import Any
 from urllib.parse import quote
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.leaks import note_passed
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.disco.error import RETRIED
 from peerdisco.disco.nodes import PATH, ProcessSetup, named_modules
@@ -65,7 +64,6 @@ def adapted(
             arguments[role] = getattr(Program(role, extra("ext_params")), role)
     required = list(map(_module, arguments["required_modules"] or ()))
     named = (*required, *named_modules(_functions(arguments)))
-    note_passed(environment.values())
     if arguments.get("cache"):
         environment = _without_own_folders(environment, files)
     partitions = arguments["partitions"]

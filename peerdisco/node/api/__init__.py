@@ -13,6 +13,7 @@ beside it take plain arguments, so that the web UI and Disco's API can call them
 from __future__ import annotations
 
 import asyncio
+import copy
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -52,6 +53,7 @@ from peerdisco.node.api.jobs.runs import RunsApi
 from peerdisco.node.api.jobs.submissions import Submissions
 from peerdisco.node.api.jobs.tasks import TasksApi
 from peerdisco.node.api.openapi.document import DocumentApi
+from peerdisco.node.api.redaction import Redacting, add_redaction
 from peerdisco.node.api.storage.batches import BatchesApi
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.files import FilesApi
@@ -170,8 +172,18 @@ class Api:
         A program that runs as a job may be restarted in a new attempt. Routes that change data
         reject requests from the older attempts.
         """
-        fenced = map(self.runs.add_fence, self._routes)
+        fenced = map(self.runs.add_fence, map(add_redaction, self._routes))
         return tuple(add_diversion(self.cluster.explain_diversion, route) for route in fenced)
+
+    def restrict(self) -> Api:
+        """Return the resources from which the web UI builds the pages of read-only sessions."""
+        restricted = copy.copy(self)
+        for name in ("bad_records", "job_details", "runs", "schedules", "storage", "tasks"):
+            setattr(restricted, name, Redacting(getattr(self, name)))
+        vars(restricted).update(
+            jobs=Redacting(self.jobs, "list"), exports=Redacting(self.exports, "results_preview")
+        )
+        return restricted
 
     def _add(self, resource: R) -> R:
         self._routes += list_routes(resource)
@@ -206,7 +218,7 @@ class Api:
         self.tasks = self._add(TasksApi(coordination.details, name_of))
         self.job_details = self._add(JobDetailsApi(self.jobs, coordination.details, name_of))
         self.bad_records = self._add(BadRecordsApi(coordination.jobs, storage.blobs))
-        self.items = self._add(ItemsApi(coordination.items))
+        self.items = self._add(ItemsApi(coordination.items, self.jobs))
         self.cache = self._add(CacheApi(entries, coordination.details))
 
     def _add_outputs(

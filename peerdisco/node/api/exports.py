@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from itertools import islice
 from typing import NamedTuple
@@ -19,7 +20,8 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.node.api.exporting import MEDIA_TYPES, ExportInput, ExportRunner
 from peerdisco.node.api.jobs.jobs import WAIT_S_MAX, JobsApi, translate_job_errors
-from peerdisco.node.api.masking import mask_credentials
+from peerdisco.node.api.masking import Mask, mask_credentials
+from peerdisco.node.api.redaction import SHELL_FUNCTION, has_private_results
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.tags import ENTRY_BYTES, TagsApi
 from peerdisco.node.coordination import Coordination
@@ -31,6 +33,7 @@ from peerdisco.spec.messages.export_messages import (
     Export,
     image_type,
 )
+from peerdisco.spec.reports.safe_texts import redact_error
 from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.writing.written_output import COMMIT, EXTENSIONS, FORMATS, is_part
 from peerdisco_common.background import each
@@ -65,7 +68,7 @@ from peerdisco_webui.http.parameters import (
     page_limit,
 )
 from peerdisco_webui.http.routes import BYTES, Operation
-from peerdisco_webui.http.security import GRANTED, Access
+from peerdisco_webui.http.security import Access, may_write
 from peerdisco_webui.http.wire import (
     ANONYMOUS,
     Caller,
@@ -153,9 +156,10 @@ class ExportsApi:
         The status is 202 if the preview is not ready within `wait_s` seconds.
         """
         job = await self._jobs.status(request.match_info["name"])
-        return _build_preview_response(
-            await self.results_preview(job, wait_s=_parse_wait_s(request))
+        preview = await self.results_preview(
+            job, wait_s=_parse_wait_s(request), is_read_only=not may_write(request)
         )
+        return _build_preview_response(preview)
 
     @Operation(
         "download_results",
@@ -169,8 +173,8 @@ class ExportsApi:
         """Download all records of a job's results as one file."""
         job = await self._jobs.status(request.match_info["name"])
         _check_ready(job)
-        may_write = request[GRANTED] >= Access.WRITE
-        export_input = (await self._find_results(job))._replace(recomputes=may_write)
+        found = await self._find_results(job, is_read_only=not may_write(request))
+        export_input = found._replace(recomputes=may_write(request))
         return await self.runner.download(request, _apply_format(request, export_input))
 
     @Operation(
@@ -305,7 +309,9 @@ class ExportsApi:
             )
         return await self._blobs.send(request, blob.id, file.content_name, shown_as=media_type)
 
-    async def results_preview(self, job: JobView, *, wait_s: float = 0.0) -> Preview:
+    async def results_preview(
+        self, job: JobView, *, wait_s: float = 0.0, is_read_only: bool = False
+    ) -> Preview:
         """Return a preview of the first rows of a job's results.
 
         Results that have been lost are not recomputed.
@@ -315,8 +321,9 @@ class ExportsApi:
         _check_ready(job)
         # A result never changes, but a temporary result may be replaced by one with another URL.
         urls = "".join(replicas[0] for replicas in job.results if replicas)
-        key = blake2b(f"{job.name} {job.submitted_at} {urls}".encode()).hexdigest()
-        return await self.runner.preview(key, lambda: self._find_results(job), wait_s)
+        key = blake2b(f"{job.name} {job.submitted_at} {is_read_only} {urls}".encode()).hexdigest()
+        find_input = partial(self._find_results, job, is_read_only=is_read_only)
+        return await self.runner.preview(key, find_input, wait_s)
 
     async def file_preview(
         self, tag: str, file: str = "", *, wait_s: float = 0.0, caller: Caller = ANONYMOUS
@@ -410,21 +417,28 @@ class ExportsApi:
             raise errors.Conflict(f"{found.entries[0][0]:.200} is not a file of tag {tag!r}")
         return file, [found]
 
-    async def _find_results(self, job: JobView) -> ExportInput:
+    async def _find_results(self, job: JobView, *, is_read_only: bool) -> ExportInput:
         sources: list[str | tuple[int, str]] = [_choose_url(urls) for urls in job.results if urls]
         output = ""
-        if job.items_failed:  # An item whose worker was lost appears in no result.
+        if has_private_results(job):  # An item whose worker was lost appears in no result.
+            show: Mask = redact_error if is_read_only else str
             with translate_job_errors():
                 batches = sorted(await self._list_batches(job.name), key=lambda batch: batch.first)
             sources = [
-                (batch.first, batch.error.message) if batch.error else batch.url
+                (batch.first, show(batch.error.message)) if batch.error else batch.url
                 for batch in batches
             ]
         if job.stages and job.stages[-1].name == COMMIT:
             # The job's archive may not exist yet, so the output location is read from the pack.
             output = jobpack.parse(await self._jobs.pack(job.name), python=None).spec.output
         columns = PART_COLUMNS if output else ()
-        export = Export(len(sources), columns=columns, has_items=job.items > 0)
+        export = Export(
+            len(sources),
+            columns=columns,
+            has_items=job.items > 0,
+            hides_errors=is_read_only,
+            hides_commands=is_read_only and job.function == SHELL_FUNCTION,
+        )
         stem = _to_file_stem(job.name) + ("-parts" if output else "")
         return ExportInput(
             what=f"the results of job {job.name}",

@@ -21,7 +21,9 @@ from peerdisco.node.notifications.formats import build_request
 from peerdisco.node.notifications.outbox import Outbox, Report
 from peerdisco.node.notifications.posting import NotDelivered, parse_url, post
 from peerdisco.node.notifications.store import NotificationStore
+from peerdisco.spec.reports.safe_texts import redact_error
 from peerdisco.spec.variables import MissingSecret
+from peerdisco_common.rest.webhook import Event
 
 logger = logging.getLogger(__name__)
 
@@ -61,6 +63,8 @@ class Sender:
         """Send one notification to the webhook of `state`. Raises NotDelivered."""
         assert state.webhook is not None
         url = await self.find_url(state.webhook.secret)
+        if report.event == Event.FAILED:  # Only the error of a run quotes a user's program.
+            report = replace(report, detail=redact_error(report.detail))
         url, message = build_request(url, state, report, self.cluster_id)
         await post(url, message, self._machine.proxy_for, self._config.timeout_s)
 

@@ -20,6 +20,7 @@ from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobSt
 from peerdisco.node.schedules.core import Outcome
 from peerdisco.spec.reports import run_logs
 from peerdisco.spec.reports.run_logs import TableAppend
+from peerdisco.spec.reports.safe_texts import describe_last_frame
 from peerdisco.spec.writing.written_output import is_tag
 from peerdisco_common.rest.schedules import RunState
 
@@ -75,7 +76,8 @@ def classify_run(run: JobStatus) -> tuple[RunState, str]:
         return RunState.DONE, ""
     if run.status is JobPhase.KILLED or run.error is None:
         return RunState.KILLED, "the run was killed"
-    return RunState.FAILED, run.error.message or "the run failed"
+    line = describe_last_frame(run.error.traceback)
+    return RunState.FAILED, (run.error.message or "the run failed") + line
 
 
 async def _may_be_applied(records: JobRecords, jobs: Jobs, append: TableAppend) -> bool:

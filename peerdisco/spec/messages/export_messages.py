@@ -41,6 +41,9 @@ class Export(Message, frozen=True, array_like=True):
         columns: Names for the columns, as in `Records.save`.
         has_items: Whether the sources are the results of items.
         parts: The name of each source, if they are the Parquet parts of one table.
+        hides_errors: Whether only the class of an item's exception is shown.
+        hides_commands: Whether the items are shell commands, of which only the exit code and the
+            output after a success are shown.
     """
 
     sources: int
@@ -51,6 +54,8 @@ class Export(Message, frozen=True, array_like=True):
     columns: tuple[str, ...] = ()
     has_items: bool = False
     parts: tuple[str, ...] = ()
+    hides_errors: bool = False
+    hides_commands: bool = False
 
     @property
     def is_converted(self) -> bool:

@@ -1,13 +1,12 @@
-"""A job that contains a key of the client's environment is refused."""
+"""A job that contains a secret of its run is refused. No other value counts as a secret."""
 
-import os
+from types import SimpleNamespace
 
 import pytest
 
 import peerdisco
 from peerdisco import Job
 from peerdisco.client.errors import BadJob
-from peerdisco.client.leaks import check_secrets
 
 KEY = "made/up+key-aaaaaaaaaaaaaaaaaaaaaaaa"  # It is no longer visible once it is compressed.
 REFUSAL = r"contains the value of API_KEY.*secrets=\['API_KEY'\]"
@@ -16,6 +15,12 @@ REFUSAL = r"contains the value of API_KEY.*secrets=\['API_KEY'\]"
 @pytest.fixture(autouse=True)
 def _key(monkeypatch):
     monkeypatch.setenv("API_KEY", KEY)
+
+
+@pytest.fixture
+def _in_run(monkeypatch):
+    attempt = SimpleNamespace(secrets=("API_KEY",))
+    monkeypatch.setattr("peerdisco.client.leaks.current_attempt", lambda: attempt)
 
 
 def submit_in_executor(cluster):
@@ -38,42 +43,13 @@ USES = {
 
 
 @pytest.mark.ci("global")
+@pytest.mark.usefixtures("_in_run")
 @pytest.mark.parametrize("use", USES)
 def test_a_key_is_not_stored(cluster, use):
     with pytest.raises(BadJob, match=REFUSAL):
         USES[use](cluster)
 
 
-def test_env_may_pass_a_key(cluster):
-    def measure(_):
-        return len(os.environ["OTHER"])
-
-    assert list(peerdisco.map(measure, [1], env={"OTHER": KEY}, peer=cluster)) == [len(KEY)]
-
-
 @pytest.mark.ci
-@pytest.mark.parametrize(
-    ("name", "value", "is_secret"),
-    [
-        ("AWS_SECRET_ACCESS_KEY", "/Jalr5tnFEMI/K7MDENG/bPxRfiCYzzzzzzzzzzz", True),
-        ("GITHUB_TOKEN", "header.claims-of-a-token.signature", True),
-        ("db_password", "correct horse battery", True),
-        ("HOOK_SECRET", "https://chat.example/services/T0/B0/abc", True),
-        ("API_KEY", "fifteen-letters", False),
-        ("API_KEYS_FOLDER", "made-up-key-0123456789", False),
-        ("SSH_KEY", "/home/ada/.ssh/id_ed25519", False),
-        ("SSH_KEY", "~/keys/of/the/cluster", False),
-        ("REPORT_KEY", "reports/2026/01/sales.parquet", False),
-        ("OUTPUT_KEY", "s3://bucket/reports/daily", False),
-        ("DDFS_READ_TOKEN", "made-up-key-0123456789", False),
-    ],
-)
-def test_only_long_values_that_are_no_paths_count(monkeypatch, name, value, is_secret):
-    monkeypatch.setenv(name, value)
-    check_secrets("the job", [f"tag://:{value}@orders".encode()])
-    try:
-        check_secrets("the job", [f"...{value}...".encode()])
-    except BadJob:
-        assert is_secret
-    else:
-        assert not is_secret
+def test_the_name_of_a_variable_declares_no_secret(cluster):
+    assert list(peerdisco.map(len, [KEY], peer=cluster)) == [len(KEY)]

@@ -66,6 +66,8 @@ CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _HAS_CONTINUED: web.RequestKey[bool] = web.RequestKey("has_continued", bool)
 IS_LAST: web.RequestKey[bool] = web.RequestKey("is_last", bool)
 """A request key that a handler sets to have the connection closed after the response."""
+JSON_VALUE: web.ResponseKey[object] = web.ResponseKey("json_value", object)
+"""A response key that holds the value which `json_response` has encoded."""
 
 BROWSER_CHALLENGE = 'Bearer realm="peerdisco"'
 CHALLENGES = f'{BROWSER_CHALLENGE}, Basic realm="peerdisco", charset="UTF-8"'
@@ -108,12 +110,14 @@ ANONYMOUS = Caller()
 
 def json_response(value: object, *, status: int = 200) -> web.Response:
     """Encode a value as a JSON response that clients must not cache."""
-    return web.Response(
+    response = web.Response(
         body=msgspec.json.encode(value),
         status=status,
         content_type="application/json",
         headers={"Cache-Control": "no-store"},
     )
+    response[JSON_VALUE] = value
+    return response
 
 
 def problem_response(error: ApiError, *, in_browser: bool = False) -> web.Response:

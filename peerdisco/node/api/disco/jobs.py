@@ -26,6 +26,7 @@ from peerdisco.node.api.jobs.jobs import STATES, JobsApi, translate_job_errors
 from peerdisco.node.api.jobs.outputs import OutputsApi
 from peerdisco.node.api.jobs.submissions import Submissions
 from peerdisco.node.api.masking import choose_mask
+from peerdisco.node.api.redaction import redact_for
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.node.coordination.jobs import Jobs
@@ -226,7 +227,7 @@ class DiscoJobs:
         mask = choose_mask(request)
         after = self._logs.find_last_number(key)
         events = await self._views.events(status.name, after=after, limit=NEVER, mask=mask)
-        text = self._logs.extend(key, events)
+        text = self._logs.extend(key, redact_for(request, events))
         try:
             return bytes_response(request, text, "text/plain")
         # There are no new events yet. Disco's client would fail on any status other than 2xx.
@@ -239,7 +240,7 @@ class DiscoJobs:
         text = request.query.get("filter", "").lower()
         name = (await self._find_requested_job(request)).name
         views = await self._views.events(name, after=0, limit=NEVER, mask=choose_mask(request))
-        events = list(map(to_disco_event, views))
+        events = list(map(to_disco_event, redact_for(request, views)))
         found = [event for event in reversed(events) if text in " ".join(event).lower()]
         return web.Response(body=msgspec.json.encode(found[:count]), content_type="text/plain")
 

@@ -128,9 +128,10 @@ class DiscoOutputs:
         """Respond with the content of a job's result, or of a task's intermediate output."""
         path_parts = request.match_info
         if path_parts["attempt"] == RESULT:
-            blob = blob_id(await self._find_result_blob(path_parts["job"], path_parts["label"]))
+            blob = blob_id(await self._find_result_blob(request))
             # The blob is sent directly, because few of Disco's clients follow a redirect.
             return await self._blobs.send(request, blob, lenient=True)
+        refuse_read_only(request)  # Locating a lost output would start its recomputation.
         kept = _KEPT.fullmatch(path_parts["attempt"])
         if kept is not None:
             return await self._segments.send(request, await self._locate(request, kept))
@@ -143,7 +144,6 @@ class DiscoOutputs:
 
         The output is verified from the start of the requested byte range.
         """
-        refuse_read_only(request)  # Locating a lost output starts its recomputation.
         path_parts = request.match_info
         try:
             numbers = int(kept["stage"]), int(kept["task"]), int(path_parts["label"])
@@ -196,9 +196,12 @@ class DiscoOutputs:
             raise Refused(400, f"invalid_job_inputs: {url} is not an output of a job here")
         return [job_input]
 
-    async def _find_result_blob(self, job: str, number: str) -> str:
-        """Return the blob URL of a job's result with this number. Raises Refused."""
-        status = await self.find(job)
+    async def _find_result_blob(self, request: web.Request) -> str:
+        """Return the blob URL of the result that a request names. Raises Refused or Forbidden."""
+        number = request.match_info["label"]
+        status = await self.find(request.match_info["job"])
+        if status and status.items > 0:
+            refuse_read_only(request)  # The results of a map may contain exceptions.
         results = status.results if status else ()
         if not (number.isdecimal() and len(number) < DIGITS_MAX and int(number) < len(results)):
             raise Refused(404, "File not found")

@@ -6,8 +6,15 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.messages import Block
-from peerdisco.node.api.jobs.jobs import STATES, WAIT_S_MAX, describe_error, translate_job_errors
+from peerdisco.node.api.jobs.jobs import (
+    STATES,
+    WAIT_S_MAX,
+    JobsApi,
+    describe_error,
+    translate_job_errors,
+)
 from peerdisco.node.api.masking import choose_mask
+from peerdisco.node.api.redaction import HIDDEN_URL, has_private_results
 from peerdisco.node.coordination import JobPhase
 from peerdisco.node.coordination.item_jobs import ItemJobs
 from peerdisco.node.coordination.state.captured_output import PRINTED
@@ -16,7 +23,7 @@ from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, NewItems, Said
 from peerdisco_webui.http.parameters import Count, Query, flag, long_poll
 from peerdisco_webui.http.routes import Operation
-from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.security import Access, may_write
 from peerdisco_webui.http.wire import json_response, query_int, query_seconds, read_json
 
 NUMBER_MAX = 1 << 53
@@ -25,8 +32,9 @@ NUMBER_MAX = 1 << 53
 class ItemsApi:
     """Serves `map` and Executor jobs: adds function calls to them, and lists finished calls."""
 
-    def __init__(self, jobs: ItemJobs) -> None:
+    def __init__(self, jobs: ItemJobs, views: JobsApi) -> None:
         self._jobs = jobs
+        self._views = views
 
     @Operation("add_items", "POST /api/v1/jobs/{name}/items", Access.WRITE, body=NewItems)
     async def _handle_add(self, request: web.Request) -> web.Response:
@@ -77,11 +85,15 @@ class ItemsApi:
         with translate_job_errors():
             page = await self._jobs.done(done_request)
         mask = choose_mask(request)
+        # The status is read after the page, so it counts every failure in these batches.
+        hides_urls = not may_write(request) and has_private_results(
+            await self._views.status(done_request.job)
+        )
         batches = tuple(
             DoneBatch(
                 first=batch.first,
                 count=batch.count,
-                url=batch.url,
+                url=batch.url and HIDDEN_URL if hides_urls else batch.url,
                 error=describe_error(batch.error, mask) if batch.error else None,
                 work_s=batch.work_s,
                 size=batch.size,

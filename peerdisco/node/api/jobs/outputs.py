@@ -134,7 +134,7 @@ class OutputsApi:
     @Operation(
         "download_segment",
         "GET /api/v1/segments",
-        Access.READ,
+        Access.WRITE,
         parameters=(Query("url", "The URL within that path.", required=True), RANGE),
         returns={200: BYTES, 206: BYTES},
         errors=(416,),

@@ -62,7 +62,7 @@ class RunsApi:
     @Operation(
         "get_run_output",
         "GET /api/v1/jobs/{name}/output",
-        Access.READ,
+        Access.WRITE,
         parameters=(
             Query("after", "The `next` position of the previous page.", Count, 0),
             long_poll("more output", 0.0, WAIT_S_MAX),

@@ -41,7 +41,7 @@ RULES = """\
 - Send the whole output of `peerdisco token create` as a bearer token, or as the password of Basic
   authentication. On a loopback port, root and the node's own user need no token.
 - A read-only token receives status 403 from the operations that need full access, and from reads
-  that would reveal a job's code.
+  that would reveal a job's code. Its responses omit the text that a job's code has produced.
 - To prevent cross-site request forgery, every write requires a JSON content type or the header
   `X-Peerdisco: 1`.
 - Errors use the content type `application/problem+json`, and contain a readable message.

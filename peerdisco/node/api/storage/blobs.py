@@ -23,13 +23,20 @@ from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.dataflow.texts.streams import blocks_of_lines
 from peerdisco.machine import Movers, NoMovers
 from peerdisco.node.api.failures import name_full_disks, translate_storage_errors
+from peerdisco.node.api.redaction import HIDDEN_BLOB
 from peerdisco.node.api.storage.bodies import read_blob_pieces
 from peerdisco.node.api.storage.packs import has_pack
 from peerdisco.node.api.storage.relays import relay_if_large
 from peerdisco.node.api.storage.uploads import Uploads
 from peerdisco_common.background import each
 from peerdisco_common.rest import messages
-from peerdisco_common.rest.errors import ApiError, BadRequest, NotFound, RangeNotSatisfiable
+from peerdisco_common.rest.errors import (
+    ApiError,
+    BadRequest,
+    Forbidden,
+    NotFound,
+    RangeNotSatisfiable,
+)
 from peerdisco_common.rest.exports import TagCopies
 from peerdisco_common.rest.file_names import printable_name
 from peerdisco_common.rest.messages import (
@@ -362,6 +369,12 @@ class BlobsApi:
 
     async def stat_readable(self, request: web.Request, blob_id: str) -> BlobView:
         """Like `stat`, but also raise Forbidden if the caller must not download the blob."""
+        if blob_id == HIDDEN_BLOB:
+            raise Forbidden(
+                "this data may contain exceptions or error output, which a read-only token cannot "
+                "read. Download the job's results from its page in the web UI, or use a token with "
+                "full access"
+            )
         blob = await self.stat(blob_id)
         if not may_write(request):
             with translate_storage_errors(f"the blob {blob.id}"):

@@ -138,8 +138,6 @@ def test_mistakes_are_explained():
         fetch("select 1 as a, 2 as A")
     with pytest.raises(BadInput, match="needs a function"):
         fetch("select 1", secret("SHOP"))
-    with pytest.raises(BadInput, match="contains a password"):
-        fetch("select 1", partial(adbc_postgres.connect, "postgresql://ada:hidden@127.0.0.1:1/a"))
 
 
 def test_postgres_values_are_kept_or_refused(database):

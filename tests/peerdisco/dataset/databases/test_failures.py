@@ -1,6 +1,5 @@
 """Reads and writes on three real daemons, while nodes and the database fail."""
 
-import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -214,12 +213,12 @@ def test_a_read_sees_a_reload_although_its_node_is_killed(daemons, cluster, data
 
 
 @pytest.mark.ci
-def test_a_password_in_env_gives_a_warning_and_is_masked(cluster):
+def test_the_password_of_a_url_in_env_is_masked(cluster):
     def connect():
-        raise RuntimeError(f"cannot log in with {os.environ['PGPASSWORD']}")
+        raise RuntimeError(f"cannot log in with {PASSWORD}")
 
-    options = {"peer": cluster, "env": {"PGPASSWORD": PASSWORD}, "name": "with-env"}
-    with pytest.warns(UserWarning, match="password in PGPASSWORD"), pytest.raises(RuntimeError):
+    options = {"peer": cluster, "env": {"SHOP": f"mysql://ada:{PASSWORD}@db"}, "name": "with-env"}
+    with pytest.raises(RuntimeError):
         peerdisco.read_sql("select 1", connect, **options)
     (job,) = cluster.jobs(prefix="with-env@").jobs
     shown = repr((cluster.job(job.name), list(cluster.events(job.name))))

@@ -34,7 +34,7 @@ TAG_TOKEN = "s3cret-of-the-tag"
 READABLE = re.compile(
     r"""
     /(jobs|data)?(/\{name\}(/stages/\{stage\})?)? | /metrics | /settings | /api/v1/openapi\.json
-    | /api/v1/(status|health|members|gc|layout|storage|scrub|usage|quotas|dht|cache|segments)
+    | /api/v1/(status|health|members|gc|layout|storage|scrub|usage|quotas|dht|cache)
     | /api/v1/lost-files
     | /api/v1/(settings|retention|usage/tree) | /api/v1/jobs/\{name\}/results/(preview|download)
     | /api/v1/tags/\{name\}/(copies|preview|download|files(/\{file\}(/preview|/image)?)?)
@@ -43,7 +43,7 @@ READABLE = re.compile(
     | /api/v1/jobs/\{name\}/(errors|bad-records|description) | /(job|config)\.html
     | /jobs/\{name\}/(results|errors|events|inputs)
     | /storage | /data/\{name\}/history | /api/v1/tags/\{name\}/versions/\{version\}
-    | (/api/v1)?/schedules(/\{name\})? | /api/v1/jobs/\{name\}/(run|output)
+    | (/api/v1)?/schedules(/\{name\})? | /api/v1/jobs/\{name\}/run
     | /events | /nodes/\{name\} | /api/v1/nodes/\{name\}(/history)?
     | /api/v1/cluster/(history|events|agreement)
     | /api/v1/raft(/\{name\})? | /api/v1/blobs(/\{id\})? | /api/v1/blob-batches

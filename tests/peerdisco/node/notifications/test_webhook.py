@@ -16,6 +16,7 @@ from peerdisco import jobpack
 from peerdisco.cli.start import peerdisco as command_line
 from peerdisco.client.errors import NotFound, PeerdiscoError, Refused
 from peerdisco.node.notifications.hazards import HazardCheck
+from peerdisco.spec.reports.safe_texts import HIDDEN
 from peerdisco_common.urls import SCHEDULE_TAG
 from tests.peerdisco.end_to_end.conftest import wait_until
 
@@ -117,13 +118,14 @@ def test_mistakes_are_explained_without_the_url(cluster, receiver):
             action()
 
 
+@pytest.mark.ci
 def test_a_failure_is_retried_and_shown_until_it_is_delivered(
     cluster, receiver, run, nodes, tmp_path
 ):
     program, fixed = tmp_path / "program.py", tmp_path / "fixed"
     check = f"assert os.path.exists({str(fixed)!r}), 'postgres://ana:{KEY}@db/shop'"
     program.write_text(f"import os\n{check}")
-    receiver.respond = lambda message: 403 if "postgres" in message["text"] else 200
+    receiver.respond = lambda message: 403 if "AssertionError" in message["text"] else 200
     cluster.webhook.set(receiver.url)
     cluster.schedules.add("load", program, cron="0 0 29 2 *")
     with pytest.raises(PeerdiscoError):
@@ -146,7 +148,9 @@ def test_a_failure_is_retried_and_shown_until_it_is_delivered(
     recovered, failed = accepted()
     assert (recovered["event"], failed["event"]) == ("schedule_recovered", "schedule_failed")
     assert failed == receiver.requests[0][2]
-    assert "postgres://***@db/shop" in failed["text"]
+    assert failed["detail"] == (
+        f"program.py exited with status 1: AssertionError: {HIDDEN} (at program.py, line 2)"
+    )
 
 
 @pytest.mark.ci
