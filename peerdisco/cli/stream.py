@@ -109,7 +109,7 @@ def stream(
     The part of a line before the first tab is its key. Lines with equal keys reach the same reduce
     task, one after the other.
 
-    peerdisco job stream --map 'grep -o "[a-z]*"' --reduce 'uniq -c' --ok-exit 0,1 logs
+    peerdisco job stream --map 'grep -o "[a-z]*"' --reduce 'uniq -c' logs
     """
     from peerdisco.client.job import Job
     from peerdisco.functions.commands import Command
