@@ -41,7 +41,7 @@ from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RESULTS_TAG, blob_id, t
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import Access, refuse_read_only
+from peerdisco_webui.http.security import Access, may_write, refuse_read_only
 
 DIGITS_MAX = 9
 RESULT = "result"
@@ -128,7 +128,10 @@ class DiscoOutputs:
         """Respond with the content of a job's result, or of a task's intermediate output."""
         path_parts = request.match_info
         if path_parts["attempt"] == RESULT:
-            blob = blob_id(await self._find_result_blob(request))
+            job = path_parts["job"]
+            if not may_write(request) and (status := await self.find(job)) and status.items > 0:
+                refuse_read_only(request)  # The results of a map may contain exceptions.
+            blob = blob_id(await self._find_result_blob(job, path_parts["label"]))
             # The blob is sent directly, because few of Disco's clients follow a redirect.
             return await self._blobs.send(request, blob, lenient=True)
         refuse_read_only(request)  # Locating a lost output would start its recomputation.
@@ -196,12 +199,9 @@ class DiscoOutputs:
             raise Refused(400, f"invalid_job_inputs: {url} is not an output of a job here")
         return [job_input]
 
-    async def _find_result_blob(self, request: web.Request) -> str:
-        """Return the blob URL of the result that a request names. Raises Refused or Forbidden."""
-        number = request.match_info["label"]
-        status = await self.find(request.match_info["job"])
-        if status and status.items > 0:
-            refuse_read_only(request)  # The results of a map may contain exceptions.
+    async def _find_result_blob(self, job: str, number: str) -> str:
+        """Return the blob URL of a job's result with this number. Raises Refused."""
+        status = await self.find(job)
         results = status.results if status else ()
         if not (number.isdecimal() and len(number) < DIGITS_MAX and int(number) < len(results)):
             raise Refused(404, "File not found")
