@@ -55,7 +55,7 @@ class Command:
     Attributes:
         line: The command line, which is run with `sh -c`.
         ok_exit: The exit codes that mean success. Any other exit code of the line, or of a command
-            in one of its pipes, fails the task.
+            in one of its pipes, fails the task. A `grep` that finds no match has not failed.
     """
 
     line: str

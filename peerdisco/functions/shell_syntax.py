@@ -30,16 +30,18 @@ _LIST_ENDS = frozenset({"", ")", "}", "then", "elif", "else", "fi", "do", "done"
 
 
 class Syntax(NamedTuple):
-    """The parts of a command line. Both are empty if the line cannot be parsed.
+    """The parts of a command line. All are empty if the line cannot be parsed.
 
     Attributes:
         commands: The words of each simple command as they are written, without redirections and
             leading assignments.
+        starts: The position of the first word of each of these commands.
         writers: The start and end of each command that writes into a pipe, whose exit status the
             shell discards. Pipes in conditions, and those before `|| true`, are left out.
     """
 
     commands: tuple[tuple[str, ...], ...] = ()
+    starts: tuple[int, ...] = ()
     writers: tuple[tuple[int, int], ...] = ()
 
 
@@ -50,7 +52,7 @@ def parse(line: str) -> Syntax:
         parser = _Parser(_Scanner(line).scan())
         parser.read_list()
         parser.expect("")
-        return Syntax(tuple(parser.commands), tuple(parser.writers))
+        return Syntax(tuple(parser.commands), tuple(parser.starts), tuple(parser.writers))
     return Syntax()
 
 
@@ -148,6 +150,7 @@ class _Parser:
 
     tokens: Iterator[_Token]
     commands: list[tuple[str, ...]] = field(default_factory=list)
+    starts: list[int] = field(default_factory=list)
     writers: list[tuple[int, int]] = field(default_factory=list)
     token: _Token = field(init=False)
 
@@ -266,12 +269,12 @@ class _Parser:
 
     def _read_simple_command(self) -> None:
         start = self.token.start
-        words: list[str] = []
+        words: list[_Token] = []
         while self.token.is_word or self.token.is_redirection:
             if self.token.is_redirection:
                 self._advance()
             elif words or not _ASSIGNMENT.match(self.token.text):
-                words.append(self.token.text)
+                words.append(self.token)
             self._advance()
         if self.token.start == start:
             raise _BadSyntax
@@ -280,4 +283,5 @@ class _Parser:
             self._skip_newlines()
             self._read_command()
         elif words:
-            self.commands.append(tuple(words))
+            self.commands.append(tuple(word.text for word in words))
+            self.starts.append(words[0].start)

@@ -3,6 +3,8 @@
 Two things would lose them. The shell reports only the exit status of a pipe's last command, and
 older versions of dash have no `pipefail`. And `grep` withholds the lines of what it takes for a
 binary file. The line is therefore extended, and still runs in /bin/sh.
+
+A search that finds no match is no failure, although it exits with 1 as failed programs do.
 """
 
 from __future__ import annotations
@@ -25,15 +27,24 @@ SIGNALLED = 128
 """Shells add this to the number of the signal that has ended a command."""
 OVERLAP_BYTES = 32
 """How much of standard error is searched again, because a message may arrive in two parts."""
+SEARCHES = frozenset({"grep", "egrep", "fgrep", "zgrep", "rg"})
+ANSWERING_WITH_ONE = SEARCHES | {"diff", "cmp"}
+"""These programs exit with 1 if nothing matches or if files differ, which fails no pipe."""
+NO_MATCH = 197
+"""Replaces the status 1 of a search. It is still false in conditions, but no failure has it."""
 
+_SEARCH = f'_peerdisco_search() {{ "$@" || case $? in 1) return {NO_MATCH};; *) return;; esac; }}; '
+_USES_STATUS = re.compile(r"\$\{?\?|errexit")
+_EXITS_ON_FAILURE = re.compile(r"-[A-Za-z]*e[A-Za-z]*")
 _REPORT = (
-    "_peerdisco_report() {{ case $2 in 0|{allowed}) return;; esac; "
+    "_peerdisco_report() {{ case $2 in 0|$3|{allowed}) return;; esac; "
     "if (trap '' PIPE; echo) 2>/dev/null; then set -- $1 $2 1; else set -- $1 $2 0; fi; "
     'echo "$@" >>{path} || kill $$; }}; '
 )
 """Records the number and the status of a failed command, and whether its pipe still has a reader.
 
-The empty line that tests the pipe is harmless, because the task fails if the line arrives.
+The third argument is a further status that means success. The empty line that tests the pipe is
+harmless, because the task fails if the line arrives.
 """
 _GREP = 'grep() { command grep -a "$@"; }; '
 _BROKEN_PIPE = re.compile(rb"Broken pipe|EPIPE|signal 13")
@@ -45,12 +56,20 @@ _TEXT_OPTION = re.compile(r"-[A-Za-z]*a[A-Za-z]*|--text|--binary-files=text")
 
 
 class CommandChecks:
-    """Watches one execution of a command line. Call `close` afterwards."""
+    """Watches one execution of a command line. Call `close` afterwards.
 
-    def __init__(self, line: str, ok_exit: Sequence[int]) -> None:
+    Args:
+        keeps_status: Whether the user sees the line's exit status, so that it must not change.
+
+    Attributes:
+        ok_exit: The statuses of the extended line that mean success.
+    """
+
+    def __init__(self, line: str, ok_exit: Sequence[int], *, keeps_status: bool = False) -> None:
         self._line = line
-        self._ok_exit = ok_exit
         self._syntax = shell_syntax.parse(line)
+        self._searches = [] if keeps_status else _find_searches(line, self._syntax)
+        self.ok_exit = (*ok_exit, NO_MATCH) if self._searches else ok_exit
         self._reports: Path | None = None
         self._stderr = b""
         self._mentions_broken_pipe = self._has_withheld_lines = False
@@ -59,19 +78,23 @@ class CommandChecks:
     def script(self) -> str:
         """The extended command line, in which every command keeps its line number."""
         prefix = _GREP if "grep" in self._line else ""
+        prefix += _SEARCH if self._searches else ""
         if not self._syntax.writers:
-            return prefix + self._line
+            return prefix + self._wrap()
         descriptor, path = tempfile.mkstemp(prefix="peerdisco-pipe-")
         os.close(descriptor)
         self._reports = Path(path)
-        allowed = "|".join(map(str, (SIGNALLED + signal.SIGPIPE, *self._ok_exit)))
+        allowed = "|".join(map(str, (SIGNALLED + signal.SIGPIPE, *self.ok_exit)))
         return prefix + _REPORT.format(allowed=allowed, path=shlex.quote(path)) + self._wrap()
 
     def _wrap(self) -> str:
-        """Put each command that writes into a pipe in a subshell that reports its status."""
-        insertions = []
+        """Wrap each search, and make each command that writes into a pipe report its status."""
+        insertions = [(start, 0, "_peerdisco_search ") for start in self._searches]
         for number, (start, end) in enumerate(self._syntax.writers):
-            trap = f"trap '_peerdisco_report {number} $?' EXIT"
+            commands = shell_syntax.parse(self._line[start:end]).commands
+            programs = {os.path.basename(words[0]) for words in commands}
+            answer = int(bool(programs) and programs <= ANSWERING_WITH_ONE)
+            trap = f"trap '_peerdisco_report {number} $? {answer}' EXIT"
             if "$?" in self._line:
                 trap = f"_peerdisco_status=$?; {trap}; (exit $_peerdisco_status) && :"
             insertions += [(start, -end, f" ( {trap}; ( "), (end, 0, " ) ) ")]
@@ -114,6 +137,18 @@ class CommandChecks:
         if self._reports is not None:
             with suppress(FileNotFoundError):
                 self._reports.unlink()
+
+
+def _find_searches(line: str, syntax: shell_syntax.Syntax) -> list[int]:
+    """Return the positions of the searches whose status 1 can be replaced.
+
+    There are none if the line reads a status, or if `set -e` would skip its remaining commands.
+    """
+    options = (word for words in syntax.commands if words[0] == "set" for word in words)
+    if _USES_STATUS.search(line) or any(map(_EXITS_ON_FAILURE.fullmatch, options)):
+        return []
+    commands = zip(syntax.commands, syntax.starts, strict=True)
+    return [start for words, start in commands if os.path.basename(words[0]) in SEARCHES]
 
 
 def _needs_valid_text(words: Sequence[str]) -> bool:

@@ -17,7 +17,6 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import ClassVar, TypedDict
 
-from peerdisco.functions import shell_syntax
 from peerdisco.functions.task import Task
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.process.command_checks import SIGNALLED, CommandChecks
@@ -35,8 +34,6 @@ OWN_GROUP = sys.platform == "linux"
 """Whether a command gets its own process group. Outside Linux it would outlive a killed task."""
 WAIT_S_MAX = 3600.0
 """The longest single wait for output, since the system refuses an infinite timeout."""
-ANSWERING_WITH_ONE = frozenset({"grep", "egrep", "fgrep", "zgrep", "rg", "diff", "cmp"})
-"""These programs exit with 1 if nothing matches or if files differ, which fails no pipe."""
 
 
 class Outcome(TypedDict):
@@ -102,7 +99,7 @@ class Shell:
             raise NotADirectoryError(f"node {Task.host} cannot enter {self.directory}")
         stdout = bytearray()
         stderr = bytearray()
-        with closing(CommandChecks(line, ok_exit=[0])) as checks:
+        with closing(CommandChecks(line, ok_exit=[0], keeps_status=True)) as checks:
             with start_shell(
                 checks.script,
                 self._environment(line),
@@ -168,9 +165,6 @@ def _check_pipes(checks: CommandChecks, stderr: bytearray) -> int:
     """Return the status of the first failed command of a pipe, or 0. Explain it in `stderr`."""
     checks.note_stderr(bytes(stderr))
     for writer, status in checks.find_failed_writers():
-        programs = {os.path.basename(words[0]) for words in shell_syntax.parse(writer).commands}
-        if status == 1 and programs and programs <= ANSWERING_WITH_ONE:
-            continue
         stderr += os.fsencode(
             f"peerdisco: `{writer}` has exited with status {status} in its pipe. If that is no "
             "failure, write it as `(COMMAND || true)`\n"

@@ -158,7 +158,7 @@ def _run_piped(
         for problem in filter(None, map(interpreter_problem, programs)):
             stderr_tail += (line_bytes := os.fsencode(f"{problem}\n"))
             os.write(2, line_bytes)
-    if status not in ok_exit:
+    if status not in checks.ok_exit:
         raise ProgramFailed(_failure_message(f"`{line}`", status, stderr_tail, ok_exit))
     if failed_writer is not None:
         name = f"`{failed_writer[0]}` in `{line}`"

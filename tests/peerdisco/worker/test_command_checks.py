@@ -74,12 +74,51 @@ def test_other_lines_print_what_they_print_in_sh(line):
     assert run(line) == expected.stdout
 
 
+@pytest.mark.parametrize(
+    ("line", "output"),
+    [
+        ("grep z", b""),
+        ("grep -c z", b"0\n"),
+        ("grep z | wc -l", b"0\n"),
+        ("sort | LC_ALL=C /bin/grep z", b""),
+        ("grep a | grep z | egrep y 2>/dev/null | sort", b""),
+        ("(cd . && grep z) | wc -l", b"0\n"),
+        ("while read l; do echo $l | grep x; done | sort", b"b|x\n"),
+        ("f() { grep z; }; f", b""),
+        ("grep -q z && echo found", b""),
+        ("grep -q z || echo absent", b"absent\n"),
+        ("! grep z && echo absent", b"absent\n"),
+        ("grep z; echo $?", b"1\n"),
+        ("set -eu; grep z | wc -l", b"0\n"),
+    ],
+)
+def test_grep_without_a_match_is_no_failure(line, output):
+    assert run(line) == output
+
+
+@pytest.mark.parametrize(
+    ("line", "status"),
+    [
+        ("grep z missing | wc -l", 2),
+        ("cat | grep '['", 2),
+        ("false | grep z", 1),
+        ("grep z | false", 1),
+        ("false && grep z", 1),
+        ("grep z; false", 1),
+        ("grep -q z || exit 1", 1),
+        ("set -e; grep z; echo skipped", 1),
+        ("exit 197", 197),
+    ],
+)
+def test_grep_hides_no_other_failure(line, status):
+    with pytest.raises(ProgramFailed, match=f"exited with status {status}:"):
+        run(line)
+
+
 def test_ok_exit_applies_to_each_command():
-    with pytest.raises(ProgramFailed, match=r"`grep z` in .* ok_exit=\(0, 1\)"):
-        run("grep z | wc -l")
-    assert run("grep z | wc -l", ok_exit=(0, 1)) == b"0\n"
-    with pytest.raises(ProgramFailed, match="status 2"):
-        run("grep z missing | grep z | wc -l", ok_exit=(0, 1))
+    with pytest.raises(ProgramFailed, match=r"`false` in .* ok_exit=\(0, 1\)"):
+        run("false | wc -l")
+    assert run("false | wc -l", ok_exit=(0, 1)) == b"0\n"
 
 
 @pytest.mark.parametrize("line", ["cat | (", "echo 'a | cat", "| cat", 'echo "$(a | b'])

@@ -17,7 +17,7 @@ from peerdisco.worker.process.subprocesses import pipe
 
 pytestmark = pytest.mark.ci
 
-WORDS = Command('grep -o "[a-z]*"', ok_exit=(0, 1))
+WORDS = Command('grep -o "[a-z]*"')
 TEXT = "the cat and\nthe dog\n"
 
 
@@ -109,7 +109,7 @@ def test_a_command_may_read_only_the_beginning_of_a_large_input(bench):
         ("cat >/dev/null; echo no such column >&2; exit 3", "exited with status 3: no such column"),
         ("kill -9 $$", "was killed by SIGKILL: it printed no error"),
         ("no-such-program-here", "exited with status 127: "),
-        ("grep nothing", "exited with status 1: it printed no error; if that is not a failure"),
+        ("false", "exited with status 1: it printed no error; if that is not a failure"),
     ],
 )
 def test_a_failing_command_is_reported_with_its_exit_code_and_stderr(bench, line, expected):

@@ -62,6 +62,7 @@ def test_a_command_fails_if_an_earlier_command_of_its_pipe_fails(run):
     done = run("-k", "--json", f"case {{}} in {branches}esac", ":::", *"01234")
     outcomes = [json.loads(line) for line in done.stdout.splitlines()]
     assert list(lines.values()) == [outcome["exit_code"] for outcome in outcomes]
+    assert outcomes[2]["stdout"] == "0\n"
     assert "`(exit 3)` has exited with status 3 in its pipe" in outcomes[0]["stderr"]
 
 
