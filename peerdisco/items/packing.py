@@ -63,7 +63,7 @@ class Packer:
         self._trials = Trials(keeps_alive=not copies)
         self._kinds: BoundedDict[type, Kind] = BoundedDict(KINDS_MAX)
         self._copied: weakref.WeakValueDictionary[bytes, Parcel] = weakref.WeakValueDictionary()
-        self._idle: tuple[Any, Contents] | None = None
+        self._idle: Any = None
         """A reusable pickler, because creating one takes longer than pickling a small call."""
         self._draft = Draft()
         """The record of the innermost pickle that is being written."""
@@ -89,6 +89,7 @@ class Packer:
         `program_instant`.
         """
         self._program_instant = program_instant
+        self._by_value.generators.call += 1
         self._values.next_call()
         self._trials.next_call()
 
@@ -97,19 +98,16 @@ class Packer:
 
         The caller must check `has_duplicates` on the result.
         """
-        idle = self._idle
+        pickler = self._idle or new_pickler(
+            self, self._by_value.contents(of_data=True), self._persistent_id
+        )
         self._idle = None
-        if idle is None:
-            contents = self._by_value.contents(of_data=True)
-            idle = new_pickler(self, contents, self._persistent_id), contents
-        pickler, contents = idle
         try:
             self._run(pickler, call, draft)
         finally:  # The reusable pickler must not keep the call's objects alive.
             pickler.clear_memo()
-            contents.generators.clear()
         if draft.size < SHARED_BYTES_MIN:  # After a large pickle, the memo stays slow to clear.
-            self._idle = idle
+            self._idle = pickler
         if draft.has_duplicates:
             self._note_graph(draft)
         return draft
@@ -126,7 +124,8 @@ class Packer:
         since = self.instant if is_argument else self._program_instant
         sent = self._definitions.find(value, since, with_state=is_copied)
         if sent is None:
-            packed, scan, _ = self._pack_self_contained(value, Role.DEFINITION)
+            with self._by_value.generators.in_function():
+                packed, scan, _ = self._pack_self_contained(value, Role.DEFINITION)
             sent = self._definitions.add(value, packed.parcel, scan)
         packed = Packed(value, Role.DEFINITION, sent.parcel)
         if is_argument and not sent.is_library and (is_copied or isinstance(value, type)):
@@ -267,6 +266,7 @@ class Packer:
     def _pack_value(self, value: object, role: Role, *, may_be_plain: bool = False) -> Packed:
         """Pickle a data value separately, using the cheapest method that can handle it."""
         began = time.thread_time()
+        unwatched = self._by_value.generators.unwatched
         packed = self._pack_plain(value, role) if may_be_plain else None
         if packed is None and role is Role.ARRAY:
             packed = self._pack_array(value)
@@ -274,7 +274,9 @@ class Packer:
             packed = self._pack_data(value)
         if packed is None:
             packed = self.pack_whole(value, Role.COMPOSITE)
-        if self._values.add(packed) and not self._open:
+        # If another call brings the same generator, it needs another pickle.
+        may_reuse = unwatched == self._by_value.generators.unwatched
+        if may_reuse and self._values.add(packed) and not self._open:
             self._comparing.add(began, f"a large {type(value).__name__}")
         return packed
 
@@ -354,7 +356,6 @@ class Packer:
             self._open.pop()
             # The pickler's class would keep these objects alive until garbage collection.
             contents.definitions.clear()
-            contents.generators.clear()
 
     def _is_in_band(self, buffer: Any) -> bool:
         return self._draft.is_in_band(buffer)

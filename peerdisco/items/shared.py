@@ -11,7 +11,6 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from peerdisco.items.parcels import Parcel, Part, Trailer, trailer_of
 from peerdisco.items.shared_changes import copy_frame
-from peerdisco.program.generators import refuse_shared_generator
 from peerdisco.program.pickling import Contents, new_pickler
 from peerdisco.program.survey import DEFINITIONS, has_data
 
@@ -50,7 +49,6 @@ class Shared:
     """The handle that `shared` returns. Functions and classes in the value are sent separately."""
 
     def __init__(self, value: object) -> None:
-        refuse_shared_generator(value)
         numbers: dict[int, int] = {}
         definitions: list[object] = []
         buffers: list[memoryview] = []
@@ -66,7 +64,7 @@ class Shared:
             buffers.append(buffer.raw())
 
         file = io.BytesIO()
-        new_pickler(file, Contents(), reference, keep_buffer).dump(value)
+        new_pickler(file, Contents(must_watch=lambda _: True), reference, keep_buffer).dump(value)
         self._snapshot = Snapshot(Parcel.of([file.getvalue()], buffers, Trailer(), ()).copied())
         self._definitions = tuple(definitions)
         self._kind = type(value).__name__

@@ -68,12 +68,13 @@ class Sharer:
         packer.next_call(packer.instant)
         self.is_used = True
         self.by_value.recent_imports = {}
-        if required_modules is not None:
-            packed = packer.pack_whole(value, Role.DEFINITION, required_modules)
-        elif isinstance(value, DEFINITIONS):
-            packed = packer.pack_definition(value, is_argument=False)
-        else:
-            packed = packer.pack_object(value)
+        with self.by_value.generators.in_function():
+            if required_modules is not None:
+                packed = packer.pack_whole(value, Role.DEFINITION, required_modules)
+            elif isinstance(value, DEFINITIONS):
+                packed = packer.pack_definition(value, is_argument=False)
+            else:
+                packed = packer.pack_object(value)
         return Pinned(packed, packer.instant, self.by_value.recent_imports)
 
     def pickled(

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from peerdisco.program.extras import dump_with_extras
 from peerdisco.program.files import Package, needed_packages
-from peerdisco.program.generators import refuse_generators
+from peerdisco.program.generators import SentGenerators
 from peerdisco.program.libraries import Imports, imports_of, merge_imports, named_imports
 from peerdisco.program.modules import as_libraries, find_own_modules, own_modules_by_value
 from peerdisco.program.pickling import Contents, Namespaces, home_of
@@ -42,7 +42,7 @@ class ByValue:
         recent_imports: The modules that pickled definitions have needed since the caller last
             emptied this mapping.
         redefinitions: How many times a function was pickled with new code under a known name.
-        reassigned: The globals that an Executor's initializer replaces in each worker.
+        generators: Decides which random number generators the tasks must not draw from.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class ByValue:
         self.warnings: dict[str, None] = {}
         self.recent_imports: Imports = {}
         self.redefinitions = 0
-        self.reassigned: set[str] = set()
+        self.generators = SentGenerators()
         self.is_active = False
 
     def imports(self) -> Imports:
@@ -82,6 +82,7 @@ class ByValue:
         """
         imports = self._data_imports if of_data else {}
         return Contents(
+            must_watch=self.generators.must_watch,
             imports=imports,
             claims_classes=self._resumes,
             updates_classes=True,
@@ -119,9 +120,6 @@ class ByValue:
         Call this method inside an `active()` block.
         """
         result = dump_with_extras(named, contents, self.warnings.setdefault, dump)
-        if contents.generators:
-            refuse_generators(named.values(), self.reassigned)
-            self.warnings[contents.generator_warning()] = None
         self.recent_imports = merge_imports(self.recent_imports, imports_of(contents))
         self._imports = merge_imports(self._imports, self.recent_imports)
         functions = contents.own_functions()

@@ -169,12 +169,6 @@ def members_read(function: FunctionType, position: int) -> set[str] | None:
     return names
 
 
-def globals_assigned(code: CodeType) -> list[str]:
-    """Return the names of the globals that `code`, or a function nested in it, assigns."""
-    steps = (step for block in walk_code(code) for step in _instructions(block))
-    return [step.argval for step in steps if step.opname == "STORE_GLOBAL"]
-
-
 def assigns_outer_state(code: CodeType) -> bool:
     """Return True if `code` assigns a global, a closure variable or an attribute."""
     steps = (step for block in walk_code(code) for step in _instructions(block))

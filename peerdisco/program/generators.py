@@ -1,177 +1,165 @@
-"""Refuses a function that draws from a random number generator of the program.
+"""Fails a task that draws from a random number generator which the job has copied to it.
 
-Each task would receive a copy of that generator, and so draw the same numbers. A generator inside
-another object is not refused, because a fitted model keeps one that it no longer uses.
-
-Only code that the function can reach by name counts, since a module or a class is sent whole.
+Every task receives the same copy, and would draw the same numbers. The client therefore pickles
+such a generator as a call of `load_watched`, which records its state. The state must be unchanged
+when the task seeds the generator, or else when the task ends.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
-from functools import partial
-from types import BuiltinMethodType, FunctionType, MethodType, ModuleType, SimpleNamespace
+import pickle
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import cache
 from typing import Any
+from weakref import WeakKeyDictionary
 
-from peerdisco.program.bytecode import (
-    code_names,
-    global_uses,
-    globals_assigned,
-    import_statements,
+from peerdisco.errors import PeerdiscoError
+from peerdisco.spec.running_task import RUNNING
+from peerdisco_common.bounded import BoundedDict
+
+RANDOM_STATE = "numpy.random.mtrand.RandomState"
+GENERATOR_CLASSES = frozenset(
+    {
+        "random.Random",
+        RANDOM_STATE,
+        "numpy.random.bit_generator.BitGenerator",  # It holds the state of NumPy's `Generator`.
+        "numpy.random.bit_generator.SeedSequence",
+        "torch._C.Generator",
+    }
 )
-from peerdisco.program.extras import named_functions
-from peerdisco.program.modules import own_names
-from peerdisco.program.per_process import PerProcess
-from peerdisco.program.pickling import GENERATOR_CLASSES, Unpicklable, shared_generators
+"""The classes of random number generators, listed by name so that no library is imported."""
+SEEDING_METHODS = ("seed", "manual_seed", "setstate", "set_state")
+SENT_MAX = 1024
+"""The number of generators among the arguments of calls that a map or an Executor remembers."""
 
-MEMBERS_MAX = 1000
-"""A larger collection is taken for data, and is not searched for functions."""
-
-
-class CopiedGenerator(Unpicklable):
-    """All tasks would draw the same random numbers. The message names the variable."""
+_sent_states: WeakKeyDictionary[object, bytes] = WeakKeyDictionary()
+"""The state that each watched generator must still have. Seeding removes its entry."""
 
 
-def refuse_generators(roots: Iterable[object], reassigned: Collection[str] = ()) -> None:
-    """Raise CopiedGenerator if the functions use a generator as a global or a closure variable.
-
-    `reassigned` names the globals that other code replaces in the workers, as an initializer does.
-    """
-    search = _Search(roots)
-    replaced = {*reassigned, *search.assigned}
-    for name, label in search.found:
-        if name not in replaced:
-            raise _refusal(label)
+class CopiedGenerator(PeerdiscoError):
+    """A task has drawn random numbers that other tasks draw too."""
 
 
-def refuse_bound_generator(function: object) -> None:
-    """Raise CopiedGenerator if a function of many tasks has a generator as a fixed argument."""
-    if isinstance(function, partial):
-        if any(map(_is_copied_generator, (*function.args, *function.keywords.values()))):
-            raise _refusal("an argument of partial")
-        refuse_bound_generator(function.func)
-    elif isinstance(function, FunctionType):
-        defaults = (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
-        if any(map(_is_copied_generator, defaults)):
-            raise _refusal(f"a default argument of {function.__name__}")
-    elif _is_copied_generator(function):
-        raise _refusal("the function's object")
+class SentGenerators:
+    """Decides which generators in the pickles of a map or an Executor are watched.
 
-
-def refuse_shared_generator(value: object) -> None:
-    """Raise CopiedGenerator if the value that many calls are to share is a generator."""
-    if _is_copied_generator(value):
-        raise _refusal("the shared value")
-
-
-def refuse_in_job(options: Mapping[str, Any], params: object) -> None:
-    """Raise CopiedGenerator if a job's functions or its `params` would repeat random numbers."""
-    if _is_copied_generator(params):
-        raise _refusal("params")
-    functions: list[object] = []
-    for _, function in named_functions(options):
-        is_query = hasattr(type(function), "peerdisco_functions")
-        functions += function.peerdisco_functions if is_query else [function]
-    for function in functions:
-        refuse_bound_generator(function)
-    refuse_generators([*functions, params])
-    members = vars(params) if isinstance(params, SimpleNamespace) else params
-    for name, value in members.items() if type(members) is dict else ():
-        # A generator among the params may instead be the setting of a model.
-        if _is_copied_generator(value) and not _Search(functions).names.isdisjoint(_methods(value)):
-            raise _refusal(f"{name!r} in params")
-
-
-def _methods(generator: object) -> Iterator[str]:
-    return (name for name in dir(generator) if not name.startswith("_"))
-
-
-def _refusal(place: str) -> CopiedGenerator:
-    return CopiedGenerator(
-        f"{place} is a random number generator. Each task would receive a copy, so all tasks would "
-        "draw the same numbers. Create the generator inside the function, without a seed or with "
-        "a seed that differs for each item"
-    )
-
-
-def _is_copied_generator(value: object) -> bool:
-    """Return True for a generator, or a method of one, unless each process seeds its own."""
-    if isinstance(value, MethodType | BuiltinMethodType):
-        value = value.__self__
-    names = (f"{base.__module__}.{base.__name__}" for base in type(value).__mro__)
-    if not (known := {*names}) & GENERATOR_CLASSES or "random.SystemRandom" in known:
-        return False
-    return all(value is not generator for generator, _, _ in shared_generators())
-
-
-class _Search:
-    """Visits the program's functions that some roots can call.
+    Those in functions always are. A call may bring its own generator, which is watched only if an
+    earlier call has brought the same one in the same state.
 
     Attributes:
-        found: The name of each global that is a generator, or "" for a closure variable, with a
-            description.
-        assigned: The globals that the functions assign.
-        names: The global and attribute names in their code.
+        call: The number of the call that is being pickled.
+        unwatched: How often a generator was pickled as it is.
     """
 
-    def __init__(self, roots: Iterable[object]) -> None:
-        self.found: list[tuple[str, str]] = []
-        self.assigned: set[str] = set()
-        self._own = {"__main__", *own_names()}
-        self._seen: dict[int, object] = {}
-        self._holders: list[Any] = []
-        """The program's modules and classes, whose members count once some code names them."""
-        self.names = {"__call__", "__init__"}
-        waiting = list(roots)
-        while waiting := [value for value in waiting if id(value) not in self._seen]:
-            self._seen.update((id(value), value) for value in waiting)
-            waiting = [part for value in waiting for part in self._visit(value)]
-            for holder in self._holders:
-                waiting += (value for name, value in vars(holder).items() if name in self.names)
+    def __init__(self) -> None:
+        self._open_functions = 0
+        self.call = 0
+        self.unwatched = 0
+        self._sent: BoundedDict[int, tuple[object, bytes, int]] = BoundedDict(SENT_MAX)
 
-    def _visit(self, value: Any) -> Iterable[object]:
-        if isinstance(value, FunctionType):
-            return self._visit_function(value)
-        if isinstance(value, partial):
-            return value.func, *value.args, *value.keywords.values()
-        if isinstance(value, MethodType):
-            return value.__func__, value.__self__
-        if isinstance(value, staticmethod | classmethod):
-            return [value.__func__]
-        if isinstance(value, PerProcess):
-            return value.__getstate__()[:1]
-        if type(value) in (dict, list, tuple):
-            members = value.values() if type(value) is dict else value
-            return members if len(value) <= MEMBERS_MAX else ()
-        if isinstance(value, ModuleType):
-            self._holders += [value] if value.__name__ in self._own else []
-            return ()
-        bases = (value if isinstance(value, type) else type(value)).__mro__
-        self._holders += {base for base in bases if base.__module__ in self._own} - {*self._holders}
-        return ()
+    @contextmanager
+    def in_function(self) -> Iterator[None]:
+        """Return a context in which a function or an initializer is pickled."""
+        self._open_functions += 1
+        try:
+            yield
+        finally:
+            self._open_functions -= 1
 
-    def _visit_function(self, function: FunctionType) -> Iterator[object]:
-        module = function.__globals__.get("__name__")
-        is_own = module in self._own or module not in sys.modules
-        for name, cell in zip(
-            function.__code__.co_freevars, function.__closure__ or (), strict=True
-        ):
-            with suppress(ValueError):  # The variable is not assigned yet.
-                if is_own and _is_copied_generator(cell.cell_contents):
-                    self.found.append(("", f"the closure variable {name!r} of {function.__name__}"))
-                yield cell.cell_contents
-        if not is_own:
-            return
-        self.names.update(code_names(function))
-        self.assigned.update(globals_assigned(function.__code__))
-        yield from (sys.modules.get(name) for name, _ in import_statements(function))
-        for name, *attributes in global_uses(function.__code__, only_reads=True):
-            value = function.__globals__.get(name)
-            yield value
-            while attributes and isinstance(value, ModuleType) and value.__name__ in self._own:
-                name = attributes.pop(0)
-                value = vars(value).get(name)
-            if _is_copied_generator(value):
-                self.found.append((name, f"the global {name!r}, which {function.__name__} uses,"))
+    def must_watch(self, generator: object) -> bool:
+        state = _read_state(generator)
+        _, sent_state, first_call = self._sent.use(id(generator)) or (None, b"", 0)
+        if state != sent_state:
+            first_call = self.call
+            self._sent.put(id(generator), (generator, state, first_call))
+        is_watched = self._open_functions > 0 or first_call != self.call
+        self.unwatched += not is_watched
+        return is_watched
+
+
+def reduce_watched(generator: object) -> tuple[Any, ...]:
+    """Return the reduce tuple with which a task loads a generator that it must not draw from."""
+    return load_watched, _take_apart(generator)
+
+
+def load_watched(kind: type, arguments: tuple[Any, ...], state: object) -> object:
+    """Rebuild a generator, and record its state."""
+    generator = _derive_watched(kind)(*arguments)
+    if state is not None:
+        generator.__setstate__(state)
+    _sent_states[generator] = _read_state(generator)
+    RUNNING.generators.append(generator)
+    return generator
+
+
+def find_drawn() -> list[object]:
+    """Return the watched generators that have been used without being seeded first."""
+    generators = (reference() for reference in _sent_states.keyrefs())
+    return [
+        generator for generator in generators if generator is not None and _has_drawn(generator)
+    ]
+
+
+def check_generators() -> None:
+    """Raise CopiedGenerator if the task that is ending has drawn from a watched generator."""
+    drawn = find_drawn()
+    RUNNING.generators.clear()
+    for generator in drawn:  # Later tasks of this process must answer only for themselves.
+        _sent_states[generator] = _read_state(generator)
+    if drawn:
+        raise CopiedGenerator(
+            f"the task has drawn from a random number generator ({type(drawn[0]).__name__}) that "
+            "your program created. Every task receives a copy of it, and would draw the same "
+            "numbers. Create the generator inside the function, or seed it there before you draw, "
+            "with a seed that differs for each item. Give a model an integer as its random_state"
+        )
+
+
+def _has_drawn(generator: object) -> bool:
+    # The state is read first, since another thread may seed the generator in between.
+    state = generator in _sent_states and _read_state(generator)
+    return _sent_states.get(generator, state) != state
+
+
+@cache
+def _derive_watched(kind: Any) -> Any:
+    """Return a subclass that notices when it is seeded, and that is pickled as `kind` itself."""
+
+    def wrap(seed: Callable[..., Any]) -> Callable[..., Any]:
+        def check_and_seed(self: Any, /, *arguments: Any, **keywords: Any) -> Any:
+            if _has_drawn(self):
+                _sent_states[self] = b""  # No seed can restore this state.
+            else:
+                _sent_states.pop(self, None)
+            return seed(self, *arguments, **keywords)
+
+        check_and_seed.__name__ = getattr(seed, "__name__", "seed")  # Methods are pickled by name.
+        return check_and_seed
+
+    members: dict[str, object] = {
+        name: wrap(getattr(kind, name)) for name in SEEDING_METHODS if hasattr(kind, name)
+    }
+    if hasattr(kind, "random_raw"):  # One of NumPy's bit generators is seeded by an assignment.
+        members["state"] = property(kind.state.__get__, wrap(kind.state.__set__))
+    members |= {"peerdisco_class": kind, "__reduce__": _take_apart, "__hash__": object.__hash__}
+    return type(kind)(kind.__name__, (kind,), members)
+
+
+def _take_apart(generator: Any) -> tuple[type, tuple[Any, ...], object]:
+    """Return a generator's class, the arguments of its constructor, and its state."""
+    kind: Any = getattr(generator, "peerdisco_class", type(generator))
+    make, arguments, state, *_ = *kind.__reduce__(generator), None
+    if make is type(generator) or make is kind:
+        return kind, arguments, state
+    # NumPy pickles its classes with functions, which would build no subclass.
+    for base in kind.__mro__:
+        if f"{base.__module__}.{base.__name__}" == RANDOM_STATE:
+            return base, (generator._bit_generator,), state  # noqa: SLF001 - as NumPy does
+    return kind, (), state
+
+
+def _read_state(generator: Any) -> bytes:
+    if hasattr(generator, "initial_seed"):  # PyTorch pickles a tensor with its address.
+        return bytes(generator.get_state().tolist())
+    return pickle.dumps(_take_apart(generator)[1:])

@@ -34,6 +34,7 @@ from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program import submodules, windows
 from peerdisco.program.bytecode import variables
 from peerdisco.program.class_ids import give_id
+from peerdisco.program.generators import GENERATOR_CLASSES, reduce_watched
 from peerdisco.program.memmaps import ARRAY_CLASS, reduce_memmap
 from peerdisco.program.modules import own_names
 from peerdisco_common.bounded import BoundedDict
@@ -49,17 +50,6 @@ CLIENT_HINT = (
 
 STATELESS_CLASSES = frozenset({"_thread._local", "random.SystemRandom"})
 """Classes whose state means nothing in another process, so they are unpickled as new objects."""
-
-GENERATOR_CLASSES = frozenset(
-    {
-        "random.Random",
-        "numpy.random.mtrand.RandomState",
-        "numpy.random._generator.Generator",
-        "numpy.random.bit_generator.BitGenerator",
-        "torch._C.Generator",
-    }
-)
-"""The classes of random number generators, listed by name so that no library is imported."""
 
 SHARED_GENERATORS = {
     "random": "_inst",
@@ -130,7 +120,7 @@ class Contents:
 
     Attributes:
         definitions: The pickled functions and classes, keyed by `id`.
-        generators: The random number generators that were pickled with their state.
+        must_watch: Returns True for a random number generator from which tasks must not draw.
         imports: Maps the module of each pickled object to True if unpickling certainly imports it.
         named: The classes that are pickled by value, keyed by their id prefix (`class_ids.py`).
         claims_classes: Whether the job may load an earlier run's records as instances of its
@@ -142,7 +132,7 @@ class Contents:
     """
 
     definitions: dict[int, Any] = field(default_factory=dict)
-    generators: list[object] = field(default_factory=list)
+    must_watch: Callable[[object], bool] = lambda _: False
     imports: dict[str, bool] = field(default_factory=dict)
     named: dict[str, type] = field(default_factory=dict)
     claims_classes: bool = False
@@ -160,13 +150,6 @@ class Contents:
             if isinstance(definition, FunctionType)
             and definition.__globals__.get("__name__") in own
         ]
-
-    def generator_warning(self) -> str:
-        """Return a warning that an object of the job contains a random number generator."""
-        return (
-            "the job contains a random number generator, within another object. If tasks draw from "
-            "it, they all draw the same numbers. In that case, create it inside the function"
-        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,7 +238,8 @@ def new_pickler(
                 for generator, module, name in shared_generators():
                     if generator is value:
                         return getattr, (sys.modules[module], name)
-                contents.generators.append(value)
+                if contents.must_watch(value):
+                    return reduce_watched(value)
             elif isinstance(value, type | FunctionType):
                 contents.definitions[id(value)] = value
                 if is_dispatcher(value):  # its cache may hold classes that cannot be pickled
@@ -386,7 +370,7 @@ def _guard_objects(attributes: object, contents: Contents) -> None:
 def _reduce_guarded(value: object, contents: Contents) -> tuple[Any, ...]:
     from peerdisco.program.member_objects import reduce_guarded
 
-    inner = Contents(generators=contents.generators)
+    inner = Contents(must_watch=contents.must_watch)
     reduced = reduce_guarded(value, own_names(), lambda file, ids: new_pickler(file, inner, ids))
     for module in inner.imports:
         contents.imports.setdefault(module, False)

@@ -223,7 +223,6 @@ class DependencyScanner:
             return _UNKNOWN
         finally:
             self._pickler.memo = {}
-            self._contents.generators.clear()
         return self._hash.digest(VERSION_BYTES)
 
     def write(self, data: Any) -> None:

@@ -171,6 +171,8 @@ class CurrentTask:
         temporary_folder: Where the task creates its own files. A worker uses its working directory.
         may_start_threads: Whether this is a real worker, whose SQL may use several threads.
         find_percent: While the task runs a query as one statement, returns its progress.
+        generators: Keeps the random number generators that a task has loaded alive until its end,
+            when `program/generators.py` checks them.
     """
 
     facts: TaskFacts | None = None
@@ -184,6 +186,7 @@ class CurrentTask:
     temporary_folder: str = "."
     may_start_threads: bool = False
     find_percent: Callable[[], int] | None = None
+    generators: list[object] = field(default_factory=list)
     _stepping: ContextVar[TaskFacts | None] = field(
         default_factory=lambda: ContextVar("stepping", default=None)
     )

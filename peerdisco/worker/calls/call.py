@@ -13,6 +13,7 @@ from typing import Any
 
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.dataflow.snapshot_records import deep_copy
+from peerdisco.program.generators import find_drawn
 from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.calls.asynchrony import is_async, is_per_process, unwrap_callable
 from peerdisco.spec.calls.call_limits import RESULT_BYTES_MAX
@@ -215,7 +216,9 @@ class Callee:
             raise
         judge = getattr(type(self._built), "is_failed_outcome", None)
         call.is_failure = judge is not None and judge(value)
-        stored = call.pickled.encoded() if self.remembers and not call.is_failure else b""
+        # A task that has drawn from a copied generator will fail, and must leave no results.
+        is_kept = self.remembers and not call.is_failure and not find_drawn()
+        stored = call.pickled.encoded() if is_kept else b""
         if len(stored) > RESULT_BYTES_MAX:
             raise ValueError(
                 f"a remembered result can be at most {RESULT_BYTES_MAX >> 20} MiB: write it to a "

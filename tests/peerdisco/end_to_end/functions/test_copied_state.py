@@ -1,21 +1,20 @@
 """State that each task receives as a copy must not change results unnoticed."""
 
+import copy
 import decimal
 import random
-import sys
 from collections import defaultdict
+from concurrent.futures import Future
 from functools import cached_property, partial
-from types import ModuleType
 
 import pytest
 
 import peerdisco
-from peerdisco import BadJob, Job
+from peerdisco import BadJob, Job, PeerdiscoError
 from peerdisco.functions import Params
-from peerdisco.program.generators import CopiedGenerator, refuse_generators
 
 DICE = random.Random()
-CONTAINED = "ignore:the job contains a random number generator"
+DRAWN = "has drawn from a random number generator"
 
 
 def roll(*_):
@@ -63,54 +62,97 @@ def in_job(cluster, function):
 everywhere = pytest.mark.parametrize("apply", [in_map, in_dataset, in_executor, in_job])
 
 
+class Simulation:
+    def __init__(self, padding=0):
+        self.dice = random.Random()
+        self.padding = list(range(padding))
+
+    def trial(self, _):
+        return self.dice.random()
+
+
+def roll_seeded(seed):
+    DICE.seed(seed)
+    return DICE.random()
+
+
 @pytest.mark.ci
-@pytest.mark.filterwarnings(CONTAINED)
 @everywhere
-def test_a_generator_is_refused_but_a_model_with_one_is_not(cluster, apply):
+def test_a_task_may_carry_or_seed_a_generator_but_not_draw_from_it(cluster, apply):
     draw = random.Random().random
-    for function in (lambda _: roll(), lambda _: draw()):
-        with pytest.raises((BadJob, CopiedGenerator), match="is a random number generator"):
+    for function in (lambda _: roll(), lambda _: draw(), Simulation().trial):
+        with pytest.raises(PeerdiscoError, match=DRAWN):
             apply(cluster, function)
     model = Model(DICE).fit()
     assert [2, 4] == apply(cluster, lambda value: model.predict(value))
     assert 2 == len(set(apply(cluster, lambda _: random.random())))
+    assert sorted(map(roll_seeded, [1, 2])) == sorted(apply(cluster, roll_seeded))
 
 
-@pytest.mark.parametrize("apply", [in_map, in_dataset])
-def test_a_generator_that_is_bound_to_the_function_is_refused(cluster, apply):
-    bound = partial(lambda _, dice: dice.random(), dice=DICE)
-    for function in (bound, lambda _, dice=DICE: dice.random(), DICE.expovariate):
-        with pytest.raises(BadJob, match="is a random number generator"):
-            apply(cluster, function)
-
-
-def test_a_generator_cannot_be_shared():
-    with pytest.raises(CopiedGenerator, match="the shared value is a random number generator"):
-        peerdisco.shared(DICE)
-
-
-def test_params_may_not_be_a_generator(cluster):
-    with pytest.raises(BadJob, match="params is a random number generator"):
-        Job(peer=cluster).run(input=["raw://a"], map=lambda _, dice: [], params=DICE)
-    options = {"map": lambda _, params: [(params.dice.random(), 1)], "input": ["raw://a"]}
-    with pytest.raises(BadJob, match="'dice' in params is a random number generator"):
-        Job(peer=cluster).run(params=Params(dice=DICE), **options)
-
-
-def test_only_the_used_parts_of_a_module_count(monkeypatch):
-    helpers = ModuleType("__main__")
-    exec(
-        "import random\ndice = random.Random()\ndef roll(): dice.random()\nlow = min", vars(helpers)
+def test_a_draw_is_noticed_wherever_the_generator_is(cluster):
+    shared = peerdisco.shared({"dice": DICE})
+    functions = (
+        partial(lambda _, dice: dice.random(), dice=DICE),
+        lambda _, dice=DICE: dice.random(),
+        DICE.expovariate,
+        lambda _: shared["dice"].random(),
+        lambda seed: (DICE.random(), DICE.seed(seed)),
     )
-    monkeypatch.setitem(sys.modules, "__main__", helpers)
-    refuse_generators([eval("lambda: helpers.low()", {"__name__": "__main__", "helpers": helpers})])
-    for call in ("helpers.roll()", "helpers.dice.random()"):
-        function = eval(f"lambda: {call}", {"__name__": "__main__", "helpers": helpers})
-        with pytest.raises(CopiedGenerator, match="'dice'"):
-            refuse_generators([function])
+    for function in functions:
+        with pytest.raises(PeerdiscoError, match=DRAWN):
+            in_map(cluster, function)
+    options = {"map": lambda _, params: [(params.dice.random(), 1)], "input": ["raw://a"]}
+    with pytest.raises(PeerdiscoError, match=DRAWN):
+        Job(peer=cluster).run(params=Params(dice=DICE), **options).wait()
 
 
-@pytest.mark.filterwarnings(CONTAINED)
+@pytest.mark.ci
+@pytest.mark.parametrize("padding", [0, 500_000])
+def test_each_call_may_bring_its_own_generator_but_not_the_same_one(cluster, padding):
+    own = [Simulation(padding) for _ in range(3)]
+    drawn = list(peerdisco.map(Simulation.trial, own, range(3), peer=cluster))
+    with peerdisco.Executor(peer=cluster) as executor:
+        assert drawn == [executor.submit(one.trial, 0).result() for one in own]
+    assert drawn == [one.trial(0) for one in own]
+    with pytest.raises(PeerdiscoError, match=DRAWN):
+        list(peerdisco.map(Simulation.trial, own[:1] * 3, range(3), peer=cluster))
+    with pytest.raises(Exception, match=DRAWN), peerdisco.Executor(peer=cluster) as executor:
+        list(map(Future.result, [executor.submit(own[0].trial, 0) for _ in range(3)]))
+
+
+@pytest.mark.ci
+def test_a_number_from_a_copied_generator_is_not_remembered(cluster):
+    for _ in range(2):
+        with pytest.raises(PeerdiscoError, match=DRAWN):
+            list(peerdisco.map(roll, [1], remember="rolls", peer=cluster))
+
+
+def test_the_generators_of_numpy_follow_the_same_rule(cluster):
+    np = pytest.importorskip("numpy")
+    new, legacy, seeds = (
+        np.random.default_rng(1),
+        np.random.RandomState(1),
+        np.random.SeedSequence(),
+    )
+    legacy.normal()  # The next normal number is cached, and drawing it leaves the bits unchanged.
+    draws = (new.random, legacy.normal, lambda _: new.spawn(1), lambda _: seeds.spawn(1))
+    for function in draws:
+        with pytest.raises(PeerdiscoError, match=DRAWN):
+            list(peerdisco.map(function, [1], peer=cluster))
+
+    def seeded(seed):
+        new.bit_generator.state = np.random.PCG64(seed).state
+        legacy.seed(seed)
+        return new.random(), legacy.rand(), copy.deepcopy(legacy).rand()
+
+    assert in_map(cluster, seeded) == [seeded(1), seeded(2)]
+    ((returned, *_),) = peerdisco.map(lambda _: (legacy, new, seeds), [1], peer=cluster)
+    assert (type(returned), returned.rand()) == (np.random.RandomState, legacy.rand())
+    children = new.spawn(2)
+    drawn = list(peerdisco.map(lambda child: child.random(), children, peer=cluster))
+    assert drawn == [child.random() for child in children]
+
+
 def test_an_initializer_may_replace_the_generator(cluster):
     def reseed():
         global DICE
@@ -148,7 +190,6 @@ def test_calls_never_see_each_others_changes_to_a_shared_frame(cluster):
         in_map(cluster, lambda _: double(prices))
 
 
-@pytest.mark.filterwarnings(CONTAINED)
 @pytest.mark.parametrize(
     ("value", "change", "read"),
     [
