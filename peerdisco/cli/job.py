@@ -470,6 +470,24 @@ def stageresults(name: str, stage: str, cluster: Cluster, output: Printer) -> No
     _print_urls(Job(resolve_job(cluster, name), cluster).stageresults(stage), output)
 
 
+@job.command("files")
+@click.argument("name")
+@client_command
+def fetch_files(name: str, cluster: Cluster, output: Printer) -> None:
+    """Download the files that a job's functions or a run's program have left.
+
+    The command creates a folder with the job's name, and prints its path.
+    """
+    from peerdisco.client.job import Job
+    from peerdisco.client.runs.run import Run
+
+    name = resolve_job(cluster, name)
+    folder = (Run if cluster.job(name).program else Job)(name, cluster).fetch_files()
+    if folder is None:
+        raise click.ClickException(f"the job {name} has left no files that this token may read")
+    output.value({"files": str(folder)}, str(folder))
+
+
 @job.command()
 @click.argument("name")
 @click.argument("key", required=False)

@@ -27,6 +27,7 @@ from peerdisco.client.errors import (
 from peerdisco.client.jobs.bad_records import BadRecords, skipping_warnings
 from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follow
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.jobs.kept_files import announce_files, fetch_files, rescue_files
 from peerdisco.client.jobs.left_running import announce_interrupt, how_to_stop, try_to_kill
 from peerdisco.client.jobs.links import link_to_job
 from peerdisco.client.jobs.output import check_output
@@ -101,7 +102,7 @@ class Job(Future):
     _has_shown_messages = False
     _shown_forecasts: tuple[str, ...] = ()
     _known_side_results: SideResultReader | None = None
-    _output = ""
+    _output = _reported_files = ""
     _is_disposable = False
     """Whether Ctrl-C kills the job, because nobody else could use its result."""
 
@@ -401,6 +402,18 @@ class Job(Future):
         """
         return BadRecords(self._job_host.bad_records(self.name))
 
+    def fetch_files(self, parent: str | Path = ".") -> Path | None:
+        """Download the files that the functions of a map or a dataset have left so far.
+
+        Args:
+            parent: The folder in which to create a new folder with the job's name.
+
+        Returns:
+            The new folder, or None if the job has no files that the token may read.
+        """
+        archives = self.status().files
+        return fetch_files(self.cluster, self.name, archives, parent) if archives else None
+
     def oob_list(self) -> list[str]:
         """Return the keys of the side results that tasks stored with `peerdisco.functions.put`."""
         return list(self._current_side_results().urls)
@@ -511,7 +524,19 @@ class Job(Future):
                 announce_interrupt(interrupt)
             raise
 
+    def _report_files(self, archives: Sequence[tuple[str, str]] | None = None) -> None:
+        """Say once how to fetch the job's files, or fetch them if the job ends with the program."""
+        if self._reported_files == self.name:
+            return
+        if self._job_host.ends_with_us:
+            rescue_files(self.cluster, self.name, archives or self.status().files)
+        else:
+            announce_files(self.name)
+        self._reported_files = self.name
+
     def _finish(self, job: JobView, *, is_shown: bool) -> ResultUrls:
+        if job.files:
+            self._report_files(job.files)
         if is_shown:
             show_new(job.name, job.cache_changes or (), ())
         if job.state is JobState.DEAD:

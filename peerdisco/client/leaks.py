@@ -5,17 +5,12 @@ Only the secrets that the current run has declared are searched for.
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Iterable
-from contextlib import suppress
-from urllib.parse import quote, unquote, urlsplit
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.steps.current import current_attempt
-
-SECRET_BYTES_MIN = 8
-"""A shorter value, such as a port or a user name, could be in stored data by chance."""
+from peerdisco.spec.reports.masking import list_forms
 
 
 def check_pack(pack: bytes) -> None:
@@ -35,20 +30,6 @@ def check_secrets(what: str, pieces: Iterable[bytes | memoryview]) -> None:
             f"os.environ[{name!r}] inside the function that needs it, and pass secrets=[{name!r}] "
             "to that function's job"
         )
-
-
-def list_forms(secret: str) -> list[str]:
-    """Return the strings that would reveal a secret, or the password in it if it is a URL."""
-    values = [secret.strip()]
-    with suppress(ValueError):
-        password = urlsplit(values[0]).password or ""
-        values += [password, unquote(password)]
-    forms = []
-    for value in values:
-        if len(os.fsencode(value)) >= SECRET_BYTES_MIN:
-            escaped = (json.dumps(value)[1:-1], repr(value)[1:-1], value.replace('"', '""'))
-            forms += [value, quote(os.fsencode(value), safe=""), *escaped]
-    return list(dict.fromkeys(forms))
 
 
 def _find_secret(pieces: Iterable[bytes | memoryview]) -> str:

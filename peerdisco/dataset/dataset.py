@@ -147,7 +147,7 @@ class Dataset(DatasetActions):
     the query and wait for it. They accept `name`, `peer`, `show`, and the execution options of
     `Job.run`, such as `cache`, `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and
     `runner`. A query that fits one machine runs as one task, unless you pass `single_task=False`.
-    A function that leaves files in its directory fails, unless you pass `scratch_files=True`.
+    Files that a function leaves are kept with the job, unless you pass `scratch_files=True`.
 
     A dataset also exports an Arrow stream, so PyArrow, Polars, DuckDB and Narwhals accept it. The
     first request runs the query. Later requests reuse its rows until a file changes, unless the

@@ -101,7 +101,7 @@ class WorkerOptions:
         by_input: For each named input, the options with its map and its reader.
         warnings: From the client, to be reported with each task.
         items: The `ItemSetup` of a job over items.
-        scratch_files: If False, a task fails if it leaves files. If None, only items are warned.
+        scratch_files: Whether to discard the files that tasks leave. By default, items keep them.
     """
 
     map: Function | None = None

@@ -22,7 +22,7 @@ from contextlib import (
     suppress,
 )
 from enum import Enum
-from functools import cache, partial
+from functools import cache
 from hashlib import file_digest
 from pathlib import Path
 from typing import IO, Any
@@ -63,7 +63,6 @@ from peerdisco.spec.writing.column_orders import order_warnings
 from peerdisco.spec.writing.written_output import is_writing
 from peerdisco.worker.bad_records import listing
 from peerdisco.worker.context import TaskContext
-from peerdisco.worker.left_files import files_below
 from peerdisco.worker.loading import Functions, WorkerOptions
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
@@ -134,6 +133,7 @@ class LocalRunner:
         self._ranges = ""
         self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
+        self.files: list[tuple[str, str]] = []
         self.counters: dict[int, dict[str, int]] = {}
         self.records_in: dict[int, int] = {}
         self.records_out: dict[int, int] = {}
@@ -310,8 +310,9 @@ class LocalRunner:
             else dataclasses.replace(self._load(), objects=Objects(), spec=self._spec)
         )
         task = task_for(request, functions, self._files, no_foreign_task)
-        listing = partial(files_below, self._folder)
-        context = TaskContext(request, functions, self._files, listing, has_files=kept is not None)
+        context = TaskContext(
+            request, functions, self._files, self._folder, has_files=kept is not None
+        )
         with closing(context.steps(task)) as steps:
             try:
                 while True:
@@ -355,6 +356,8 @@ class LocalRunner:
         with self._files.open_read(put.url) as file:
             records = read_records(file, trusted=True)
             self.side_results.update(pair for pair in records if not pair[0].startswith(MARK))
+        if put.files:
+            self.files.append((put.files.origin, (self._folder / put.files.url).as_uri()))
         if put.contributed:  # versions are hashes of URLs, which must follow from the contents
             with (self._folder / put.url).open("rb") as file:
                 url = file_digest(file, "sha256").hexdigest()

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator
+from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
@@ -25,7 +26,6 @@ from peerdisco.worker.failure import explain, note_missing_module
 from peerdisco.worker.inputs.input_streams import Ask, InputStreams
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.task import ItemsTask, TaskClock
-from peerdisco.worker.left_files import Listing, list_nothing
 from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
     BadMessage,
@@ -68,7 +68,7 @@ class Service:
         warnings: Warnings about this worker, which are reported with every task.
         foreign: Makes the tasks of workers in other languages.
         ask: Lets a task wait for its streams as it reads them; without it, it waits at the start.
-        listing: Finds the files that functions leave.
+        root: The real folder of `files`, in which to look for the files that functions leave.
 
     Attributes:
         persistent: What a persistent process keeps for its next task.
@@ -88,7 +88,7 @@ class Service:
         warnings: tuple[str, ...] = (),
         foreign: TaskKind = no_foreign_task,
         ask: Ask | None = None,
-        listing: Listing = list_nothing,
+        root: Path | None = None,
     ) -> None:
         self._files = files
         self._functions = functions or FunctionCache(files)
@@ -100,7 +100,7 @@ class Service:
         self._warnings = warnings
         self._foreign = foreign
         self._ask = ask
-        self._listing = listing
+        self._root = root
         self.persistent: Persistent | None = None
         self.progress: Callable[[], Progress] | None = None
 
@@ -146,7 +146,7 @@ class Service:
             assert self.persistent.serves(request.assignment.job, request.assignment.stage)
             kept = self.persistent.functions
             request = replace(request, work_directory=self.persistent.work_directory)
-        attempt = _Attempt(request, self._functions, files, self._task_for, kept, self._listing)
+        attempt = _Attempt(request, self._functions, files, self._task_for, kept, self._root)
         self.progress = lambda: attempt.progress(timing())
         cpu_start = self._cpu_clock()
         steps = 0
@@ -223,9 +223,7 @@ class Service:
                 from peerdisco.worker.items.calls_task import CallsTask  # it needs asyncio
 
                 kind = CallsTask
-            return kind(
-                request, functions, files, TaskClock(self._clock, self._sleep), self._listing
-            )
+            return kind(request, functions, files, TaskClock(self._clock, self._sleep))
         return task_for(request, functions, files, self._foreign)
 
 
@@ -249,11 +247,11 @@ class _Attempt:
         files: Files,
         kind: TaskKind,
         kept: Functions | None,
-        listing: Listing,
+        root: Path | None,
     ) -> None:
         self._request = request
         self._kind = kind
-        self._listing = listing
+        self._root = root
         self._functions = functions
         self._files = files
         self._loaded = kept
@@ -276,7 +274,7 @@ class _Attempt:
                     self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
                 self._task = self._kind(request, self._loaded, self._files)
             self._context = TaskContext(
-                request, self._loaded, self._files, self._listing, has_files=has_files
+                request, self._loaded, self._files, self._root, has_files=has_files
             )
             self._steps = self._context.steps(self._task)
         try:

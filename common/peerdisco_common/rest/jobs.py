@@ -353,6 +353,8 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         appends: Whether the job appends rows to a table, so that a rerun would add them again.
         task_warnings: The warnings that the tasks of an ended job have issued, such as those of
             readers.
+        files: The archives of the files that functions have left, as pairs of a working directory's
+            ID and a blob URL, oldest first.
     """
 
     version: int = 0
@@ -382,6 +384,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     parent_run: str = ""
     appends: bool = False
     task_warnings: tuple[str, ...] | None = None
+    files: tuple[tuple[str, str], ...] = ()
 
 
 class ResumableStages(View, frozen=True, kw_only=True):
@@ -427,6 +430,7 @@ class DoneBatch(View, frozen=True, kw_only=True):
         size: The size of the blob with the results.
         failed: One byte per item, compressed with zlib. The byte is 1 if the item failed. The field
             is empty if no item failed.
+        has_files: Whether the calls have left files, which the job's status lists.
     """
 
     first: int
@@ -436,6 +440,7 @@ class DoneBatch(View, frozen=True, kw_only=True):
     work_s: float = 0.0
     size: int = 0
     failed: bytes = b""
+    has_files: bool = False
 
 
 class Said(View, frozen=True, kw_only=True):

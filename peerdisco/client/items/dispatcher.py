@@ -27,6 +27,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, Unavailable
 from peerdisco.client.items.item_job import Closed, Failure, ItemJob
 from peerdisco.client.items.window import Window
+from peerdisco.client.jobs.kept_files import rescue_files
 from peerdisco.client.transport.forking import ModuleLock, at_exit, renew_in_children
 from peerdisco.client.waiting import SLICE_S
 from peerdisco.items.blocks import Call
@@ -486,9 +487,18 @@ def _fail(promises: Iterable[Promise], error: BaseException) -> None:
 
 
 def _purge(job: _Job) -> None:
-    if job.items is not None:
-        with suppress(PeerdiscoError):  # the job was never submitted, or the cluster is down
-            job.items.job.purge()
+    if job.items is None:
+        return
+    own = job.items.job
+    if job.items.has_files:
+        try:
+            rescue_files(own.cluster, own.name, own.status().files)
+        except PeerdiscoError as error:
+            sys.stderr.write(f"peerdisco: the job {own.name} is kept for its files: {error}\n")
+            return
+        job.items.has_files = False
+    with suppress(PeerdiscoError):  # the job was never submitted, or the cluster is down
+        own.purge()
 
 
 class _ActiveDispatchers:

@@ -125,6 +125,7 @@ class ItemJob:
         calls: Pickles the calls for `add`. Only a job created by `for_calls` has this attribute.
         resumed: How many results were reused, if this object has resumed a map.
         has_other_function: Whether another function may have computed those results.
+        has_files: Whether the calls that `poll` has reported have left files.
         bytes_sent, bytes_read: The total sizes of the uploaded blobs and of the results read.
     """
 
@@ -133,7 +134,7 @@ class ItemJob:
         self.count = self.bytes_sent = self.bytes_read = 0
         self.outages = Outages(name)
         self.resumed: Resumed | None = None
-        self.has_other_function = False
+        self.has_other_function = self.has_files = False
         self._traits: tuple[tuple[int, str, str], ...] = ()
         self.echo = Echo(name)
         self._function_name = ""
@@ -363,6 +364,7 @@ class ItemJob:
             partial(ask, said_after=self.echo.after, lines=self.echo.wants_lines)
         )
         self._after = done.next
+        self.has_files |= any(batch.has_files for batch in done.batches)
         self._exists = self.outages.is_known = True
         self.echo.show(done)
         show_new(name, done.warnings, self._shown_warnings)

@@ -38,6 +38,7 @@ from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.steps.current import Steps, peeking
+from peerdisco.client.transport.forking import at_exit
 from peerdisco.client.waiting import wait_for_result
 from peerdisco.items.blocks import ITEMS_MAX
 from peerdisco.spec.calls.asynchrony import is_async
@@ -112,8 +113,8 @@ def map(  # noqa: A001 - it stands for the builtin
             iterable, and must return a list of the same length. Limits count each batch as one
             call, but results are memoized per item.
         max_failures: The number of failed items after which the job stops making calls and fails.
-        scratch_files: Whether the files that the function leaves in its temporary working directory
-            may be deleted. By default, such a file fails the job.
+        scratch_files: Whether to discard the files that the function leaves in its working
+            directory. By default, they are kept with the job.
         options: Further options of `Job.run`, such as `timeout`, `cpus` or `memory`.
 
     Returns:
@@ -339,9 +340,7 @@ class Map(Generic[T]):
         This also works after the job was killed. Failed items are skipped unless
         `return_exceptions` is set.
         """
-        with self._waiting():
-            while self._missing and not self._has_ended and self._poll(len(self._done), 0.0):
-                pass
+        self._catch_up()
         done = [batch for batch in self._done if batch.first < self._count]
         for first, results in self._read(iter(sorted(done, key=_FIRST))):
             for index, result in enumerate(results, first):
@@ -350,10 +349,19 @@ class Map(Generic[T]):
                 elif self.return_exceptions:
                     yield index, self._raise_or_return(index, result)
 
+    def _catch_up(self) -> None:
+        with self._waiting():
+            while self._missing and not self._has_ended and self._poll(len(self._done), 0.0):
+                pass
+
     def done(self) -> bool:
         """Return True if all items have finished or the job has ended."""
         is_done = self._has_ended or not self._missing or self.job.done()
         if is_done:
+            if (
+                self.job.cluster.ends_with_us
+            ):  # The map may have files, which nobody can fetch later.
+                self._catch_up()
             Steps.current.note_ended(self.name)
         return is_done
 
@@ -464,6 +472,7 @@ class Map(Generic[T]):
 
         `seen` is the number of finished batches that the caller already knows.
         """
+        had_files = self._items.has_files
         page = self._items.poll(wait_s, after=seen)
         with self._lock:
             for batch in page.batches[len(self._done) - seen :]:
@@ -472,7 +481,18 @@ class Map(Generic[T]):
                     self._missing -= batch.count
                 self._done.append(batch)
             self._has_ended |= page.is_last
+            is_complete = self._has_ended or not self._missing
+            if self._items.has_files and (is_complete or not had_files):
+                if is_complete or not self.job.cluster.ends_with_us:
+                    self._report_files()
+                else:  # The program may stop reading before the map is complete.
+                    at_exit(self._report_files)
         return bool(page.batches)
+
+    def _report_files(self) -> None:
+        self._progress.hide()
+        with suppress(NotFound):  # The program has purged the map.
+            self.job._report_files()  # noqa: SLF001 - A map does not wait for its job.
 
     @contextmanager
     def _waiting(self) -> Iterator[None]:

@@ -201,6 +201,7 @@ class InlineJob:
             results=tuple((url,) for url in self._outputs[-1]),
             side_results=self._write_side_results(runner.side_results),
             findings=runner.findings,
+            files=tuple(runner.files),
         )
 
     def _commit(self, runner: LocalRunner, spec: JobSpec, written: list[Input]) -> None:

@@ -20,7 +20,7 @@ from peerdisco.spec.table_changes import APPEND, REPLACE, parse_part_path
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.writing import output_guards
 from peerdisco.spec.writing.write_target import WriteTarget
-from peerdisco.spec.writing.written_output import PARQUET
+from peerdisco.spec.writing.written_output import PARQUET, is_tag
 from peerdisco.stores.urls import open_store
 from peerdisco_common.urls import blob_id
 
@@ -64,7 +64,7 @@ def plan_write(
             return {"output_change": rewrite} if reads_target else {}
         if reads_target:
             raise BadJob(f"cannot write {target}: {output_guards.READS_TARGET}")
-        guard = choose_guard(tables)
+        guard = choose_guard(files if all(map(is_tag, files)) else tables)
         try:
             check_guard(cluster, target, guard, is_partitioned=False)
         except output_guards.Refusal as refusal:

@@ -13,11 +13,11 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.runs.folder import list_names
 from peerdisco.client.runs.left_behind import find_imported_files, find_left_behind
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.program.files import PACKAGE_BYTES_MAX, PACKAGE_FILES_MAX, package_files
 from peerdisco.program.modules import OURS, installed_among
+from peerdisco.worker.left_files import list_names
 from peerdisco_common.local_paths import is_windows
 
 DATASET_NAMES = frozenset(

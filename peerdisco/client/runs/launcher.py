@@ -21,16 +21,16 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NoCluster, Refused, Unavailable
 from peerdisco.client.resolve import connect
 from peerdisco.client.runs.fenced_log import FencedLog, Interrupted
-from peerdisco.client.runs.folder import FolderWatch
 from peerdisco.client.runs.kept_files import keep_files
 from peerdisco.client.runs.output import OutputWriter
 from peerdisco.client.runs.process import ProgramProcess
 from peerdisco.client.runs.replay import ADVICE, DIVERGED
-from peerdisco.client.steps.current import RUN_VARIABLE, Attempt
+from peerdisco.client.steps.current import INTERVAL_FILE, RUN_VARIABLE, Attempt
 from peerdisco.spec.reports import run_logs
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.failure import blame_program
+from peerdisco.worker.left_files import FolderWatch
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 
 REASON_CHARACTERS_MAX = 1000
@@ -83,7 +83,7 @@ def launch(command: Sequence[str], *arguments: object) -> None:
     else:
         if log.earlier:
             output.note(f"the run was interrupted, and restarts on node {RUNNING.facts.host}")
-        watch = FolderWatch(attempt.folder)
+        watch = FolderWatch(attempt.folder, INTERVAL_FILE)
         if settings.check_restart:
             status, output = _run_twice(command, attempt, output)
         else:
@@ -104,17 +104,18 @@ def _keep_files(
     cluster: Cluster, attempt: Attempt, watch: FolderWatch, secrets: list[str], output: OutputWriter
 ) -> list[str]:
     """Store the files that the program has left, and return the markers for its output log."""
-    if not (written := watch.find_written_files()):
+    if not (written := watch.take_written_files()):
         return []
     output.end_lines()
     output.flush()  # The upload may take a while.
-    kept = keep_files(cluster, attempt.run, attempt.folder, written, secrets)
+    kept = keep_files(cluster, attempt, watch, written, secrets)
     for note in kept.list_notes():
         output.note(note)
     markers = [f"{run_logs.FILES}{len(kept.names)}"]
     if kept.error:
-        output.note(f"the program has ended, but {kept.error}")
-        markers.append(run_logs.FILES_LOST + quote(Mask.current.apply(kept.error)))
+        error = f"its {kept.error}. {run_logs.FILES_ADVICE}"
+        output.note(f"the program has ended, but {error}")
+        markers.append(run_logs.FILES_LOST + quote(Mask.current.apply(error)))
     return markers
 
 

@@ -83,10 +83,15 @@ class WriteJobs:
     def discard_staged(self, staged: Result) -> None:
         """Purge the job that computed the new rows, unless the user may want to inspect it.
 
-        The job is kept if it has bad records or counters, or if `max_failed_inputs` is set.
+        The job is kept if it has bad records, counters or files, or if `max_failed_inputs` is set.
         """
         status = staged.job.status()
-        if not (status.bad_records or status.counters or self._options.get("max_failed_inputs")):
+        if not (
+            status.bad_records
+            or status.counters
+            or status.files
+            or self._options.get("max_failed_inputs")
+        ):
             self.discard(staged.job.name)
 
     def name(self, suffix: str) -> str:

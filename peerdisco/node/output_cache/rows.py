@@ -22,7 +22,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from peerdisco.spec.messages.task_messages import Output, SideResults, StoredTask
+from peerdisco.spec.messages.task_messages import FileArchive, Output, SideResults, StoredTask
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.urls import BLOB
 
@@ -56,8 +56,8 @@ class EncodedEntry:
     @classmethod
     def of(cls, stored: StoredTask, at: float) -> EncodedEntry:
         outcome = stored.outcome
-        files: list[Output | SideResults] = [*outcome.outputs]
-        files += [outcome.side_results] if outcome.side_results else []
+        files: list[Output | SideResults | FileArchive] = [*outcome.outputs]
+        files += outcome.side_results.blobs if outcome.side_results else []
         urls = dict.fromkeys([stored.blob, *(file.url for file in files)])
         size = sum(file.size for file in files)
         data = _to_base64(zlib.compress(encode(stored), 1))

@@ -48,6 +48,9 @@ class Publisher:
         if side is not None:
             try:
                 stored = await self._store(job, Output(0, side.url, side.size, 0), inline)
+                if files := side.files:
+                    archive = await self._store(job, Output(0, files.url, files.size, 0), inline)
+                    side = replace(side, files=replace(files, url=archive.url))
             except Exception as error:  # any error of the storage
                 raise PublishFailed(f"cannot store the side results: {error}") from error
             outcome = replace(outcome, side_results=replace(side, url=stored.url))

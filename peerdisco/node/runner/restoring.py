@@ -103,7 +103,7 @@ class OutputRestorer:
         outcome = stored.outcome
         urls = [output.url for output in outcome.outputs] if assignment.final else []
         if outcome.side_results is not None:
-            urls.append(outcome.side_results.url)
+            urls += (blob.url for blob in outcome.side_results.blobs)
         if blobs := list(map(blob_id, urls)):
             async with asyncio.timeout(self._config.restore_timeout_s):
                 await self._blobs.pin(blobs, owner=assignment.job)

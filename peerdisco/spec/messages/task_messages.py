@@ -231,6 +231,18 @@ class TaskError(Message, frozen=True, array_like=True):
     shortage: str = ""
 
 
+class FileArchive(Message, frozen=True, array_like=True):
+    """Refers to the blob with the files that a task has left; see `worker/left_files.py`.
+
+    Attributes:
+        origin: Identifies the working directory, which the later tasks of a process share.
+    """
+
+    url: str
+    size: int
+    origin: str
+
+
 class SideResults(Message, frozen=True, array_like=True):
     """Refers to the key-value data that a task stored in addition to its outputs.
 
@@ -242,6 +254,7 @@ class SideResults(Message, frozen=True, array_like=True):
         contributed: The name and size of each contribution in the stream. `keys` omits these.
         marks: The name and the bitmap of each contribution that has one; see
             `spec/inputs/pruning.py`.
+        files: The files that the task's functions have left, if they are kept.
     """
 
     url: str
@@ -252,6 +265,12 @@ class SideResults(Message, frozen=True, array_like=True):
     bad_records: tuple[int, int] | None = None
     contributed: tuple[tuple[str, int], ...] = ()
     marks: tuple[tuple[str, bytes], ...] = ()
+    files: FileArchive | None = None
+
+    @property
+    def blobs(self) -> list[SideResults | FileArchive]:
+        """The stored pieces of this data, each with its `url` and `size`."""
+        return [self, self.files] if self.files else [self]
 
 
 class Finished(Message, frozen=True, array_like=True, tag="finished"):

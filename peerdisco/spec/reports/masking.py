@@ -8,9 +8,10 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import takewhile
 from typing import Any, ClassVar, TypeVar, cast
-from urllib.parse import quote, unquote
+from urllib.parse import quote, unquote, urlsplit
 
 import msgspec
 
@@ -18,6 +19,8 @@ T = TypeVar("T")
 
 MASKED_BYTES_MIN = 4
 """A shorter value would be found in too much other text."""
+SECRET_BYTES_MIN = 8
+"""A shorter value, such as a port or a user name, could be in stored data by chance."""
 FRAGMENT_BYTES_MIN = 12
 """Messages are cut, so the beginning or the end of a value is masked too, from this length."""
 
@@ -81,6 +84,20 @@ class Mask:
                 end = len(data) - distance
                 masked[end - length : end] = b"*" * length
         return bytes(masked)
+
+
+def list_forms(secret: str) -> list[str]:
+    """Return the strings that would reveal a secret, or the password in it if it is a URL."""
+    values = [secret.strip()]
+    with suppress(ValueError):
+        password = urlsplit(values[0]).password or ""
+        values += [password, unquote(password)]
+    forms = []
+    for value in values:
+        if len(data := value.encode(errors="surrogateescape")) >= SECRET_BYTES_MIN:
+            escaped = (json.dumps(value)[1:-1], repr(value)[1:-1], value.replace('"', '""'))
+            forms += [value, quote(data, safe=""), *escaped]
+    return list(dict.fromkeys(forms))
 
 
 def _forms(value: str) -> Iterator[str]:

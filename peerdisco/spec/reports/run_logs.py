@@ -46,7 +46,16 @@ CLOSED = "run-closed:true"
 INLINE = "run-data:"
 
 FILES_MAGIC = b"\x89PDFILES"
-"""The first bytes of the blob with a run's files."""
+"""The first bytes of a blob with the files that a run's program or a job's task has left."""
+IS_CONTINUED = "PEERDISCO.continued"
+"""The header of a member in that blob which contains only the new end of a file."""
+FILES_MAX = 10_000
+FILES_BYTES_MAX = 256 << 20
+FILES_LIMIT = f"files exceed the limit of {FILES_MAX:,} files and {FILES_BYTES_MAX >> 20} MiB"
+FILES_ADVICE = (
+    "Write large results to a tag, an object store or a shared folder, and create scratch files "
+    "with tempfile"
+)
 
 STOP_GRACE_S = 10.0
 """How long a program may clean up after SIGTERM before it is killed."""

@@ -12,7 +12,7 @@ NOT_REUSED = "some tasks ran again although their outputs were stored, since "
 NOT_CACHED = "the outputs of some tasks are not cached, since "
 """The starts of the warnings about a cache miss and about a failure to cache."""
 FILES_LEFT = "items have left files in their working directory"
-"""The start of the warning from `worker/left_files.py`."""
+"""The start of the warning about those of the files that are not kept."""
 COLUMN_LEFT_OUT = "a wanted column is left out"
 """The start of the warning from `dataflow/columns/parquet.py`."""
 NOT_ENFORCED = (

@@ -12,6 +12,7 @@ import io
 import mmap
 import pickle
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from types import FunctionType
@@ -39,6 +40,7 @@ from peerdisco.program.pickling import LABEL
 from peerdisco.program.survey import NO_LABEL
 from peerdisco.spec.messages.task_messages import ItemBatch
 from peerdisco.spec.reports.library_notes import UNLOADABLE
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.attributes import SavedAttributes, unwrap_function
 from peerdisco.worker.items.taking import KeptResult, OldResults
@@ -121,7 +123,6 @@ class ItemLoader:
         loading_s: Seconds that the current task has spent on loading definitions.
         warning: A warning about slow copying that has yet to be reported.
         saved: The functions among the last call's arguments, as they were before that call.
-        has_left_files: Whether a task has warned of files in the working directory.
     """
 
     def __init__(self, functions: Functions, clock: Callable[[], float]) -> None:
@@ -153,7 +154,6 @@ class ItemLoader:
         self.sources: BoundedDict[bytes, bytes] = BoundedDict(DEFINITIONS_MAX)
         self.saved: list[SavedAttributes] = []
         self.loading_s = 0.0
-        self.has_left_files = False
 
     def begin(
         self, request: RunTask, batch: ItemBatch, files: Files
@@ -197,7 +197,8 @@ class ItemLoader:
             preparation = self._load_job_wide("initializer", setup.preparation)
             initializer, arguments = preparation.named[VALUE]
             if initializer is not None:
-                initializer(*arguments)
+                with RUNNING.facts.setting_up() if RUNNING.facts else nullcontext():
+                    initializer(*arguments)
                 self._variables.keep_initial(self._definitions.modules if self._definitions else [])
             self._preparation = preparation
         if setup.function is not None and self._function is None:

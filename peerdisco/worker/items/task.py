@@ -45,7 +45,6 @@ from peerdisco.worker.items.files import missing_note
 from peerdisco.worker.items.loading import ItemLoader
 from peerdisco.worker.items.results import ResultWriter
 from peerdisco.worker.items.taking import KeptResult
-from peerdisco.worker.left_files import WARNING_LISTED_MAX, LeftFiles, Listing
 from peerdisco.worker.loading import Function, Functions
 from peerdisco.worker.messages import RunTask, escape_surrogates
 from peerdisco.worker.tasks import Task
@@ -82,14 +81,12 @@ class ItemsTask(Task):
         functions: Functions,
         files: Files,
         clock: TaskClock,
-        listing: Listing,
     ) -> None:
         super().__init__(request, functions, files)
         assert request.assignment.batch is not None
         self._job_functions = functions
         self._batch = request.assignment.batch
         self._clock = clock
-        self._listing = listing
         if ItemLoader not in functions.kept:
             functions.kept[ItemLoader] = ItemLoader(functions, clock.now)
         self._loader: ItemLoader = functions.kept[ItemLoader]
@@ -125,14 +122,10 @@ class ItemsTask(Task):
                 add_note(error, missing_note(self._request.node))
                 raise
             self._has_failed = getattr(type(self._function), "is_failed_outcome", None)
-            left_files = self._watch_files()
             with SpooledFile(self._files, path, self._request.inline_bytes_max) as file:
                 results = ResultWriter(cast("BinaryIO", file), batch.first, current.Task.counts)
                 yield from self._work(entries, results)
                 loader.check_shared_values(self.work_s)
-                if left_files and (warning := left_files.find_warning()):
-                    loader.has_left_files = True
-                    self.entries.warnings[warning] = None
                 if loader.warning:
                     self.entries.warnings[loader.warning], loader.warning = None, ""
                 self.failed_items = results.failed()
@@ -163,13 +156,6 @@ class ItemsTask(Task):
             if is_over or self._done == batch.count:
                 return
             yield
-
-    def _watch_files(self) -> LeftFiles | None:
-        """Start watching the working directory, if files left there call for a warning."""
-        is_decided = self._options.scratch_files is not None or self._loader.has_left_files
-        if is_decided or hasattr(type(self._function), "expects_scratch"):
-            return None
-        return LeftFiles(self._listing, self._request.work_directory, WARNING_LISTED_MAX)
 
     def _call_some(self, entries: Iterator[Any], results: ResultWriter, until: float) -> None:
         """Call the function for items until the time `until`, or until a result frame is full."""

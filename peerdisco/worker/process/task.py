@@ -25,7 +25,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cache, partial
+from functools import cache
 from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, NoReturn
@@ -46,7 +46,6 @@ from peerdisco.spec.reports.warning_texts import NOT_ENFORCED
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker import call_warnings
 from peerdisco.worker.foreign.task import ForeignTask
-from peerdisco.worker.left_files import files_below
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
@@ -238,7 +237,7 @@ class _TaskProcess:
             warnings=warnings,
             foreign=ForeignTask,
             ask=self._ask_for_extent,
-            listing=partial(files_below, root),
+            root=root,
         )
         self._talking = threading.RLock()
         """Guards the socket, since libraries read inputs in threads of their own."""

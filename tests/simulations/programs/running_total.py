@@ -7,4 +7,4 @@ orders = peerdisco.read("tag://orders").filter(night)
 rows = orders.select("shop", "amount")
 if peerdisco.DDFS().exists("totals"):
     rows = rows.union(peerdisco.read("tag://totals"))
-rows.group_by("shop").agg(amount="sum(amount)").write("tag://totals")
+rows.group_by("shop").agg(amount="sum(amount)").write("tag://totals", mode="replace")

@@ -98,6 +98,7 @@ class ItemsApi:
                 work_s=batch.work_s,
                 size=batch.size,
                 failed=batch.failed,
+                has_files=batch.has_files,
             )
             for batch in page.batches
         )

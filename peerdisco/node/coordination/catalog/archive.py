@@ -98,7 +98,7 @@ class Archive:
             tasks = await self._blobs.put_bytes(job.tasks, owner=name, vital=True)
             job = msgspec.structs.replace(job, tasks=b"", tasks_blob=tasks.id)
         stored = await self._blobs.put_bytes(encode(job), owner=name, vital=True)
-        side_results = [(side_result.url,) for side_result in job.status.side_results]
+        side_results = [(blob.url,) for stored in job.status.side_results for blob in stored.blobs]
         urls = [(blob_url(stored.id),), *results, *side_results]
         if job.pack and not job.logged_pack:
             urls.insert(1, (blob_url(job.pack),))

@@ -263,6 +263,7 @@ class DoneBatch(Message, frozen=True, array_like=True, gc=False):
         size: The size of the results blob in bytes.
         failed: One byte per item, which is 1 if the item failed, compressed with zlib. It is empty
             if no item failed.
+        has_files: Whether the calls have left files that are kept with the job.
     """
 
     first: int
@@ -272,6 +273,7 @@ class DoneBatch(Message, frozen=True, array_like=True, gc=False):
     work_s: float = 0.0
     size: int = 0
     failed: bytes = b""
+    has_files: bool = False
 
 
 class DoneBatches(Message, frozen=True, array_like=True):

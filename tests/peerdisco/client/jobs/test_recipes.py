@@ -455,7 +455,8 @@ def test_a_new_option_is_part_of_the_cache_key_by_default(monkeypatch):
 @pytest.mark.ci
 def test_options_excluded_from_the_cache_key_all_exist():
     of_datasets = {"query_times", "sql_inputs", "text_inputs", "is_small", "scratch_files"}
-    internal = {"warnings", "output_change", "output_guard", "texts_in_place", *of_datasets}
+    internal = {"warnings", "output_change", "output_guard", "output_shape", "texts_in_place"}
+    internal |= of_datasets
     assert internal == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
 
 

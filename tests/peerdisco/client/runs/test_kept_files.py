@@ -7,9 +7,10 @@ import tarfile
 import pytest
 
 import peerdisco
-from peerdisco.client.runs import kept_files
+from peerdisco.client.jobs import kept_files
 from peerdisco.client.runs.project import list_project
 from peerdisco.spec.reports import run_logs
+from peerdisco.worker import left_files
 from peerdisco_common.urls import blob_id
 
 SECRET = "correct horse/battery"
@@ -63,7 +64,7 @@ def test_a_file_with_a_secret_is_dropped_and_named(start, finish, cluster, tmp_p
     source = f"""
         import urllib.parse
         key = os.environ["KEPT_FILES_KEY"]
-        pathlib.Path("plain.log").write_text("x" * ({kept_files.BLOCK_BYTES} - 5) + key)
+        pathlib.Path("plain.log").write_text("x" * ({left_files.BLOCK_BYTES} - 5) + key)
         pathlib.Path("url.log").write_text(urllib.parse.quote(key, safe=""))
         pathlib.Path("report.txt").write_text("correct horse")
     """
@@ -104,5 +105,5 @@ def test_an_archive_cannot_write_outside_its_folder(name, tmp_path):
         tar.addfile(member)
     archive.seek(0)
     with pytest.raises(tarfile.TarError):
-        kept_files._extract(archive, tmp_path / "folder")
+        kept_files._extract(archive, "", tmp_path / "folder", {})
     assert not os.listdir(tmp_path)

@@ -163,7 +163,9 @@ def test_widening_conflicts_with_an_append_whose_values_it_has_not_checked(tag):
 def test_a_plain_folder_can_be_rewritten_through_a_pattern_again_and_again(tmp_path, form):
     from_items([{"n": 1, "m": 0}]).write(tmp_path.as_uri(), form, **INLINE)
     for _ in range(2):
-        read(f"{tmp_path}/*").with_columns(n="n + 1").write(tmp_path.as_uri(), form, **INLINE)
+        read(f"{tmp_path}/*").with_columns(n="n + 1").write(
+            tmp_path.as_uri(), form, mode="replace", **INLINE
+        )
     assert [{"n": 3, "m": 0}] == list(read(f"{tmp_path}/*").collect(**INLINE))
 
 

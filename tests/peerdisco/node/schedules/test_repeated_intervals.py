@@ -27,14 +27,15 @@ if not os.path.exists(f"{folder}/mail"):
 """
 REWRITES = {
     "query": """
-read("tag://totals").union(sale).group_by("id").agg(amount="sum(amount)").write("tag://totals")
+totals = read("tag://totals").union(sale).group_by("id").agg(amount="sum(amount)")
+totals.write("tag://totals", mode="replace")
 """,
     "python": """
 total = read("totals").take(1)[0]["amount"] + 30
 from_items([{"id": 1, "amount": total}]).write("tag://totals", mode="upsert", key="id")
 """,
     "swap": """
-read("tag://totals").with_columns(amount="amount + 30").write("tag://next")
+read("tag://totals").with_columns(amount="amount + 30").write("tag://next", mode="replace")
 peerdisco.DDFS().put("totals", peerdisco.DDFS().blobs("next"))
 """,
 }
@@ -91,10 +92,11 @@ if not peerdisco.DDFS().exists("first"):
     sale.write("tag://first")
 for target in (f"file://{folder}/parts/", f"{folder}/one.csv", "scratch.csv"):
     sale.write(target)
-    read(target).with_columns(amount="amount + 1").write(target)
+    read(target).with_columns(amount="amount + 1").write(target, mode="replace")
 for source, target in [("raw://a", "tag://lines"), ("tag://lines", "tag://lines")]:
     job = peerdisco.Job().run(
-        input=[source], map=lambda line, _: [("a", 1)], output=target, output_format="text"
+        input=[source], map=lambda line, _: [("a", 1)], output=target, output_format="text",
+        mode="replace",
     )
     job.wait()
 """

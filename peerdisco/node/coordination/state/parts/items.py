@@ -109,6 +109,7 @@ class Items(msgspec.Struct, array_like=True):
             work_s=outcome.work_s,
             size=output.size,
             failed=outcome.failed_items,
+            has_files=bool(outcome.side_results and outcome.side_results.files),
         )
         self.done.append(batch)
 

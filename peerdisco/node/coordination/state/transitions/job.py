@@ -26,8 +26,10 @@ from peerdisco.node.coordination.state.transitions.losses import close_reopened
 from peerdisco.node.coordination.state.transitions.mutations import discard_all_work, retire_attempt
 from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
 from peerdisco.spec.calls.timed_calls import explain_lack_of_success
+from peerdisco.spec.left_files import BYTES_COUNTER, FILES_COUNTER, TOO_MANY
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
-from peerdisco.spec.reports.counters import ROWS_TAKEN, name_counters, unpack_counters
+from peerdisco.spec.reports.counters import ROWS_TAKEN, name_counters, sum_counters, unpack_counters
+from peerdisco.spec.reports.run_logs import FILES_BYTES_MAX, FILES_LIMIT, FILES_MAX
 from peerdisco.spec.wire_versions import Feature, supports
 
 COORDINATORS_MAX = 100
@@ -87,6 +89,18 @@ def on_restarted(state: JobState, event: JobRestarted) -> None:
         state.results = ()
         state.temporary.start_over()
         state.history.add_incident(event.at, "", RESTARTED)
+
+
+def check_left_files(state: JobState) -> None:
+    """Set the job's fatal error if its tasks together have left too many files."""
+    totals = sum_counters(
+        (stage.counter_names[index], count)
+        for number, stage in enumerate(state.stages)
+        for index, count in state.totals(number).counts.items()
+    )
+    if totals.get(FILES_COUNTER, 0) > FILES_MAX or totals.get(BYTES_COUNTER, 0) > FILES_BYTES_MAX:
+        error = TaskError(ErrorKind.USER, TOO_MANY.format(problem=FILES_LIMIT))
+        state.fatal_error = state.fatal_error or error
 
 
 def check_bad_records(state: JobState) -> None:

@@ -19,6 +19,6 @@ if table.startswith("tag://"):
 else:
     correction = read(table).filter("day = 1").with_columns(amount="if(id = 3, 100, 1) * amount")
     correction.write(table, "parquet", mode="replace_partitions", partition_by="day")
-read(table).sample(1.0).filter("id > 0").write(table, "parquet", partition_by="day")
+read(table).sample(1.0).filter("id > 0").write(table, "parquet", partition_by="day", mode="replace")
 days = from_items([{"day": 0}, {"day": 1}])
 print(sorted(row["amount"] for row in read(table).join(days, on="day").collect()))
