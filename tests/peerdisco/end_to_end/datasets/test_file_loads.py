@@ -283,7 +283,7 @@ def test_the_record_follows_a_compaction_a_revert_and_a_deletion(table):
     load(table)
     with pytest.raises(BadQuery, match="would erase"):
         from_items({"id": [1, 2]}).write(table, partition_by="id")
-    read(table).write(table)
+    read(table).write(table, mode="replace")
     assert read("in", not_in=table).count() == 0
     DDFS().revert(table.removeprefix("tag://"), version)
     assert list_ids(table) == [1]
